@@ -10,8 +10,10 @@ Source: RFC 4752; the JDK's GssKrb5Client and GssKrb5Server; upstream SaslClient
 """
 
 import os
+import threading
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -33,6 +35,7 @@ _NO_TICKET = (-1765328189, -1765328243, -1765328352)  # no cache, nothing in it,
 _NO_PROTECTION = 1
 _OFFER = bytes([_NO_PROTECTION, 1, 0, 0])  # and the size of messages, which has no meaning without protection
 _CHOICE = bytes([_NO_PROTECTION, 0, 0, 0])
+_TURN_WAIT_S = 3.0
 
 
 def _is_set(options: Mapping[str, str], name: str) -> bool:
@@ -116,6 +119,23 @@ class _OwnTickets:
 
 
 _own_tickets: defaultdict[str, _OwnTickets] = defaultdict(_OwnTickets)
+_asking = threading.Lock()
+
+
+@contextmanager
+def _in_turn() -> Iterator[None]:
+    """Logins ask for tickets one after the other.
+
+    MIT's library empties a cache when a key table gets a new first ticket for it. A thread that searches the
+    cache at that moment finds nothing (krb5_mcc_next_cred). The wait has an end: while one login waits for a
+    silent KDC, others may have their tickets already.
+    """
+    has_turn = _asking.acquire(timeout=_TURN_WAIT_S)
+    try:
+        yield
+    finally:
+        if has_turn:
+            _asking.release()
 
 
 class KerberosClient:
@@ -139,15 +159,14 @@ class KerberosClient:
     def begin(self) -> bytes:
         """Raises UnauthorizedAccessError; BookieHandleNotAvailableError if no KDC answers."""
         try:
-            self._context = _raising(
-                gssapi.SecurityContext(
-                    name=self._target(),
-                    creds=self._credentials(),
-                    usage="initiate",
-                    mech=gssapi.MechType.kerberos,
+            target, mech = self._target(), gssapi.MechType.kerberos
+            with _in_turn():
+                self._context = _raising(
+                    gssapi.SecurityContext(
+                        name=target, creds=self._credentials(), usage="initiate", mech=mech
+                    )
                 )
-            )
-            token: bytes = self._context.step()
+                token: bytes = self._context.step()
             return token
         except gssapi.exceptions.GSSError as error:
             code = _signed(error.min_code)

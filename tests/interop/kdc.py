@@ -84,6 +84,11 @@ class Kdc:
         command = ["kinit", "-k", "-t", str(keytab), "-c", str(cache), name]
         subprocess.run(command, env=self._own_environment(), timeout=60, check=True)
 
+    def first_tickets(self, name: str) -> int:
+        """How many a principal has got with its key."""
+        lines = (self._home / "kdc.log").read_text().splitlines()
+        return sum("AS_REQ" in line and "ISSUE" in line and f" {name}@{REALM} " in line for line in lines)
+
     def close(self) -> None:
         if self._process is not None:
             self._process.kill()

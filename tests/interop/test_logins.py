@@ -1,6 +1,7 @@
 """Logins by password and by Kerberos: clients and bookies of both kinds, in one cluster"""
 
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,7 @@ from bkctl.security.jaas import parse
 from tests.integration.bookies import bkctl, wait_until
 from tests.interop.apache import Apache, JavaAutoRecovery, JavaDriver, JavaError, forget
 from tests.interop.copies import assert_same_entries, copies_of
-from tests.interop.kdc import Kdc
+from tests.interop.kdc import REALM, Kdc
 from tests.interop.mixed import assert_quiet
 from tests.interop.secured import CLIENT, USERS, Bookies, Logins, kerberos, passwords, secured_bookies
 from tests.interop.sides import BkctlSide, JavaSide, Shape, Sides
@@ -125,6 +126,37 @@ def test_new_keys_of_bookies_and_clients_count_without_a_restart(secured: Secure
     for name in ("bookkeeper/127.0.0.1", "bookkeeper-app"):
         secured.kdc.new_key(name)
     write_to_all()
+
+
+def _with_key_table(kdc: Kdc, name: str) -> dict[str, str]:
+    return {"useKeyTab": "true", "keyTab": str(kdc.keytab(name)), "principal": f"{name}@{REALM}"}
+
+
+@pytest.mark.parametrize("secured", ["kerberos"], indirect=True)
+def test_logins_that_begin_together_share_one_first_ticket(
+    secured: Secured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A second one would empty the cache in which the others look for theirs."""
+    from bkctl.security.kerberos import KerberosClient  # needs gssapi, which only `make interop` installs
+
+    monkeypatch.setattr("bkctl.security.kerberos._TURN_WAIT_S", 600)
+    options = _with_key_table(secured.kdc, "many-at-once")
+    logins = [KerberosClient(options, "bookkeeper", "127.0.0.1", exact=True) for _ in range(16)]
+    with ThreadPoolExecutor(len(logins)) as threads:
+        assert all(threads.map(KerberosClient.begin, logins))
+    assert secured.kdc.first_tickets("many-at-once") == 1
+
+
+@pytest.mark.parametrize("secured", ["kerberos"], indirect=True)
+def test_a_login_that_waits_for_the_kdc_does_not_stop_the_others(
+    secured: Secured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from bkctl.security.kerberos import KerberosClient, _in_turn
+
+    monkeypatch.setattr("bkctl.security.kerberos._TURN_WAIT_S", 0.05)
+    login = KerberosClient(_with_key_table(secured.kdc, "second"), "bookkeeper", "127.0.0.1", exact=True)
+    with _in_turn():
+        assert login.begin()
 
 
 def test_java_s_autorecovery_logs_in_too(secured: Secured, sides: Sides) -> None:
