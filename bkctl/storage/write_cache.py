@@ -13,6 +13,7 @@ Source: upstream WriteCache.
 import mmap
 from array import array
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import chain
 from struct import Struct
 
@@ -44,7 +45,8 @@ class WriteCache:
         arena = mmap.mmap(-1, capacity, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         # The first use of memory costs 2.3 ms for a MiB in pages of 4 KiB; large pages make it ten times
         # cheaper.
-        arena.madvise(mmap.MADV_HUGEPAGE)
+        with suppress(AttributeError, OSError):  # macOS, and a Linux that was built without them
+            arena.madvise(mmap.MADV_HUGEPAGE)
         self.view = memoryview(arena)
         self.capacity = capacity
         self.entries_max = min(capacity // _BYTES_PER_ENTRY_MIN, _ENTRIES_MAX)

@@ -2,6 +2,7 @@
 
 import errno
 import fcntl
+import mmap
 import os
 import resource
 from pathlib import Path
@@ -14,6 +15,7 @@ from bkctl.doctor.disk import sync_times
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.storage import fs as fs_module
 from bkctl.storage.fs import OsFs
+from bkctl.storage.write_cache import WriteCache
 from tests.unit.server.harness import Wire, add, read, running_bookie
 
 _FULL_SYNC = 51  # F_FULLFSYNC of macOS
@@ -38,6 +40,7 @@ def synced(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
     for name in _LINUX_ALONE:
         monkeypatch.delattr(os, name)
+    monkeypatch.delattr(mmap, "MADV_HUGEPAGE")
     monkeypatch.setattr(os, "fsync", no_sync)
     monkeypatch.setattr(fcntl, "fcntl", control)
     monkeypatch.setattr(fs_module, "_FULL_SYNC", _FULL_SYNC)
@@ -114,3 +117,9 @@ def test_as_many_files_are_allowed_as_the_system_takes(
     monkeypatch.setattr(resource, "setrlimit", setrlimit)
     program._allow_open_files()
     assert limits == [allowed]
+
+
+def test_a_kernel_without_large_pages_has_write_caches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It answers EINVAL, as every kernel does to advice that it does not know."""
+    monkeypatch.setattr(mmap, "MADV_HUGEPAGE", 1_000)
+    assert WriteCache(_MIB).put(1, 0, bytes(32))
