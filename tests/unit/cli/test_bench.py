@@ -1,11 +1,12 @@
 """`bkctl bench` without a cluster: what a load measures, the journal by itself, comparisons."""
 
 import asyncio
+import gc
 import json
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -131,6 +132,21 @@ def test_a_rate_is_kept_and_nothing_is_missed(monkeypatch: pytest.MonkeyPatch) -
     measured = driven(Load(None, 0.3, 100, 10, rate=500.0), Slow(0))
     assert (measured.latencies.count, measured.missed) == (150, 0)
     assert measured.seconds >= 149 / 500
+
+
+async def test_waiting_for_due_entries_leaves_no_garbage() -> None:
+    """The search for it would hold up the load, and count as the cluster's latency."""
+    waits = 200
+    with closing(Ticker()) as ticker:
+        await ticker.wait(1)
+        gc.collect()
+        gc.disable()
+        try:
+            for _ in range(waits):
+                await ticker.wait(1)
+            assert gc.collect() < waits
+        finally:
+            gc.enable()
 
 
 @pytest.mark.parametrize(("limit", "counts"), [((10, None), [10, 6, 2]), ((None, 1e-9), [])])

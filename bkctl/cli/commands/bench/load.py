@@ -12,7 +12,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -339,13 +339,19 @@ class Ticker:
             self._fd = None
 
 
+@cache
+def _libc() -> Any:
+    """Loaded once: each load makes classes, and a search for that garbage holds up the adds for 60 ms."""
+    import ctypes
+
+    return ctypes.CDLL(None, use_errno=True)
+
+
 def _timer_create() -> int:
     """Create a timerfd; Python has a function for it only since 3.13."""
     import ctypes
 
-    fd = int(
-        ctypes.CDLL(None, use_errno=True).timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
-    )
+    fd = int(_libc().timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC))
     if fd < 0:
         raise OSError(ctypes.get_errno(), "timerfd_create")
     return fd
@@ -356,7 +362,7 @@ def _timer_set(fd: int, delay_ns: int) -> None:
 
     seconds, nanoseconds = divmod(delay_ns, NS_PER_S)
     once = (ctypes.c_long * 4)(0, 0, seconds, nanoseconds)  # struct itimerspec: no interval
-    if ctypes.CDLL(None, use_errno=True).timerfd_settime(fd, 0, once, None) < 0:
+    if _libc().timerfd_settime(fd, 0, once, None) < 0:
         raise OSError(ctypes.get_errno(), "timerfd_settime")
 
 
