@@ -166,13 +166,27 @@ class RequestsV3:
         check_not_limbo(descriptor)
         known = descriptor.max_lac  # None after a restart; then load it and answer at once, even without news
         if not read.HasField("timeOut") or known is None or known > read.previousLAC:
-            self._reads.spawn(peer, self._answering(peer, request, self._polled))
+            self._answer_poll(peer, request, advanced=False)
             return
         self._long_polls.begin(peer, request)
 
     def _answer_poll(self, peer: Reader, request: pb.Request, advanced: bool) -> None:
         update = {"lacUpdateTimestamp": int(time.time() * 1000)} if advanced else {}
-        self._reads.spawn(peer, self._answering(peer, request, self._polled, **update))
+        news = self._news_in_cache(request.readRequest) if peer.reads else None
+        if news is not None and peer.account.has_room(len(news["body"])):
+            peer.send(v3.encode_response(request, ResultCode.EOK, **news, **update))
+        else:
+            self._reads.spawn(peer, self._answering(peer, request, self._polled, **update))
+
+    def _news_in_cache(self, read: pb.ReadRequest) -> dict[str, Any] | None:
+        """What `_polled` finds, if that is an entry which a cache has. So its answer needs no task."""
+        descriptor, entry_id = self._bookie.storage.ledger(read.ledgerId), read.previousLAC + 1
+        if read.flag != pb.ReadRequest.ENTRY_PIGGYBACK or read.entryId != LAST_ENTRY or descriptor is None:
+            return None
+        if descriptor.limbo or descriptor.max_lac is None or not 0 <= entry_id <= descriptor.max_lac:
+            return None
+        body = descriptor.directory.cached_entry(read.ledgerId, entry_id)
+        return None if body is None else {"body": body, "entryId": entry_id, "maxLAC": descriptor.max_lac}
 
     def forget(self, peer: Reader) -> None:
         """End the long polls of a peer that has gone."""

@@ -14,6 +14,7 @@ from bkctl.formats.availability import Availability
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
+from bkctl.server.requests.reads import Reads
 from bkctl.storage.fs import OsFs
 from tests.unit.server.harness import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
 
@@ -397,6 +398,31 @@ def test_a_long_poll_is_woken_by_a_lac_advance_a_fence_and_its_timeout(tmp_path:
             assert (await waiting).readResponse.entryId == -1
 
     run(scenario())
+
+
+async def test_a_long_poll_gets_the_same_news_from_the_cache_as_from_the_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """From the cache it needs no task."""
+    metadata, spawn, spawned = MemoryStore(), Reads.spawn, list[object]()
+    monkeypatch.setattr(Reads, "spawn", lambda *arguments: spawned.append(spawn(*arguments)))
+
+    async def polled(wire: Wire, previous_lac: int) -> pb.ReadResponse:
+        fields = {"previousLAC": previous_lac, "timeOut": 60_000, "flag": pb.ReadRequest.ENTRY_PIGGYBACK}
+        return (await wire.ask_v3(pb.READ_ENTRY, ledgerId=7, entryId=-1, **fields)).readResponse
+
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire, writer = await Wire.to(server), await Wire.to(server)
+        for entry_id in (0, 2, 3):
+            await writer.ask(add(7, entry_id))
+        cached = await polled(wire, -1)
+        assert (cached.entryId, cached.body, cached.maxLAC, spawned) == (0, entry(7, 0), 2, [])
+        elsewhere = await polled(wire, 0)
+        assert (elsewhere.entryId, elsewhere.HasField("body"), elsewhere.maxLAC) == (-1, False, 2)
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        spawned.clear()
+        assert await polled(await Wire.to(server), -1) == cached
+        assert spawned
 
 
 def test_a_deferred_add_is_answered_and_force_makes_it_durable(tmp_path: Path) -> None:
