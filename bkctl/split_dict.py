@@ -1,12 +1,14 @@
 """A dict with numbers as keys, in parts that stay small.
 
 A full dict copies itself. With 1.4 million keys that takes 100 ms, and no other thread of Python runs
-meanwhile. To copy a part takes microseconds.
+meanwhile. To copy a part takes microseconds. Neighbours share a part: if keys that follow one another went to
+the parts in turn, all parts would be full at the same moment.
 """
 
 from collections.abc import Iterator, MutableMapping
 from typing import Any, TypeVar, overload
 
+NEIGHBOURS = 64  # native/add_run.c has the number, too
 _PARTS = 1021  # a prime: every part gets its share, also of keys that are all even
 _ONE_DICT_MAX = 100_000  # keys: to copy them takes 5 ms
 
@@ -15,7 +17,7 @@ V = TypeVar("V")
 
 
 class SplitDict(MutableMapping[int, V]):
-    """`parts`: the key N is in part N modulo their number. The keys come part by part."""
+    """`parts`: the key N is in part N // NEIGHBOURS, modulo their number. The keys come part by part."""
 
     __slots__ = ("parts",)
 
@@ -23,23 +25,23 @@ class SplitDict(MutableMapping[int, V]):
         self.parts: tuple[dict[int, V], ...] = tuple({} for _ in range(_PARTS))
 
     def __getitem__(self, key: int) -> V:
-        return self.parts[key % _PARTS][key]
+        return self.parts[key // NEIGHBOURS % _PARTS][key]
 
     @overload
     def get(self, key: int, /) -> V | None: ...
     @overload
     def get(self, key: int, /, default: V | T) -> V | T: ...
     def get(self, key: int, /, default: Any = None) -> Any:
-        return self.parts[key % _PARTS].get(key, default)
+        return self.parts[key // NEIGHBOURS % _PARTS].get(key, default)
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, int) and key in self.parts[key % _PARTS]
+        return isinstance(key, int) and key in self.parts[key // NEIGHBOURS % _PARTS]
 
     def __setitem__(self, key: int, value: V) -> None:
-        self.parts[key % _PARTS][key] = value
+        self.parts[key // NEIGHBOURS % _PARTS][key] = value
 
     def __delitem__(self, key: int) -> None:
-        del self.parts[key % _PARTS][key]
+        del self.parts[key // NEIGHBOURS % _PARTS][key]
 
     def __iter__(self) -> Iterator[int]:
         for part in self.parts:

@@ -13,6 +13,7 @@ enum {
     V2_ANSWER_BYTES = 28, /* length 4 | packet header 4 | result code 4 | ledger id 8 | entry id 8 */
     V3_ANSWER_BYTES_MAX = 56,
     V3_FIRST_BYTE = 0x0A,
+    NEIGHBOURS = 64, /* ledgers that share a part, as in split_dict.py */
 };
 
 /* An add in the receive buffer. */
@@ -171,7 +172,7 @@ static int admit(const Run *run, const Add *add, Turn *turn)
     }
     if (ledger_id < 0 || ledger_id % run->journals != read_i64(run->first.entry) % run->journals)
         return 0;
-    PyObject *part = PyTuple_GetItem(run->ledgers, (Py_ssize_t)(ledger_id % PyTuple_Size(run->ledgers)));
+    PyObject *part = PyTuple_GetItem(run->ledgers, (Py_ssize_t)(ledger_id / NEIGHBOURS % PyTuple_Size(run->ledgers)));
     PyObject *found = part ? PyDict_GetItemWithError(part, turn->ledger_id) : NULL;
     if (!found)
         return PyErr_Occurred() ? -1 : 0;

@@ -27,6 +27,7 @@ from bkctl.formats.request_v2 import MASTER_KEY_BYTES
 from bkctl.formats.result_code import ResultCode
 from bkctl.ledger_state import LedgerState
 from bkctl.native import loop
+from bkctl.split_dict import NEIGHBOURS
 from bkctl.wire.plain_v3 import plain_add
 
 # length i32 | packet header i32 | master key 20 + ledger id i64 | entry id i64 | LAC i64
@@ -169,7 +170,7 @@ def take_add_run(
         if owner in admitted:
             return True
         ledger_id = int.from_bytes(owner[MASTER_KEY_BYTES:], signed=True)
-        part = ledgers[ledger_id % len(ledgers)]
+        part = ledgers[ledger_id // NEIGHBOURS % len(ledgers)]
         ledger = part.get(ledger_id) if ledger_id % journals == journal else None
         if ledger is None or not ledger.ready_for(owner[:MASTER_KEY_BYTES]):
             return False

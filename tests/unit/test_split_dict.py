@@ -1,9 +1,12 @@
 """It is a dict, and no part of it grows large."""
 
+import operator
+import sys
+
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bkctl.split_dict import SplitDict
+from bkctl.split_dict import NEIGHBOURS, SplitDict
 
 KEYS = st.integers(-3, 5000)
 
@@ -25,4 +28,13 @@ def test_all_parts_stay_small() -> None:
     split = SplitDict[None]()
     for ledger_id in range(0, 200_000, 2):  # as in the second of two directories
         split[ledger_id] = None
-    assert max(map(len, split.parts)) < 100
+    assert max(map(len, split.parts)) <= 100_000 // len(split.parts) + NEIGHBOURS // 2
+
+
+def test_parts_do_not_grow_at_the_same_moment() -> None:
+    """Each one that grows copies itself. A thousand at once hold up the event loop for 40 ms."""
+    split = SplitDict[None]()
+    for first in range(0, 100_000, 100):
+        before = list(map(sys.getsizeof, split.parts))
+        split.update(dict.fromkeys(range(first, first + 100)))
+        assert sum(map(operator.ne, before, map(sys.getsizeof, split.parts))) <= 3

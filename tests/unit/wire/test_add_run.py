@@ -13,6 +13,7 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.ledger_state import LedgerState
+from bkctl.split_dict import SplitDict
 from bkctl.wire.add_run import add_responses, end_of_same, refused_responses
 
 KEY = bytes(range(20))
@@ -59,8 +60,9 @@ class Run:
 
 
 def parts_of(ledgers: dict[int, Ledger]) -> tuple[dict[int, Ledger], ...]:
-    """As those of a SplitDict."""
-    return tuple({key: ledgers[key] for key in ledgers if key % 3 == part} for part in range(3))
+    split = SplitDict[Ledger]()
+    split.update(ledgers)
+    return split.parts
 
 
 def take(
@@ -361,3 +363,10 @@ def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
             known = {ledger.ledger_id for ledger in raised}
             found.append((taken, known, lacs, last_entry, list(index.items()), arena))
         assert found[0] == found[1], (seed, number)
+
+
+def test_a_run_finds_its_ledgers_in_every_part_of_their_dict(loops: Any) -> None:
+    others = [63, 64, 65_343, 65_344, 10**6, (1 << 63) - 1]
+    data = b"".join(frame(ledger_id, 0, -1, b"x") for ledger_id in (7, *others))
+    run = take(loops, data, *map(Ledger, others))
+    assert (run.end, sorted(run.last_entry)) == (len(data), [7, *others])
