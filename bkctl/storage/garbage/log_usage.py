@@ -9,8 +9,8 @@ Laws:
 3. The results are kept in `metadata-cache`, in upstream's format, so that a restart scans nothing. (Upstream
    does so only with gcEntryLogMetadataCacheEnabled.) The record of a log is deleted before the log. Otherwise
    a new log with the same id would get the old record.
-4. A log with very many ledgers has no record if its map can be read: to store 16 MB holds up everything else
-   for 50 ms.
+4. A log with very many ledgers has no record there: to store 16 MB holds up everything else for 50 ms. Its
+   map is read again. If it has none, its record stays in memory, and the next start scans it once more.
 
 Source: upstream GarbageCollectorThread.extractMetaFromEntryLogs, PersistentEntryLogMetadataMap.
 """
@@ -25,7 +25,7 @@ from typing import Protocol
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
 from bkctl.formats.entry_log import Header, Read, ScannedEntry
-from bkctl.formats.entry_log_metadata import EntryLogMetadata
+from bkctl.formats.entry_log_metadata import EntryLogMetadata, decode, encode
 from bkctl.split_dict import SplitDict, dict_for
 from bkctl.storage.fs import Fs
 
@@ -78,6 +78,7 @@ class EntryLogUsage:
         self._store = store
         self._recorded: set[int] | None = None  # ids of the logs in the store; None before the first refresh
         self._scanned: set[int] = set()  # logs whose map is of no use
+        self._large: dict[int, bytes] = {}  # their records, where these are too large for the store
         self._deletions = 0  # at the last refresh
         self.logs: dict[int, LogUsage] = {}
         self.damaged: dict[int, str] = {}
@@ -105,7 +106,7 @@ class EntryLogUsage:
             if (known and not deleted) or (not known and log_id in self.damaged):
                 continue
             check()
-            found = self._store.get(log_id)
+            found = decode(self._large[log_id]) if log_id in self._large else self._store.get(log_id)
             metadata = found if found and self._fits_file(found) else self._read(log_id)
             if metadata is not None:
                 self._take(found, metadata, is_stored)
@@ -116,6 +117,7 @@ class EntryLogUsage:
         """The log will be deleted, or was: delete its record, durably. Raises OSError."""
         self._store.delete(log_id)
         self._store.sync()
+        self._large.pop(log_id, None)
         self.logs.pop(log_id, None)
         self.damaged.pop(log_id, None)
         if self._recorded is not None:
@@ -139,11 +141,19 @@ class EntryLogUsage:
             live = stored
         log_id, live_bytes = metadata.log_id, sum(live.values())
         if metadata is not found or len(live) != len(metadata.ledger_bytes):
-            if len(live) <= _RECORDED_LEDGERS_MAX or log_id in self._scanned:
-                self._store.put(EntryLogMetadata(log_id, metadata.total_bytes, live_bytes, live))
-            elif found is not None:
-                self._store.delete(log_id)
+            self._record(EntryLogMetadata(log_id, metadata.total_bytes, live_bytes, live))
         self.logs[log_id] = LogUsage(metadata.total_bytes, live_bytes)
+
+    def _record(self, metadata: EntryLogMetadata) -> None:
+        """Replace the record of a log; see law 4."""
+        log_id = metadata.log_id
+        self._large.pop(log_id, None)
+        if len(metadata.ledger_bytes) <= _RECORDED_LEDGERS_MAX:
+            self._store.put(metadata)
+            return
+        self._store.delete(log_id)
+        if log_id in self._scanned:
+            self._large[log_id] = encode(metadata)
 
     def _fits_file(self, metadata: EntryLogMetadata) -> bool:
         """Whether the record can belong to this file; somebody else may have used the id for another log."""

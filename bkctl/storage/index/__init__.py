@@ -327,8 +327,10 @@ class EntryLogMetadataIndex:
     def log_ids(self) -> list[int]:
         """The logs that have a record. Raises OSError, CorruptDataError."""
         with naming(self._path):
-            keys = [key for key, _ in chain.from_iterable(batches(self._database))]
-        return [int.from_bytes(key, "big") for key in keys]
+            # Key by key: a record may have megabytes, and other threads wait while RocksDB reads.
+            log_ids = [int.from_bytes(key, "big") for key in cast(Iterator[bytes], self._database.keys())]
+            check_end(self._database, log_metadata.pack_key(log_ids[-1]) if log_ids else b"", before(None))
+        return log_ids
 
     def put(self, metadata: EntryLogMetadata) -> None:
         """Durable only after `sync`. Raises OSError."""

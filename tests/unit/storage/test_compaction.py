@@ -199,7 +199,7 @@ def test_a_restart_scans_nothing_again(mixed: Disk, tmp_path: Path, monkeypatch:
     again.close()
 
 
-def test_very_many_ledgers_of_a_log_are_recorded_only_if_its_map_is_of_no_use(
+def test_a_log_with_very_many_ledgers_has_no_record_and_is_scanned_only_once(
     mixed: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """To store such a record holds up the event loop."""
@@ -208,7 +208,8 @@ def test_very_many_ledgers_of_a_log_are_recorded_only_if_its_map_is_of_no_use(
     mixed.refresh()
     assert [mixed.usage(log_id) for log_id in (0, 1)] == [(7 * RECORD, 7 * RECORD)] * 2
     assert mixed.collector._metadata is not None
-    assert mixed.collector._metadata.log_ids() == [0]
+    assert mixed.collector._metadata.log_ids() == []
+    monkeypatch.setattr(log_usage, "scan_log", refuse)
     mixed.delete(2)
     mixed.refresh()
     assert [mixed.usage(log_id) for log_id in (0, 1)] == [(7 * RECORD, 4 * RECORD), (7 * RECORD, 3 * RECORD)]
