@@ -39,16 +39,7 @@ static PyObject *new_block(const ShortPath *path, PyObject *frames, Py_ssize_t c
     PyList_SetItem(chunks, 0, Py_NewRef(frames));
     PyObject *items[] = {PyLong_FromLongLong(first), PyLong_FromLongLong(first + count - 1), chunks,
                          PyLong_FromSsize_t(PyBytes_Size(frames)), PyLong_FromLongLong(path->pending->admitted)};
-    PyObject *block = PyType_GenericAlloc((PyTypeObject *)path->new_block, BLOCK_ITEMS); /* as tuple.__new__ does */
-    for (int i = 0; i < BLOCK_ITEMS; i++) {
-        if (!block || !items[i])
-            Py_CLEAR(block);
-        if (block)
-            PyTuple_SetItem(block, i, items[i]); /* it takes the reference */
-        else
-            Py_XDECREF(items[i]);
-    }
-    return block;
+    return named_tuple((PyTypeObject *)path->new_block, BLOCK_ITEMS, items);
 }
 
 PyObject *add_next(const Names *names, ShortPath *path, PyObject *digester, PyObject *payloads)

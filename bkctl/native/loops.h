@@ -126,6 +126,31 @@ static inline PyObject *tuple_of(PyObject *first, PyObject *second, PyObject *th
     return made;
 }
 
+/* Return a NamedTuple of these items; NULL: an exception. It takes them over. One that is NULL has set an exception.
+ *
+ * Before Python 3.14 it is filled where it stays, which spares a copy. Since then a tuple has a field for its hash,
+ * and only tuple.__new__ marks that as not computed. */
+static inline PyObject *named_tuple(PyTypeObject *type, Py_ssize_t count, PyObject *const *items)
+{
+    int in_place = Py_Version < 0x030E0000;
+    PyObject *made = in_place ? PyType_GenericAlloc(type, count) : PyTuple_New(count);
+    for (Py_ssize_t i = 0; i < count; i++) {
+        if (!items[i])
+            Py_CLEAR(made);
+        if (made)
+            PyTuple_SetItem(made, i, items[i]);
+        else
+            Py_XDECREF(items[i]);
+    }
+    if (!made || in_place)
+        return made;
+    PyObject *arguments = PyTuple_Pack(1, made);
+    Py_DECREF(made);
+    made = arguments ? ((newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new))(type, arguments, NULL) : NULL;
+    Py_XDECREF(arguments);
+    return made;
+}
+
 /* Return the frames of these entries, and add their payload bytes to `*length`; NULL: an exception. */
 PyObject *pack_frames(PyObject *crc, Py_ssize_t digest_bytes, PyObject *prefix, long long ledger_id, long long entry_id,
                       long long lac, long long *length, PyObject *payloads);

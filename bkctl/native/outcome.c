@@ -75,17 +75,9 @@ static PyObject *position(Outcome *self)
     long long slot = PyLong_AsLongLong(PyTuple_GetItem(self->first, 2));
     if (slot == -1 && PyErr_Occurred())
         return NULL;
-    PyObject *made = PyType_GenericAlloc(Py_TYPE(self->first), 3); /* as tuple.__new__ does, without a copy */
-    PyObject *number = PyLong_FromLongLong(slot + self->distance);
-    if (made && number) {
-        PyTuple_SetItem(made, 0, Py_NewRef(PyTuple_GetItem(self->first, 0)));
-        PyTuple_SetItem(made, 1, Py_NewRef(PyTuple_GetItem(self->first, 1)));
-        PyTuple_SetItem(made, 2, number);
-        return made;
-    }
-    Py_XDECREF(made);
-    Py_XDECREF(number);
-    return NULL;
+    PyObject *items[] = {Py_NewRef(PyTuple_GetItem(self->first, 0)), Py_NewRef(PyTuple_GetItem(self->first, 1)),
+                         PyLong_FromLongLong(slot + self->distance)};
+    return named_tuple(Py_TYPE(self->first), 3, items);
 }
 
 /* Return a borrowed Future in the same state. */

@@ -12,12 +12,6 @@ typedef struct {
     int64_t last_txid;
 } Maker;
 
-/* Put `item` into a tuple that nobody else has yet. Takes it over; -1: there is none, or an exception is set. */
-static int put(PyObject *tuple, Py_ssize_t at, PyObject *item)
-{
-    return item ? PyTuple_SetItem(tuple, at, item) : -1;
-}
-
 static PyObject *txid_of(Maker *maker, const unsigned char *at)
 {
     int64_t txid = read_i64(at + 8);
@@ -31,22 +25,17 @@ static PyObject *txid_of(Maker *maker, const unsigned char *at)
 
 static PyObject *position_of(const Maker *maker, Py_ssize_t slot)
 {
-    PyObject *position = PyType_GenericAlloc(maker->position_type, 3); /* as tuple.__new__ does, without a copy */
-    if (!position || put(position, 0, Py_NewRef(maker->number)) < 0
-        || put(position, 1, Py_NewRef(maker->entry_id)) < 0 || put(position, 2, PyLong_FromSsize_t(slot)) < 0)
-        Py_CLEAR(position);
-    return position;
+    PyObject *items[] = {Py_NewRef(maker->number), Py_NewRef(maker->entry_id), PyLong_FromSsize_t(slot)};
+    return named_tuple(maker->position_type, 3, items);
 }
 
 static PyObject *record_of(Maker *maker, const unsigned char *at, uint32_t length, Py_ssize_t slot, int64_t before)
 {
     int64_t place = (int64_t)((uint64_t)read_i64(at) >> POSITION_SHIFT & UINT32_MAX);
-    PyObject *record = PyType_GenericAlloc(maker->record_type, 4);
-    if (!record || put(record, 0, position_of(maker, slot)) < 0 || put(record, 1, txid_of(maker, at)) < 0
-        || put(record, 2, PyBytes_FromStringAndSize((const char *)at + HEADER_BYTES, (Py_ssize_t)length)) < 0
-        || put(record, 3, PyLong_FromLongLong(before + place)) < 0)
-        Py_CLEAR(record);
-    return record;
+    PyObject *items[] = {position_of(maker, slot), txid_of(maker, at),
+                         PyBytes_FromStringAndSize((const char *)at + HEADER_BYTES, (Py_ssize_t)length),
+                         PyLong_FromLongLong(before + place)};
+    return named_tuple(maker->record_type, 4, items);
 }
 
 /* Append all records to `found`. -1: an exception is set; 0: they are not all for users, or do not fit; 1: done. */

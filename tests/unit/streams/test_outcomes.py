@@ -96,10 +96,17 @@ async def test_a_callback_that_fails_keeps_no_other_one_from_running(loops: Any)
     made[0].add_done_callback(fail)
     made[0].add_done_callback(heard.append)
     made[1].add_done_callback(heard.append)
+    last = asyncio.Event()
+    made[1].add_done_callback(lambda _: last.set())
     loops.settle_records(made, FIRST)
-    await asyncio.gather(*made)
-    await asyncio.sleep(0)
+    await last.wait()
     assert (reported, heard) == ([failure], made)
+
+
+async def test_a_position_is_found_among_its_equals(loops: Any) -> None:
+    made = _outcomes(loops, 3)
+    loops.settle_records(made, FIRST)
+    assert {outcome.result() for outcome in made} == {FIRST._replace(slot=FIRST.slot + n) for n in range(3)}
 
 
 async def test_who_gave_up_hears_nothing_more(loops: Any) -> None:
