@@ -11,6 +11,7 @@ import os
 import pkgutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -154,7 +155,7 @@ def _serve(directory: str) -> None:
     answers = os.fdopen(os.dup(1), "w")
     for line in sys.stdin:
         words, last = json.loads(line)
-        files = [os.memfd_create(name) for name in ("out", "err", "steps")]
+        files = [_nameless_file() for _ in ("out", "err", "steps")]
         child = os.fork()
         if not child:
             try:
@@ -168,6 +169,11 @@ def _serve(directory: str) -> None:
         out, err, steps = (_all_of(file) for file in files)
         answers.write(json.dumps([code, steps.splitlines(), out, err]) + "\n")
         answers.flush()
+
+
+def _nameless_file() -> int:
+    with tempfile.TemporaryFile() as file:
+        return os.dup(file.fileno())
 
 
 def _all_of(file: int) -> str:

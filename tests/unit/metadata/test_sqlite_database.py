@@ -118,8 +118,11 @@ def test_a_store_is_made_where_no_links_are(tmp_path: Path, monkeypatch: pytest.
 
     monkeypatch.setattr(os, "link", link)
     path = tmp_path / "metadata.db"
-    first = Database(path, create=True, busy_timeout_ms=5_000)
-    assert Database(path, create=True, busy_timeout_ms=5_000).instance == first.instance
+    with (
+        contextlib.closing(Database(path, create=True, busy_timeout_ms=5_000)) as first,
+        contextlib.closing(Database(path, create=True, busy_timeout_ms=5_000)) as second,
+    ):
+        assert second.instance == first.instance
     assert {each.name.partition("-")[0] for each in tmp_path.iterdir()} == {"metadata.db"}
 
 

@@ -39,8 +39,8 @@ def synced(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         raise AssertionError("fsync leaves the data in the cache of the drive")
 
     for name in _LINUX_ALONE:
-        monkeypatch.delattr(os, name)
-    monkeypatch.delattr(mmap, "MADV_HUGEPAGE")
+        monkeypatch.delattr(os, name, raising=False)  # a Python for old systems lacks some, too
+    monkeypatch.delattr(mmap, "MADV_HUGEPAGE", raising=False)
     monkeypatch.setattr(os, "fsync", no_sync)
     monkeypatch.setattr(fcntl, "fcntl", control)
     monkeypatch.setattr(fs_module, "_FULL_SYNC", _FULL_SYNC)
@@ -121,5 +121,5 @@ def test_as_many_files_are_allowed_as_the_system_takes(
 
 def test_a_kernel_without_large_pages_has_write_caches(monkeypatch: pytest.MonkeyPatch) -> None:
     """It answers EINVAL, as every kernel does to advice that it does not know."""
-    monkeypatch.setattr(mmap, "MADV_HUGEPAGE", 1_000)
+    monkeypatch.setattr(mmap, "MADV_HUGEPAGE", 1_000, raising=False)
     assert WriteCache(_MIB).put(1, 0, bytes(32))

@@ -12,6 +12,8 @@ import pytest
 from bkctl.storage import fs as fs_module
 from bkctl.storage.fs import BusyFs, OsFs, SyncFailedError, read_file, write_file
 
+_RWF_NOWAIT = 8  # of Linux; a Python that was built for old systems lacks it
+
 
 def written(path: Path, buffers: Sequence[bytes | memoryview], offset: int) -> bytes:
     fs = OsFs()
@@ -49,7 +51,7 @@ def test_a_read_that_does_not_wait_gives_what_is_in_memory(
     in_memory = 6
 
     def preadv(fd: int, buffers: Sequence[bytearray], offset: int, flags: int) -> int:
-        assert flags == os.RWF_NOWAIT
+        assert flags == _RWF_NOWAIT
         found = os.pread(fd, min(len(buffers[0]), max(0, in_memory - offset)), offset)
         if not found:
             raise BlockingIOError(errno.EAGAIN, "not in memory")
@@ -64,6 +66,7 @@ def test_a_read_that_does_not_wait_gives_what_is_in_memory(
         assert b"3456789".startswith(fs.read_cached(fd, 100, 3))
         assert fs.read_cached(fd, 4, 100) == b""
         monkeypatch.setattr(fs_module, "_read_cached", None)  # what runs where nothing was compiled
+        monkeypatch.setattr(fs_module, "_NO_WAIT", _RWF_NOWAIT)
         monkeypatch.setattr(os, "preadv", preadv)
         assert fs.read_cached(fd, 2, 3) == b"34"
         assert fs.read_cached(fd, 100, 3) == b"345"
@@ -107,6 +110,7 @@ def test_a_file_system_in_memory_needs_no_such_read(
     ]
     (tmp_path / "mounts").write_text("\n".join(mounts))
     monkeypatch.setattr(fs_module, "_MOUNTS", tmp_path / "mounts")
+    monkeypatch.setattr(fs_module, "_NO_WAIT", _RWF_NOWAIT)
     monkeypatch.setattr(os, "preadv", preadv)
     monkeypatch.setattr(fs_module, "_read_cached", lambda *_: None)  # it cannot tell, either
     fs_module._has_no_disk.cache_clear()
