@@ -86,7 +86,7 @@ bench: $(READY) ## beside the released Apache BookKeeper, hours on an idle machi
 bench-table: $(READY) ## all tables of what `make bench` measured; the first goes into docs/performance.md
 	$(BIN)/python -m tests.bench report $(or $(DIR),.cache/bench)
 
-bench-curves: $(READY) ## docs/performance-*.svg: adds as work grows, 15 minutes on an idle machine, 60 GB of disk
+bench-curves: $(READY) ## docs/performance-*.svg: adds as work grows, half an hour on an idle machine, 60 GB of disk
 	$(BIN)/python -m tests.bench curves $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3)
 	$(BIN)/python -m tests.bench draw $(or $(DIR),.cache/bench)
 

@@ -8,6 +8,7 @@ import asyncio
 import json
 import statistics
 import sys
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,6 +24,9 @@ from tests.zookeeper_server import ZooKeeperServer
 
 RESULTS = "curves.jsonl"
 _BASE: dict[str, Any] = {"size": KIB, "outstanding": 1000, "seconds": 3, "warmup_seconds": 1}
+# Before each point. A virtual disk that took 400 MB/s fell to 40 to 190 after 8 GB without a pause: the later
+# points of a curve would show that.
+_REST_S = 8
 _FILL_ENTRIES = 250_000  # of 4 KiB: a GiB in each bookie
 
 
@@ -106,6 +110,7 @@ def _measured(curve: Curve, cluster: World, runs: int) -> Iterator[Row]:
             stored = _fill(client, stored, load.get("stored", 0))
             for inner in range(runs if grows_once else 1):
                 own = {key: value for key, value in load.items() if key not in ("clients", "stored")}
+                time.sleep(_REST_S)
                 rows = client.write_together({**_BASE, **own}, load.get("clients", 1))
                 for row in rows:
                     asyncio.run(delete(cluster.uri, row["ledger_ids"]))
