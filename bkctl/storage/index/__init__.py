@@ -137,16 +137,20 @@ class LocationsIndex:
         return fmt.entry_ids_of_keys([last])[0] if last >= first else -1
 
     def entry_ids(self, ledger_id: int) -> NDArray[np.int64]:
-        """Every entry id of the ledger, ascending. Raises OSError, CorruptDataError."""
+        """Every entry id of the ledger, ascending. Raises OSError, CorruptDataError.
+
+        The loop does without numpy. That frees the interpreter's lock for a moment with each call, and a
+        thread that waits for the lock then begins its wait anew: the event loop stood still for up to 0.3 s.
+        """
         first, end = fmt.entry_key_range(ledger_id)
-        parts, last = [np.empty(0, np.int64)], first
+        parts, last = list[bytes](), first
         with naming(self._path):
             keys = cast(Iterator[bytes], self._database.keys(from_key=first, read_opt=before(end)))
             while some := b"".join(islice(keys, _KEYS_AT_ONCE)):
-                parts.append(np.frombuffer(some, _LOCATION)[1::2].astype(np.int64))
+                parts.append(memoryview(some).cast("q")[1::2].tobytes())  # without the ledger id
                 last = some[-fmt.ENTRY_KEY_BYTES :]
             check_end(self._database, last, before(end))
-        return np.concatenate(parts)
+        return np.frombuffer(b"".join(parts), _LOCATION).astype(np.int64)
 
     def following(self, ledger_id: int, entry_id: int, count_max: int) -> list[tuple[int, int]]:
         """(entry id, location) of the next entries after `entry_id`. Raises OSError, CorruptDataError."""
