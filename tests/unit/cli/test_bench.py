@@ -1,7 +1,7 @@
 """`bkctl bench` without a cluster: what a load measures, the journal by itself, comparisons."""
 
 import asyncio
-import gc
+import ctypes
 import json
 import subprocess
 import time
@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -134,19 +135,14 @@ def test_a_rate_is_kept_and_nothing_is_missed(monkeypatch: pytest.MonkeyPatch) -
     assert measured.seconds >= 149 / 500
 
 
-async def test_waiting_for_due_entries_leaves_no_garbage() -> None:
-    """The search for it would hold up the load, and count as the cluster's latency."""
-    waits = 200
+async def test_waiting_for_due_entries_loads_the_c_library_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each load leaves garbage. The search for it would hold up adds, and count as the cluster's latency."""
+    loads = Mock(wraps=ctypes.CDLL)
+    monkeypatch.setattr(ctypes, "CDLL", loads)
     with closing(Ticker()) as ticker:
-        await ticker.wait(1)
-        gc.collect()
-        gc.disable()
-        try:
-            for _ in range(waits):
-                await ticker.wait(1)
-            assert gc.collect() < waits
-        finally:
-            gc.enable()
+        for _ in range(10):
+            await ticker.wait(1)
+    assert loads.call_count <= 1
 
 
 @pytest.mark.parametrize(("limit", "counts"), [((10, None), [10, 6, 2]), ((None, 1e-9), [])])
