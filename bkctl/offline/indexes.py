@@ -257,7 +257,7 @@ def _ledger_data(value: bytes) -> LedgerData | CorruptDataError:
     try:
         return db_format.unpack_ledger_data(value)
     except CorruptDataError as error:
-        return error
+        return CorruptDataError(str(error))  # the traceback would keep the callers, and so the index open
 
 
 def index_file_ledger(path: Path, ledger_id: int) -> LedgerData:
