@@ -8,7 +8,7 @@ the parts in turn, all parts would be full at the same moment.
 from collections.abc import Iterator, MutableMapping
 from typing import Any, TypeVar, overload
 
-NEIGHBOURS = 64  # native/add_run.c has the number, too
+NEIGHBOURS = 66  # native/add_run.c has the number, too
 _PARTS = 1021  # a prime: every part gets its share, also of keys that are all even
 _ONE_DICT_MAX = 100_000  # keys: to copy them takes 5 ms
 

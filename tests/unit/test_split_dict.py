@@ -6,7 +6,7 @@ import sys
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bkctl.split_dict import NEIGHBOURS, SplitDict
+from bkctl.split_dict import SplitDict
 
 KEYS = st.integers(-3, 5000)
 
@@ -28,7 +28,7 @@ def test_all_parts_stay_small() -> None:
     split = SplitDict[None]()
     for ledger_id in range(0, 200_000, 2):  # as in the second of two directories
         split[ledger_id] = None
-    assert max(map(len, split.parts)) <= 100_000 // len(split.parts) + NEIGHBOURS // 2
+    assert max(map(len, split.parts)) < 100
 
 
 def test_parts_do_not_grow_at_the_same_moment() -> None:

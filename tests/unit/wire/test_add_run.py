@@ -366,7 +366,7 @@ def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
 
 
 def test_a_run_finds_its_ledgers_in_every_part_of_their_dict(loops: Any) -> None:
-    others = [63, 64, 65_343, 65_344, 10**6, (1 << 63) - 1]
+    others = [65, 66, 67_385, 67_386, 10**6, (1 << 63) - 1]
     data = b"".join(frame(ledger_id, 0, -1, b"x") for ledger_id in (7, *others))
     run = take(loops, data, *map(Ledger, others))
     assert (run.end, sorted(run.last_entry)) == (len(data), [7, *others])
