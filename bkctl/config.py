@@ -89,6 +89,10 @@ class BookieSettings(SecuritySettings):
     """… and goes on when only so many are left."""
     unsent_ms_max: int = _setting("waitTimeoutOnResponseBackpressureMs", 60_000)
     """A client that reads none of its answers for so long is disconnected. -1: never."""
+    read_share_min: float = _setting("bkctl.readShareMin", 0.1, low=0.01, high=1)
+    """While adds come and the bookie waits for processors, it serves clients that only read old entries for
+    about this share of the time. 1: they are never held back. Linux only.
+    """
     check_first_adds: bool = _setting("bkctl.checkFirstAdds", True)
     """Before the first add of a ledger ask the metadata store whether its writer was fenced. `false`: trust
     only the fences that this bookie remembers. A formatted one remembers none.

@@ -262,7 +262,7 @@ class BookieServer:
             else None,
         )
         self._refuse_or_accept()
-        self.reads = Reads(self.bookie, self.storage.read_pool)
+        self.reads = Reads(self.bookie, self.storage.read_pool, self.settings.read_share_min)
         v3 = RequestsV3(self.bookie, self.reads, self._disk_space)
         requests = Requests(self.bookie, self.reads, v3, batch_read_bytes_max=settings.batch_read_bytes_max)
         self.listener = Listener(requests, settings, Entrance.of(self.keys, self.admission, v3))

@@ -57,14 +57,20 @@ class BatchReads:
         wanted = count_max if count_max > 0 else _ENTRIES_MAX
         async with self._turns:
             with peer.account.growing(held_bytes) as growing:
-                parts, count = await self._records(descriptor, first_entry_id, wanted, room, growing)
+                parts, count = await self._records(peer, descriptor, first_entry_id, wanted, room, growing)
                 if not count:
                     raise absent(descriptor, first_entry_id)
                 self._reads.count(count, sum(map(len, parts)), now_ns)
                 return parts
 
     async def _records(
-        self, descriptor: LedgerDescriptor, first_entry_id: int, wanted: int, room: int, growing: Growing
+        self,
+        peer: Reader,
+        descriptor: LedgerDescriptor,
+        first_entry_id: int,
+        wanted: int,
+        room: int,
+        growing: Growing,
     ) -> tuple[list[bytes], int]:
         parts: list[bytes] = []
         count = 0
@@ -74,7 +80,9 @@ class BatchReads:
                 break
             hop_bytes = min(room, _HOP_BYTES_MAX)
             try:
-                records, more = await self._some_records(descriptor, first_entry_id + count, step, hop_bytes)
+                records, more = await self._some_records(
+                    peer, descriptor, first_entry_id + count, step, hop_bytes
+                )
             except ReadError:
                 if not count:
                     raise
@@ -94,7 +102,7 @@ class BatchReads:
         return parts, count
 
     async def _some_records(
-        self, descriptor: LedgerDescriptor, entry_id: int, count_max: int, bytes_max: int
+        self, peer: Reader, descriptor: LedgerDescriptor, entry_id: int, count_max: int, bytes_max: int
     ) -> tuple[bytes, int]:
         """Return records from `entry_id` on, from one cache or one read, and their count, which may be 0."""
         directory, ledger_id = descriptor.directory, descriptor.ledger_id
@@ -105,9 +113,11 @@ class BatchReads:
             await asyncio.sleep(0)  # let other peers have their turn
             return records, count
         loop, load = asyncio.get_running_loop(), directory.load_records
+        began_ns = self._bookie.statistics.now_ns()
         try:
             loaded = await loop.run_in_executor(self._reads.pool, load, ledger_id, entry_id, count, bytes_max)
         except (OSError, CorruptDataError) as error:
             raise ReadError(str(error)) from error
         self._bookie.statistics.disk_reads += loaded[1]
+        self._reads.brake.served(peer, began_ns)
         return loaded

@@ -23,6 +23,7 @@ from bkctl.server.open_files import sparing_files
 from bkctl.server.requests.entrance import BEFORE_HANDSHAKE, OPEN, Entrance
 from bkctl.server.requests.peer_account import PeerAccount, PeerLimits
 from bkctl.server.requests.peer_memory import MOVED_BYTES_MAX, TURN_BYTES, PeerMemory
+from bkctl.server.requests.read_brake import Pace
 from bkctl.server.requests.reads import READ_FRAME_BYTES
 from bkctl.server.requests.refusals import Refusals
 from bkctl.server.requests.taker import Taker
@@ -62,6 +63,7 @@ class Connection(asyncio.BufferedProtocol):
         self.closed = False
         self.version2 = False  # True for good once the peer has sent a v2 frame
         self.account = PeerAccount(memory, limits, self)
+        self.pace = Pace()
         self.visit: Visit | None = None  # what the peer has shown of itself, where somebody asks
         self._requests = requests
         self._taker: Taker = entrance.doorway or requests
@@ -384,7 +386,7 @@ class Connection(asyncio.BufferedProtocol):
         self._taking, before = True, start
         self._wanted_bytes = LENGTH_BYTES
         length_max = self._frame_bytes_max - LENGTH_BYTES
-        left = _TAKEN_AT_ONCE
+        left, self.pace.asked_bytes = _TAKEN_AT_ONCE, end - start
         try:
             while end - start >= LENGTH_BYTES and not (
                 self._pauses or self._unsent is not None or self.closed

@@ -22,6 +22,7 @@ from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.bookie import Bookie, Peer
 from bkctl.server.requests.absence import absent, check_not_limbo, not_here
 from bkctl.server.requests.peer_account import PeerAccount
+from bkctl.server.requests.read_brake import Pace, ReadBrake
 from bkctl.storage.directory_storage import UNBOUNDED, NotLoadedError
 from bkctl.storage.ledger_descriptor import LedgerDescriptor
 from bkctl.wire.plain_v3 import plain_read
@@ -52,6 +53,7 @@ class Reader(Peer, Protocol):
     """A connection that gets more than acknowledgements."""
 
     account: PeerAccount
+    pace: Pace
 
     @property
     def where(self) -> object:
@@ -72,10 +74,11 @@ class Reader(Peer, Protocol):
 
 
 class Reads:
-    """Answers read requests of any protocol version."""
+    """Answers read requests of any protocol version. `share`: see ReadBrake."""
 
-    def __init__(self, bookie: Bookie, pool: Executor) -> None:
+    def __init__(self, bookie: Bookie, pool: Executor, share: float = 1) -> None:
         self._bookie = bookie
+        self.brake = ReadBrake(bookie.statistics, share)
         self._statistics = bookie.statistics
         self._reads = bookie.statistics.reads
         self._now_ns = bookie.statistics.now_ns
@@ -130,6 +133,8 @@ class Reads:
             peer.send(b"".join(parts))
             self._reads.latency.record(self._now_ns() - now_ns, len(parts) // 3)
             self._reads.size_bytes += sent_bytes
+        if looked_up > 1:
+            self.brake.served(peer, now_ns)
         return position
 
     def answer_lone(self, peer: Reader, buffer: bytearray) -> bool:
@@ -164,7 +169,7 @@ class Reads:
         """Answer the plain version 3 reads at `position` that memory can answer; return where they stop."""
         now_ns = self._now_ns()
         parts: list[bytes] = []
-        sent_bytes = count = 0
+        sent_bytes = count = looked_up = 0
         while sent_bytes < _SEND_BYTES_MAX and count < _MEMORY_COUNT_MAX:
             read = plain_read(buffer, position, end)
             descriptor = None if read is None else self._bookie.storage.ledger(read.ids[0])
@@ -172,6 +177,7 @@ class Reads:
                 break
             key = entry_key(*read.ids)
             entry = descriptor.directory.cached(key) or descriptor.directory.in_memory(key)
+            looked_up += key not in descriptor.directory.active.index
             if entry is None:
                 break
             parts += read.answer(entry, descriptor.max_lac)
@@ -183,6 +189,8 @@ class Reads:
             self.count(count, sent_bytes, now_ns)
             if count == _MEMORY_COUNT_MAX:
                 self._give_way(peer)
+            if looked_up > 1:
+                self.brake.served(peer, now_ns)
         return position
 
     @staticmethod
@@ -320,6 +328,7 @@ class Reads:
                 batch = [queue.popleft() for _ in range(min(len(queue), _DISK_BATCH_COUNT_MAX))]
                 account.release(len(batch) * _WANTED_BYTES)
                 await account.room(_DISK_BATCH_BYTES_MAX)
+                began_ns = self._now_ns()
                 try:
                     results = await self.load([wanted[:2] for wanted in batch], _DISK_BATCH_BYTES_MAX)
                 finally:
@@ -341,6 +350,8 @@ class Reads:
                         self._statistics.reads.failed += 1
                 if answers:
                     peer.send(b"".join(answers))
+                if len(batch) > 1:
+                    self.brake.served(peer, began_ns)
                 if len(queue) < _QUEUE_COUNT_MAX:
                     peer.resume(_MANY_READS)
                 await peer.writable()

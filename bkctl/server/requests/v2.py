@@ -60,6 +60,7 @@ class Requests:
             peer.version2 = True
             size = stop - start
             if size >= _ADD_FRAME_BYTES_MIN and (first << 8 | buffer[start + 5]) in _ADD_KINDS:
+                peer.pace.adds = True
                 try:
                     return self._bookie.take_adds(peer, buffer, view, start, end)
                 except BookKeeperError as error:
@@ -135,6 +136,7 @@ class Requests:
             if taken > start:
                 return taken
         elif plain_add(buffer, start, stop) is not None:
+            peer.pace.adds = True
             try:
                 return self._bookie.take_adds(peer, buffer, view, start, end)
             except BookKeeperError:
@@ -156,6 +158,7 @@ class Requests:
 
     def _add(self, peer: Reader, request: v2.AddRequest) -> bool:
         ledger_id, entry_id = LAC_HEADER.unpack_from(request.body)
+        peer.pace.adds = True
         try:
             _check_version(request.version)
             if len(request.body) < HEADER_BYTES:

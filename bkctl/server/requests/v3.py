@@ -93,6 +93,7 @@ class RequestsV3:
         return True
 
     def _add(self, peer: Reader, request: pb.Request) -> bool:
+        peer.pace.adds = True
         add = request.addRequest
         body = add.body
         if len(body) < HEADER_BYTES:
