@@ -5,11 +5,15 @@ freed otherwise is still freed.
 """
 
 import gc
+from collections import deque
+from typing import Any
 
-MANY_OBJECTS = 10_000  # to search them takes a millisecond or two
+MANY_OBJECTS = 10_000  # to search them takes 1 to 4 ms
+_MANY_REFERENCES = 50_000  # the same for what they refer to: a few large dicts are as slow
 _NEW_OBJECTS = 700  # between two short searches, as Python has it
-_SHORT_SEARCHES = 10  # between two longer ones, and
-_LONGER_SEARCHES = 4  # so many of these between two of all objects: so they find 28,000 new ones
+_SHORT_SEARCHES = 4  # between two longer ones, and
+_LONGER_SEARCHES = 1  # so many of these between two of all objects: so they find about 8,000 new ones
+_CONTAINERS = frozenset((dict, list, set, tuple, deque))
 
 
 def search_new_objects_only() -> None:
@@ -22,5 +26,12 @@ def search_new_objects_only() -> None:
 
 
 def _searched(phase: str, found: dict[str, int]) -> None:
-    if phase == "stop" and found["generation"] == 2 and len(gc.get_objects(2)) >= MANY_OBJECTS:
-        gc.freeze()
+    if phase == "stop" and found["generation"] == 2:
+        stayed = gc.get_objects(2)
+        if len(stayed) >= MANY_OBJECTS or _references(stayed) >= _MANY_REFERENCES:
+            gc.freeze()
+
+
+def _references(objects: list[Any]) -> int:
+    """About so many. To list them would take as long as the search."""
+    return sum([len(each) for each in objects if type(each) in _CONTAINERS])

@@ -36,3 +36,14 @@ def test_a_search_passes_over_what_was_there_before_and_over_many_that_stayed(
     many: list[list[int]] = [[] for _ in range(1000)]
     gc.collect()
     assert _searched(many) == 0
+
+
+def test_a_search_passes_over_a_few_objects_that_refer_to_many() -> None:
+    old_objects.search_new_objects_only()
+    few: list[list[int]] = [[] for _ in range(10)]
+    gc.collect()
+    assert _searched(few) == 10
+    for each in few:
+        each.extend(range(6_000))
+    gc.collect()
+    assert _searched(few) == 0
