@@ -4,6 +4,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Coroutine
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -110,6 +111,30 @@ def test_answers_keep_the_order_of_the_adds() -> None:
         call(*arguments)
     calls.completed(["c"])
     assert said == [("thread", "a"), "no room", ("loop", "b"), ("thread", "c")]
+
+
+def test_thousands_of_fences_are_answered_in_many_turns_and_all_in_order() -> None:
+    queued: list[Any] = []
+    soon = lambda call, *arguments: queued.append((call, arguments))  # noqa: E731
+    turns: list[list[Any]] = []
+    bookie = SimpleNamespace(completed=lambda tokens: turns[-1].extend(tokens), answer_few_adds=list)
+    calls = JournalCalls(SimpleNamespace(call_soon_threadsafe=soon, call_soon=soon), lambda: bookie)
+    flood = [token for n in range(2_000) for token in (partial(print, n), ("add", n))]
+    adds = [("add", n) for n in range(2_000, 3_000)]
+    calls.completed(flood)
+    for token in adds:
+        calls.completed([token])
+    while queued:
+        turn, queued[:] = queued[:], []
+        turns.append([])
+        for call, arguments in turn:
+            call(*arguments)
+    assert [token for turn in turns for token in turn] == flood + adds
+    assert max(sum(map(callable, turn)) for turn in turns) == 16
+    assert turns[-1] == adds, "what has gathered behind them takes one turn"
+    bookie.answer_few_adds = lambda _tokens: None
+    calls.completed([("add", 3_000)])
+    assert not queued, "the thread answers again"
 
 
 def test_an_answer_never_leaves_within_another_one() -> None:
