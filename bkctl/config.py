@@ -149,7 +149,7 @@ class BookieSettings(SecuritySettings):
     and more where `nettyMaxFrameSizeBytes` is above 6 MiB.
     """
     read_cache_mib: int = _setting("dbStorage_readAheadCacheMaxSizeMb", 64, low=1)
-    """Entries that were read ahead, of all ledger directories together."""
+    """Entries that were read ahead, of all ledger directories together. A MiB holds 2,048 of them at most."""
     read_ahead_count: int = _setting("dbStorage_readAheadCacheBatchSize", 100, low=0)
     """Entries that are read ahead for a client that reads in order. 0: none."""
     throttle_ms_max: int = _setting("dbStorage_maxThrottleTimeMs", 10_000, low=0)

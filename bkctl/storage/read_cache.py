@@ -12,13 +12,18 @@ from collections.abc import Collection, Iterable, Mapping
 from bkctl.formats.index import LEDGER_KEY_BYTES, ledger_key
 
 SOON_COUNT = 32
+# The limit allows an entry for each so many bytes, however small they are. Each takes 140 bytes besides
+# its own, and to grow, drop or search a dict of 250,000 holds the event loop for 10 ms.
+_ENTRY_BYTES_MIN = 512
+_COUNT_MIN = 1024
 
 
 class ReadCache:
-    """Maps entry keys to entries; their bytes are limited. Any thread may call any method."""
+    """Maps entry keys to entries; their bytes and number are limited. Any thread may call any method."""
 
     def __init__(self, size_bytes_max: int) -> None:
         self._generation_bytes_max = size_bytes_max // 2
+        self._generation_count_max = max(self._generation_bytes_max // _ENTRY_BYTES_MIN, _COUNT_MIN)
         self._young: dict[bytes, bytes] = {}
         self._old: dict[bytes, bytes] = {}
         self._young_bytes = 0
@@ -75,7 +80,8 @@ class ReadCache:
     def _add(self, entries: Mapping[bytes, bytes], size_bytes: int, epoch: int) -> None:
         if epoch != self.epoch or size_bytes > self._generation_bytes_max:
             return
-        if self._young_bytes + size_bytes > self._generation_bytes_max:
+        many = len(self._young) >= self._generation_count_max
+        if many or self._young_bytes + size_bytes > self._generation_bytes_max:
             self._old, self._old_bytes = self._young, self._young_bytes
             self._young, self._young_bytes = {}, 0
         self._young.update(entries)

@@ -689,3 +689,10 @@ def test_replay_flushes_when_the_cache_is_full(storage: LedgerStorage, directory
     huge = JournalRecord(RecordKind.ENTRY, 1, 0, entry_of(1, 0, bytes(200 * KIB)), 0)
     with pytest.raises(BadInputError, match="dbStorage_writeCacheMaxSizeMb"):
         storage.replay([huge])
+
+
+def test_the_read_cache_holds_a_bounded_number_of_small_entries() -> None:
+    cache, keys = ReadCache(4 << 20), [n.to_bytes(16) for n in range(20_000)]
+    for key in keys:
+        cache.add({key: bytes(32)}, cache.epoch)
+    assert [key for key in keys if cache.get(key)] == keys[3 * 4_096 :]
