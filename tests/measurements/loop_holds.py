@@ -25,7 +25,7 @@ from bkctl.autorecovery.audit import Audit
 from bkctl.autorecovery.copy_look import CopyLook
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.config import BookieSettings, load_bookie_settings
-from bkctl.formats.entry import HEADER, LAC_HEADER, master_key
+from bkctl.formats.entry import HEADER, master_key
 from bkctl.metadata.store import MetadataStore
 from bkctl.old_objects import search_new_objects_only
 from bkctl.server.lifecycle import BookieServer
@@ -138,12 +138,6 @@ def steps(
             if ledger_id % 100 == 0:
                 await asyncio.sleep(0)
 
-    def fence(ledger_id: int) -> None:
-        bookie.fence(ledger_id, KEY, lambda: None)
-
-    def explicit_lac(ledger_id: int) -> None:
-        bookie.write_lac(ledger_id, 0, KEY, LAC_HEADER.pack(ledger_id, 0), lambda: None)
-
     def creation(ledger_id: int) -> None:
         server.storage.directory_for(ledger_id).create_ledger(ledger_id, KEY)
 
@@ -166,9 +160,9 @@ def steps(
         "metrics over HTTP": page("/metrics"),
         "a list of its ledgers, for `bkctl`": lambda: visitor.ask("ledgers", *places["admin"]),
         "a list of all ledgers over HTTP": page("/api/v1/ledger/list"),
-        "fences of 200,000 ledgers": lambda: each(range(FENCES), fence),
+        "fences of 200,000 ledgers": lambda: visitor.ask("fences", *places["bookie"], FENCES),
         "their flush": server.flush,
-        "an explicit LAC for each ledger": lambda: each(range(ledgers), explicit_lac),
+        "an explicit LAC for each ledger": lambda: visitor.ask("lacs", *places["bookie"], ledgers),
         "the flush of the LACs": server.flush,
         "30,000 long polls": polls,
         "news for each of them": lambda: visitor.ask("news", *polled),

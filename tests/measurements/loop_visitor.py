@@ -2,6 +2,8 @@
 
     http URL                       read the whole answer
     ledgers HOST PORT              list the bookie's ledgers at its admin service
+    fences HOST PORT COUNT         fence the first ledgers, a thousand at once
+    lacs HOST PORT COUNT           give them an explicit LAC in the same way
     polls HOST PORT FIRST COUNT    wait for news of these ledgers, one long poll each
     news HOST PORT FIRST COUNT     add an entry to each, a thousand at once, until every poll has its answer
 
@@ -14,17 +16,18 @@ import subprocess
 import sys
 import urllib.request
 from collections.abc import Callable
+from functools import partial
 
 from bkctl.admin.client import AdminClient
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
-from bkctl.formats.entry import HEADER, master_key
+from bkctl.formats.entry import HEADER, LAC_HEADER, master_key
 from bkctl.formats.frame import pack_frame
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.types import Address
 
 _POLLS_EACH = 5_000  # of a connection, which may have 6,144
-_ADDS_AT_ONCE = 1_000
+_AT_ONCE = 1_000
 _WAIT_MS = 3_600_000
 
 
@@ -85,17 +88,39 @@ def _poll(ledger_id: int) -> bytes:
 
 
 def _news(host: str, port: str, first: str, count: str) -> None:
-    end = int(first) + int(count)
-    with socket.create_connection((host, int(port))) as connection:
-        for begin in range(int(first), end, _ADDS_AT_ONCE):
-            some = range(begin, min(begin + _ADDS_AT_ONCE, end))
-            connection.sendall(b"".join(map(_add, some)))
-            _receive(connection, len(some) * v2.RESPONSE.size)
+    _ask_each(_add, host, port, count, first)
     while _polling:
         polling, polls = _polling.pop()
         with polling:
             for _ in range(polls):
                 _receive(polling, int.from_bytes(_receive(polling, 4)))
+
+
+def _ask_each(request: Callable[[int], bytes], host: str, port: str, count: str, first: str = "0") -> None:
+    """One request for each of these ledgers; all must succeed."""
+    end = int(first) + int(count)
+    with socket.create_connection((host, int(port))) as connection, connection.makefile("rb") as answers:
+        for begin in range(int(first), end, _AT_ONCE):
+            some = range(begin, min(begin + _AT_ONCE, end))
+            connection.sendall(b"".join(map(request, some)))
+            for _ in some:
+                answer = answers.read(int.from_bytes(answers.read(4)))
+                if request is _lac:
+                    assert v3.decode_response(answer).status == pb.EOK
+                else:
+                    assert v2.decode_response(answer).rc == 0
+
+
+def _fence(ledger_id: int) -> bytes:
+    return v2.ReadRequest(v2.FENCING, ledger_id, 0, master_key(b"")).encode()
+
+
+def _lac(ledger_id: int) -> bytes:
+    request = v3.new_request(pb.WRITE_LAC, ledger_id)
+    write = request.writeLacRequest
+    write.ledgerId, write.lac, write.masterKey = ledger_id, 0, master_key(b"")
+    write.body = LAC_HEADER.pack(ledger_id, 0)
+    return pack_frame(request.SerializeToString())
 
 
 def _add(ledger_id: int) -> bytes:
@@ -111,6 +136,8 @@ def _receive(connection: socket.socket, size_bytes: int) -> bytes:
 _QUESTIONS: dict[str, Callable[..., None]] = {
     "http": _http,
     "ledgers": _ledgers,
+    "fences": partial(_ask_each, _fence),
+    "lacs": partial(_ask_each, _lac),
     "polls": _polls,
     "news": _news,
 }
