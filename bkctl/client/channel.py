@@ -231,17 +231,17 @@ class BookieChannel:
             return None, await self.read_last(ledger_id)  # the bookie is too old for explicit LACs
         return cast(tuple[bytes | None, bytes | None], answer)
 
-    async def write_lac(self, ledger_id: int, lac: int, master_key: bytes, body: bytes) -> None:
+    def write_lac(self, ledger_id: int, lac: int, master_key: bytes, body: bytes) -> Awaitable[None]:
         """Store an explicit LAC; `body` is its LAC packet."""
-        await self._ask(Release.LACS, lambda machine: machine.write_lac(ledger_id, lac, master_key, body))
+        return self._ask(Release.LACS, lambda machine: machine.write_lac(ledger_id, lac, master_key, body))
 
-    async def long_poll(self, ledger_id: int, previous_lac: int, timeout_ms: int) -> LongPollAnswer:
+    def long_poll(self, ledger_id: int, previous_lac: int, timeout_ms: int) -> Awaitable[LongPollAnswer]:
         """Wait on the bookie, `timeout_ms` at most, until its LAC is beyond `previous_lac`."""
 
         def request(machine: "ClientConnectionV3") -> tuple[int, bytes]:
             return machine.long_poll(ledger_id, previous_lac, timeout_ms)
 
-        return cast(LongPollAnswer, await self._ask(Release.LACS, request, timeout_ms))
+        return self._ask(Release.LACS, request, timeout_ms)
 
     async def force_ledger(self, ledger_id: int) -> None:
         """Make all adds durable that the bookie has answered before."""
@@ -257,8 +257,8 @@ class BookieChannel:
         """Total and free bytes of the bookie's ledger directories."""
         return cast(tuple[int, int], await self._ask(Release.LACS, lambda machine: machine.bookie_info()))
 
-    async def _ask(self, release: Release, request: Request, waits_ms: int = 0) -> Any:
-        return await self._newer.ask(release, request, waits_ms + self._read_timeout_ms)
+    def _ask(self, release: Release, request: Request, waits_ms: int = 0) -> Awaitable[Any]:
+        return self._newer.ask(release, request, waits_ms + self._read_timeout_ms)
 
     async def close(self) -> None:
         """Close all connections. What is outstanding fails with ClientClosedError."""

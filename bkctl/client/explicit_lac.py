@@ -9,14 +9,16 @@ Source: upstream ExplicitLacUpdateFlow.
 import asyncio
 import logging
 from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
 
 from bkctl.client.pool import BookiePool
 from bkctl.client.tasks import SlowActions
-from bkctl.errors import BookKeeperError
+from bkctl.errors import BookKeeperError, ClientClosedError
 from bkctl.formats.entry import Digester
 from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.types import BookieId, BookieIndex, EntryId
+from bkctl.types import BookieIndex, EntryId, LedgerId
 
 log = logging.getLogger(__name__)
 
@@ -59,13 +61,17 @@ class ExplicitLac:
             self._send(lac, (RoundRobinSchedule.of(self._adds.metadata).asked_first(awaited),))
 
     def _send(self, lac: EntryId, indexes: Iterable[BookieIndex]) -> None:
-        packet = self._digester.pack_lac(self._adds.ledger_id, lac)
-        for index in indexes:
-            self._slow.start(self._tell(self._adds.ensemble[index], lac, packet))
-
-    async def _tell(self, bookie_id: BookieId, lac: EntryId, packet: bytes) -> None:
         ledger_id = self._adds.ledger_id
-        try:
-            await self._pool.channel(bookie_id).write_lac(ledger_id, lac, self._digester.master_key, packet)
-        except BookKeeperError as error:  # readers learn it later
-            log.info("ledger %d: explicit LAC %d: %s", ledger_id, lac, error)
+        packet = self._digester.pack_lac(ledger_id, lac)
+        for index in indexes:
+            with suppress(ClientClosedError):
+                channel = self._pool.channel(self._adds.ensemble[index])
+                told = self._slow.start(channel.write_lac(ledger_id, lac, self._digester.master_key, packet))
+                told.add_done_callback(partial(_note_failure, ledger_id, lac))
+
+
+def _note_failure(ledger_id: LedgerId, lac: EntryId, told: asyncio.Future[None]) -> None:
+    try:
+        told.cancelled() or told.result()
+    except BookKeeperError as error:  # readers learn it later
+        log.info("ledger %d: explicit LAC %d: %s", ledger_id, lac, error)

@@ -125,8 +125,8 @@ class Link(asyncio.Protocol, Generic[M]):
         if self._timer is None:
             self._timer = self._loop.call_later(min(timeout_ms, TIMER_MS_MAX) / 1000, self._expire)
 
-    async def answer(self, request_id: int, frames: bytes, timeout_ms: int) -> Any:
-        """Send a request and wait for its answer.
+    def answer(self, request_id: int, frames: bytes, timeout_ms: int) -> asyncio.Future[Any]:
+        """Send a request. The future gives its answer.
 
         Raises:
             BookKeeperError: the bookie's answer; RequestTimeoutError; BookieHandleNotAvailableError
@@ -134,14 +134,12 @@ class Link(asyncio.Protocol, Generic[M]):
         """
         future: asyncio.Future[Any] = self._loop.create_future()
         self.ask(request_id, frames, timeout_ms, partial(_settle, future))
-        try:
-            value = await future
-        finally:
-            if self._waiting.pop(request_id, None) is not None:  # cancelled
-                self.machine.forget(request_id)
-        if isinstance(value, BookKeeperError):
-            raise value
-        return value
+        future.add_done_callback(partial(self._forget, request_id))
+        return future
+
+    def _forget(self, request_id: int, _future: asyncio.Future[Any]) -> None:
+        if self._waiting.pop(request_id, None) is not None:  # cancelled
+            self.machine.forget(request_id)
 
     async def close(self, error: BookKeeperError) -> None:
         """Close the connection. All that is outstanding fails with `error`."""
@@ -258,5 +256,9 @@ class Link(asyncio.Protocol, Generic[M]):
 
 
 def _settle(future: asyncio.Future[Any], value: Any) -> None:
-    if not future.done():  # its waiter may have been cancelled
+    if future.done():  # its waiter was cancelled
+        return
+    if isinstance(value, BookKeeperError):
+        future.set_exception(value)
+    else:
         future.set_result(value)

@@ -23,7 +23,7 @@ each release.
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from enum import IntEnum
 from typing import Any
 
@@ -99,12 +99,19 @@ class NewerRequests:
         """Whether to send such requests: the bookie may know them, and no first one is under way."""
         return not (self.too_old_for(release) or release in self._unanswered or release in self._trials)
 
-    async def ask(self, release: Release, request: Request, timeout_ms: int) -> Any:
-        """The answer to a request that came with `release`.
+    def ask(self, release: Release, request: Request, timeout_ms: int) -> Awaitable[Any]:
+        """The answer to a request that came with `release`. After the first one it needs no task.
 
         Raises:
             BookKeeperError: see Link.answer; BookieHandleNotAvailableError also when the bookie is older.
         """
+        link = self._links.get(release)
+        if link is not None and link.heard and not self.too_old_for(release):
+            return link.answer(*request(link.machine), timeout_ms)
+        return self._ask_unknown(release, request, timeout_ms)
+
+    async def _ask_unknown(self, release: Release, request: Request, timeout_ms: int) -> Any:
+        """As `ask`, of a bookie that may be too old."""
         if trial := self._trials.get(release):
             await asyncio.wait([trial])
         self._require(release)

@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar
 
 from bkctl.client.bookies import BookieChooser
+from bkctl.client.long_poll import LongPoll
 from bkctl.client.pool import BookiePool
 from bkctl.client.segment_reads import SegmentReads
 from bkctl.client.settings import ClientSettings
@@ -28,9 +29,9 @@ from bkctl.errors import (
     RequestTimeoutError,
     UnauthorizedAccessError,
 )
-from bkctl.formats.entry import Digester, read_header
+from bkctl.formats.entry import Digester
 from bkctl.metadata.ledgers import LedgerManager
-from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage, TailPoll, lac_of_answer
+from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage, lac_of_answer
 from bkctl.quorum.reads import Entry, SegmentRead, entry_ids_between, moved
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import (
@@ -46,16 +47,12 @@ from bkctl.types import (
 FIRST_ENTRY_ID = EntryId(0)
 FIRST_BATCH_ENTRIES = 16  # before anything is known of the entries' size
 POLL_TIMEOUT_MS = 2_000  # of one long poll while following a ledger
-_OTHERS_AFTER_MS = 20  # in a long poll
 _TAIL_FAILURES_MAX = 5
 _TAIL_RETRY_MS = 1_000
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-
-
-_News = tuple[BookieIndex, EntryId | BookKeeperError, Entry | None]
 
 
 class PollResult(NamedTuple):
@@ -352,75 +349,31 @@ class LedgerReader:
             return PollResult(self._lac, (await self.read(entry_id, entry_id))[0])
         if self.closed or self.deleted:
             return PollResult(self._lac, None)
-        entry = await self._poll_bookies(entry_id, timeout_ms)
-        return PollResult(self._lac, entry)
-
-    async def _poll_bookies(self, entry_id: EntryId, timeout_ms: int) -> Entry | None:
-        """See `poll`. Whoever waits for news wants them at once: nothing here waits for what is cancelled."""
-        ensemble, poll = self.metadata.last_segment.ensemble, TailPoll(self._schedule, EntryId(entry_id - 1))
-        first = self._schedule.asked_first(entry_id)
-        others = [index for index in range(len(ensemble)) if index != first]
-        # The others are asked if it has no news soon; at once if it may never hear of any.
-        wait_s: float | None = _OTHERS_AFTER_MS * (self._schedule.write_quorum_size > 1) / 1000
-        change: asyncio.Future[_News] = asyncio.get_running_loop().create_future()
-        self._changes.add(change)
-        asked: set[asyncio.Future[_News]] = {self._ask_for_news(ensemble, first, entry_id, timeout_ms)}
-        over = False
+        ensemble = self.metadata.last_segment.ensemble
+        poll = LongPoll(
+            self._pool, self._digester, self._schedule, ensemble, self.ledger_id, entry_id, timeout_ms
+        )
+        self._changes.add(poll.over)
         try:
-            while asked and not over:
-                done, waiting = await asyncio.wait(
-                    {*asked, change}, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED
-                )
-                if change in done:
-                    return None
-                asked = waiting - {change}
-                for index, lac, entry in [task.result() for task in done]:
-                    if isinstance(lac, BookKeeperError):
-                        over |= poll.failed(index, lac)
-                    else:
-                        over |= poll.answered(index, lac)
-                        self._advance(lac)
-                    if entry is not None and self._lac >= entry_id:
-                        return entry
-                if not over:
-                    asked |= {self._ask_for_news(ensemble, i, entry_id, timeout_ms) for i in others}
-                    others, wait_s = [], None
+            await poll.over
         finally:
-            self._changes.discard(change)
-            for task in asked:
-                task.cancel()
+            self._changes.discard(poll.over)
+            poll.stop()
+        self._advance(poll.lac)
         if poll.error is not None:
             raise _read_failure(self.ledger_id, poll.error)
-        return None
-
-    def _ask_for_news(self, ensemble: Sequence[BookieId], *question: int) -> "asyncio.Task[_News]":
-        return asyncio.create_task(self._news(ensemble, *question))
-
-    async def _news(self, ensemble: Sequence[BookieId], index: int, entry_id: int, timeout_ms: int) -> _News:
-        """What the bookie knows of the LAC once it is news, and `entry_id` if it has that."""
-        bookie_id, entry = ensemble[index], None
-        try:
-            answer = await self._pool.channel(bookie_id).long_poll(self.ledger_id, entry_id - 1, timeout_ms)
-            if answer.body:
-                payload = self._digester.open_entry(answer.body, self.ledger_id, entry_id)
-                header = read_header(answer.body)
-                entry = Entry(EntryId(entry_id), payload, EntryId(header.lac), header.length)
-        except BookKeeperError as error:
-            log.info("ledger %d: long poll of bookie %s: %s", self.ledger_id, bookie_id, error)
-            return BookieIndex(index), error, None
-        lac = INVALID_ENTRY_ID if answer.max_lac is None else EntryId(answer.max_lac)
-        return BookieIndex(index), lac, entry
+        return PollResult(self._lac, poll.entry if entry_id <= self._lac else None)
 
     async def tail(self, first: EntryId = FIRST_ENTRY_ID) -> AsyncGenerator[Entry, None]:
         """Entries from `first` on, as they are confirmed, until the ledger is closed or deleted."""
         await self.follow()
         next_id, failures = first, 0
         while not self.deleted:
-            async with aclosing(self.entries(next_id)) as entries:
-                async for entry in entries:
-                    yield entry
-                    next_id = EntryId(entry.entry_id + 1)
             if next_id <= self._lac:
+                async with aclosing(self.entries(next_id)) as entries:
+                    async for entry in entries:
+                        yield entry
+                        next_id = EntryId(entry.entry_id + 1)
                 continue
             if self.closed:
                 return

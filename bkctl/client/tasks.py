@@ -8,7 +8,7 @@ Source: upstream MetadataUpdateLoop, ZooKeeperClient.
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Protocol
 
@@ -26,7 +26,7 @@ DISPENSABLE_MS = 1_000
 log = logging.getLogger(__name__)
 
 
-async def cancel(tasks: Iterable["asyncio.Task[Any]"]) -> None:
+async def cancel(tasks: Iterable["asyncio.Future[Any]"]) -> None:
     """End tasks, and wait until they have ended."""
     tasks = list(tasks)
     for task in tasks:
@@ -70,7 +70,7 @@ class SlowActions:
         self._chooser = chooser
         self._perform = perform
         self._patience_ms = patience_ms
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Future[None]] = set()
 
     def write_metadata(self, action: WriteMetadata) -> None:
         self.start(self._write(action))
@@ -82,11 +82,14 @@ class SlowActions:
         """End what is still running."""
         await cancel(self._tasks)
 
-    def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        """Run in the background, until it ends or `cancel`."""
-        task = asyncio.create_task(coroutine, name=f"ledger {self._ledger_id}")
+    def start(self, work: Awaitable[None]) -> asyncio.Future[None]:
+        """Let it go on in the background, until it ends or `cancel`."""
+        task = asyncio.ensure_future(work)
+        if isinstance(task, asyncio.Task):
+            task.set_name(f"ledger {self._ledger_id}")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     async def _choose(self, action: ChooseReplacements) -> None:
         machine = self._machine

@@ -332,6 +332,23 @@ def test_the_other_v3_requests_give_their_values(run: Run) -> None:
     run(body)
 
 
+def test_a_poll_on_an_open_connection_needs_no_task_and_is_forgotten_when_cancelled(run: Run) -> None:
+    async def body() -> None:
+        async with serving() as (bookie, pool):
+            channel = pool.channel(B1)
+            await channel.long_poll(1, 3, 100)
+            (link,) = channel._newer.links()
+            bookie.answer = silence
+            asked = asyncio.ensure_future(channel.long_poll(1, 3, PATIENT_MS))
+            assert not isinstance(asked, asyncio.Task)
+            assert (len(link._waiting), len(link.machine._pending)) == (1, 1)
+            asked.cancel()
+            await asyncio.sleep(0)
+            assert (len(link._waiting), len(link.machine._pending)) == (0, 0)
+
+    run(body)
+
+
 def test_errors_of_v3_requests_are_raised(run: Run) -> None:
     async def body() -> None:
         async with serving() as (bookie, pool):

@@ -265,6 +265,33 @@ async def test_a_poll_asks_one_bookie_and_the_others_only_if_that_is_silent(
         assert len(asked) > 2
 
 
+async def test_a_poll_gives_no_entry_that_its_bookie_does_not_know_as_confirmed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    cluster, long_poll = FakeCluster(3), FakeChannel.long_poll
+
+    async def too_early(channel: FakeChannel, *arguments: int) -> Any:
+        return (await long_poll(channel, *arguments))._replace(max_lac=-1)
+
+    async with cluster.client() as client, await client.create_ledger() as ledger:
+        reader = await client.open_ledger_no_recovery(ledger.ledger_id)
+        for payload in payloads(2):
+            await ledger.append(payload)
+        monkeypatch.setattr(FakeChannel, "long_poll", too_early)
+        assert await reader.poll(EntryId(0), 60_000) == (-1, None)
+
+
+async def test_a_defect_in_a_poll_reaches_its_caller(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def broken(*_: object) -> None:
+        raise ZeroDivisionError
+
+    monkeypatch.setattr(FakeChannel, "long_poll", broken)
+    async with FakeCluster(3).client() as client, await client.create_ledger() as ledger:
+        reader = await client.open_ledger_no_recovery(ledger.ledger_id)
+        with pytest.raises(ZeroDivisionError):
+            await reader.poll(EntryId(0), 60_000)
+
+
 async def test_tail_follows_a_ledger_to_its_end() -> None:
     """Over an ensemble change, to the close by its writer."""
     cluster = FakeCluster(4)
