@@ -10,6 +10,10 @@ CPU for a record written is far above 2 µs, it had no time for that, and the ra
 Under load Java's writer gathers records for 2 ms, up to 64 KiB. For the delay it sends each record at once,
 with a commit behind it. Python looks for garbage as in bkctl's commands.
 
+Each turn also measures what the bookies allow any library. For the rate, a ledger gets entries that were
+packed before, as many bytes at a time as the records have. For the delay it gets one record, which is then
+read: no library does with less than an add and one more round trip.
+
 `many` makes streams, lists them, and opens writers in one process. The store is ZooKeeper.
 """
 
@@ -30,8 +34,11 @@ from typing import Any
 import psutil
 import uvloop
 
+from bkctl.client.bookkeeper import BookKeeper
+from bkctl.formats.log_record import RECORD_HEADER_BYTES
 from bkctl.metadata.api import CreateOp
 from bkctl.streams import LogNamespace, WriterOptions
+from bkctl.types import DigestType
 from tests.integration.bookies import bkctl, bookies
 from tests.interop.apache import JavaDriver, resolve_streams
 from tests.measurements.churn import cpu_s
@@ -144,6 +151,36 @@ class Ours:
         return found
 
 
+async def allowed(client: BookKeeper, options: argparse.Namespace) -> tuple[float, float]:
+    """The records/s and the median delay in ms that the bookies allow."""
+    record_bytes, rates, delays = options.size + RECORD_HEADER_BYTES, [], []
+    shape = {
+        "ensemble_size": 3,
+        "write_quorum_size": 3,
+        "ack_quorum_size": 2,
+        "digest_type": DigestType.CRC32,
+    }
+    async with await client.create_ledger(**shape) as ledger:
+
+        async def add(entry: bytes, count: int) -> None:
+            for _ in range(count):
+                await ledger.append(entry)
+
+        for at_once in (n * max(1, options.outstanding // 1_000) for n in (1, 2)):
+            entry, began = bytes(options.outstanding // at_once * record_bytes), time.perf_counter()
+            await asyncio.gather(
+                *(add(entry, options.records // options.outstanding) for _ in range(at_once))
+            )
+            rates.append(options.records / (time.perf_counter() - began))
+        async with await client.open_ledger_no_recovery(ledger.ledger_id) as reader:
+            for _ in range(options.delays):
+                began = time.perf_counter()
+                entry_id = await ledger.append(bytes(record_bytes))
+                await reader.read_unconfirmed(entry_id, entry_id)
+                delays.append((time.perf_counter() - began) * 1000)
+    return max(rates), statistics.median(delays)
+
+
 async def turn(contender: Java | Ours, number: int, options: argparse.Namespace) -> dict[str, float]:
     """What one library does in one turn."""
     stream, found = f"{contender.name}-{number}", dict[str, float]()
@@ -164,6 +201,7 @@ async def turn(contender: Java | Ours, number: int, options: argparse.Namespace)
 
 
 async def beside(uri: str, driver: JavaDriver, options: argparse.Namespace) -> None:
+    bounds: list[tuple[float, float]] = []
     async with await LogNamespace.open(uri) as logs:
         java, ours = Java(driver, uri), Ours(logs)
         turns: dict[str, list[dict[str, float]]] = {java.name: [], ours.name: []}
@@ -172,10 +210,13 @@ async def beside(uri: str, driver: JavaDriver, options: argparse.Namespace) -> N
         for number in range(options.runs + 1):
             for contender in (java, ours) if number % 2 else (ours, java):
                 turns[contender.name].append(await turn(contender, number, options if number else warming_up))
+            bounds.append(await allowed(logs.client, options))
     print("| | bkctl | Java | bkctl : Java |\n| --- | ---: | ---: | ---: |")
     for what in turns[ours.name][0]:
         medians = [statistics.median(t[what] for t in turns[who][1:]) for who in (ours.name, java.name)]
         print(f"| {what} | {medians[0]:,.4g} | {medians[1]:,.4g} | {medians[0] / medians[1]:.2f} |")
+    rate, delay_ms = map(statistics.median, zip(*bounds[1:], strict=True))
+    print(f"\nThe bookies allow {rate:,.0f} records/s, and a delay of {delay_ms:.2f} ms.")
 
 
 # -- many streams -----------------------------------------------------------------------------------
