@@ -277,7 +277,7 @@ def pack_records(entries: Iterable[bytes]) -> bytes:
     return b"".join([part for entry in entries for part in (size(len(entry)), entry)])
 
 
-def unpack_records(records: bytes) -> list[bytes]:
+def unpack_records(records: bytes | memoryview) -> list[bytes]:
     """The entries.
 
     Raises:
@@ -287,7 +287,7 @@ def unpack_records(records: bytes) -> list[bytes]:
     return _one_by_one(records) if alike is None else alike
 
 
-def _alike(records: bytes) -> list[bytes] | None:
+def _alike(records: bytes | memoryview) -> list[bytes] | None:
     """The entries if all have one size, else None. It is faster than cutting them one by one."""
     record_bytes = LENGTH_BYTES + int.from_bytes(records[:LENGTH_BYTES])
     if record_bytes > len(records) or len(records) % record_bytes:
@@ -297,7 +297,7 @@ def _alike(records: bytes) -> list[bytes] | None:
     return list(entries) if sizes.count(sizes[0]) == len(sizes) else None
 
 
-def _one_by_one(records: bytes) -> list[bytes]:
+def _one_by_one(records: bytes | memoryview) -> list[bytes]:
     entries, offset = [], 0
     while offset < len(records):
         body = offset + LENGTH_BYTES
@@ -305,7 +305,7 @@ def _one_by_one(records: bytes) -> list[bytes]:
         if body > len(records) or not 0 <= size <= len(records) - body:
             raise CorruptDataError(f"records: entry of {size} bytes at {body} of {len(records)}")
         offset = body + size
-        entries.append(records[body:offset])
+        entries.append(bytes(records[body:offset]))
     return entries
 
 

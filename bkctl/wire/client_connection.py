@@ -21,14 +21,14 @@ from bkctl.errors import BookKeeperError, ReadError, WriteError
 from bkctl.formats.frame import FRAME_BYTES_MAX, LENGTH_BYTES, V3_FIRST_BYTE, FrameCutter
 from bkctl.formats.request_v2 import (
     ADD_ENTRY,
+    BATCH_READ_ENTRY,
+    BATCH_READ_RESPONSE,
     HIGH_PRIORITY,
     READ_ENTRY,
     READ_HEADER,
     READ_REQUEST,
     RESPONSE,
     BatchReadRequest,
-    BatchReadResponse,
-    Response,
     decode_response,
     unpack_header,
     unpack_records,
@@ -236,8 +236,11 @@ class ClientConnectionV2:
             events.append(AddRefused(ledger_id, entry_id, error))
         elif opcode == ADD_ENTRY:
             events.append(AddsStored(ledger_id, entry_id, entry_id))
+        elif opcode == BATCH_READ_ENTRY and end - start >= BATCH_READ_RESPONSE.size:
+            self._take_batch(events, memoryview(buffer)[start:end])  # it may have megabytes
         else:
-            self._take_other(events, decode_response(buffer[start + LENGTH_BYTES : end]))
+            decode_response(buffer[start + LENGTH_BYTES : end])  # raises, unless it is AUTH
+            self.ignored_count += 1
 
     def _take_read(self, events: list[Event], ids: tuple[int, int], value: bytes | BookKeeperError) -> None:
         waiters = self._reads.get(ids)
@@ -258,18 +261,18 @@ class ClientConnectionV2:
             del self._pending[pending.request_id]
             events.append(Answer(pending.request_id, pending.results))
 
-    def _take_other(self, events: list[Event], response: Response) -> None:
-        if not isinstance(response, BatchReadResponse) or response.request_id not in self._pending:
+    def _take_batch(self, events: list[Event], frame: memoryview) -> None:
+        _, _, rc, ledger_id, entry_id, request_id = BATCH_READ_RESPONSE.unpack_from(frame)
+        if request_id not in self._pending:
             self.ignored_count += 1
             return
-        del self._pending[response.request_id]
-        value: list[bytes] | BookKeeperError = unpack_records(response.records)
-        ledger_id, entry_id = response.ledger_id, response.entry_id
-        if response.rc:
-            value = self._error(response.rc, ReadError, "read", ledger_id, entry_id)
+        del self._pending[request_id]
+        value: list[bytes] | BookKeeperError = unpack_records(frame[BATCH_READ_RESPONSE.size :])
+        if rc:
+            value = self._error(rc, ReadError, "read", ledger_id, entry_id)
         elif not value:
             value = ReadError(f"{self._where(ledger_id, entry_id)}: batch read without an entry")
-        events.append(Answer(response.request_id, value))
+        events.append(Answer(request_id, value))
 
     def _error(
         self, rc: int, default: type[BookKeeperError], right: str, ledger_id: int, entry_id: int
