@@ -42,7 +42,7 @@ from bkctl.formats.log_segment import LogSegment
 from bkctl.streams.intake import Intake
 
 FULL_BYTES = 128 * 1024  # of records: they are sent at once, and bookies store them while others come
-ENTRY_BYTES = 160 * 1024  # no further record joins an entry that would be larger
+ENTRY_BYTES = 320 * 1024  # no further record joins an entry that would be larger
 ENTRIES_ON_THEIR_WAY = 64  # more wait, and share entries
 
 
@@ -182,12 +182,17 @@ class Writing:
     @property
     def full(self) -> bool:
         """Whether to send an entry at once."""
-        return self.intake.waiting_bytes - self._sent_bytes >= FULL_BYTES
+        return self.intake.waiting_bytes - self._sent_bytes >= self._full_bytes
+
+    @property
+    def _full_bytes(self) -> int:
+        """Bookies that have work need no haste, and larger entries cost everybody less."""
+        return 2 * FULL_BYTES if self._sent else FULL_BYTES
 
     def open_intake(self, waiting_bytes_max: int) -> None:
         """It takes records until they fill an entry, or there is no more room."""
         intake = self.intake
-        intake.waiting_bytes_max = min(waiting_bytes_max, intake.waiting_bytes + FULL_BYTES)
+        intake.waiting_bytes_max = min(waiting_bytes_max, intake.waiting_bytes + self._full_bytes)
 
     def next(self, now_ms: int, *, may_roll: bool = True) -> Next:
         """`may_roll`: the metadata store is there. Without it the segment just goes on."""

@@ -100,9 +100,9 @@ def test_bookies_get_a_full_entry_while_records_are_still_appended(monkeypatch: 
         async with await logs.writer("s") as writer:
             await writer.write(b"the segment begins")
             one_by_one = [writer.append(bytes(100)) for _ in range(1000)]
-            assert sent == [2, 3, 4]
+            assert sent == [2, 3], "the first has 32 KiB; while it is on its way, the next ones have 64"
             together = [writer.append_many([bytes(100)] * 100) for _ in range(10)]
-            assert sent == [2, 3, 4, 5, 6, 7, 8]
+            assert sent == [2, 3, 4, 5]
             positions = await asyncio.gather(*one_by_one)
             assert positions == sorted(positions)
             assert min(await asyncio.gather(*together))[0] > positions[-1]
@@ -153,7 +153,7 @@ def test_records_that_belong_together_share_a_set(codec: Codec) -> None:
 
 def test_a_record_of_any_allowed_size_is_stored() -> None:
     async def program(logs: LogNamespace) -> None:
-        sizes = [5, PAYLOAD_BYTES_MAX, 0, 200_000, PAYLOAD_BYTES_MAX, 1]
+        sizes = [5, PAYLOAD_BYTES_MAX, 0, writing.ENTRY_BYTES, PAYLOAD_BYTES_MAX, 1]
         async with await logs.writer("s") as writer:
             first, last = await writer.append_many([bytes(size) for size in sizes])
             assert (first, last) == (Dlsn(1, 0, 0), Dlsn(1, 5, 0))
