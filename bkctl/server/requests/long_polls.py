@@ -14,7 +14,7 @@ from bkctl.server.long_poll import LacWaiters, Waiter
 from bkctl.server.requests.reads import Reader
 
 _WAIT_MS_MAX = 3_600_000
-_ANSWERED_AT_ONCE = 8  # each may have to read from disk
+_ANSWERED_AT_ONCE = 4  # each may have to read from disk
 
 Answer = Callable[[Reader, pb.Request, bool], None]
 """Begins the answer to a poll. True: the LAC advanced."""
