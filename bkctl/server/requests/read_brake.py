@@ -26,7 +26,7 @@ _EASING_NS = 5_000_000_000  # without a shortage, the readers' share grows from 
 _OWN_SHARE = 0.01  # of the time: each reader may have so much, whatever others take
 _REST_NS_MIN = 2_000_000  # shorter ones add up first: a timer is no finer than 1 ms
 _REST_NS_MAX = 50_000_000  # a fence on that connection waits so long; and a slow disk is no busy processor
-_ASKED_BYTES_MAX = 24 << 10  # about 1,000 reads: rests delay the last one by 1.6 s at most
+_ASKED_BYTES_MAX = 24 << 10  # about 1,000 reads: with small entries, rests delay the last by 1.6 s at most
 _RESTS = "adds go first"  # why a peer is paused
 
 
