@@ -29,7 +29,10 @@ class Streams:
         self.namespace(self.uri)
 
     def namespace(self, name: str, **settings: str) -> None:
-        self.java.call("namespace", name=name, uri=self.uri, settings=settings)
+        """With one thread. With more, a reader may take the end of one segment for that of the next, too, and
+        fail with ReadCancelledException (upstream ReadAheadEntryReader.onFailure).
+        """
+        self.java.call("namespace", name=name, uri=self.uri, settings={"numWorkerThreads": "1", **settings})
 
     def writer(self, stream: str, namespace: str | None = None) -> None:
         self.java.call("writer", name=stream, namespace=namespace or self.uri, stream=stream)
@@ -131,7 +134,7 @@ async def test_each_continues_what_the_other_one_began(streams: Streams) -> None
         streams.write(name, (5, "java 5"))
         wanted = ["java 1", "ours 2", "java 3", "ours 4", "java 5"]
         assert [(await anext(following)).payload.decode() for _ in wanted] == wanted
-        assert [row[3] for row in streams.java.call("read", name="tail", count=5)] == wanted
+        assert [row[-1] for row in streams.java.call("read", name="tail", count=5)] == wanted
         streams.java.call("close", name=name)
         assert [row[2] for row in await read(logs, name)] == [0, 1, 2, 3, 4]
 
@@ -164,7 +167,7 @@ async def test_a_segment_that_was_left_empty_hides_nothing(streams: Streams) -> 
     async with await streams.ours() as logs:
         async with await logs.writer(name) as writer:
             await writer.write(b"0", 1)
-        assert [row[3] for row in streams.read(name, 1)] == ["0"]
+        assert [row[-1] for row in streams.read(name, 1)] == ["0"]
         left = await logs.writer(name)
         await left._ledgers.begin(2, 1)  # it dies before its first record
         await left.abandon()
@@ -172,7 +175,7 @@ async def test_a_segment_that_was_left_empty_hides_nothing(streams: Streams) -> 
             async with await logs.writer(name) as writer:
                 await writer.write(b"%d" % n, n + 1)
         found = streams.java.call("read", name=name, count=30)
-        assert [row[3] for row in found] == [str(n) for n in range(1, 31)]
+        assert [row[-1] for row in found] == [str(n) for n in range(1, 31)]
 
 
 async def test_truncations_and_positions_of_subscribers_are_shared(streams: Streams) -> None:
@@ -183,7 +186,7 @@ async def test_truncations_and_positions_of_subscribers_are_shared(streams: Stre
                 await writer.write(b"%d" % n, n)
                 await writer.write(b"%d" % n, n)
         await logs.truncate(name, Dlsn(2, 1, 0))  # Java's readers begin with whole entries
-        assert [row[3] for row in streams.read(name, 5)] == ["1", "2", "2", "3", "3"]
+        assert [row[-1] for row in streams.read(name, 5)] == ["1", "2", "2", "3", "3"]
         streams.writer(name)
         streams.java.call("truncate", name=name, dlsn="3,1,0")
         streams.java.call("close", name=name)
