@@ -10,6 +10,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.errors import (
     BookieHandleNotAvailableError,
     BookKeeperError,
+    ClientClosedError,
     LedgerFencedError,
     NoSuchEntryError,
     NoSuchLedgerError,
@@ -243,15 +244,18 @@ class FakePool:
     def __init__(self, bookies: dict[BookieId, FakeBookie]) -> None:
         self._bookies = bookies
         self._channels: dict[tuple[BookieId, bool, bool], FakeChannel] = {}
+        self._closed = False
 
     def channel(self, bookie_id: BookieId, *, recovery: bool = False, copies: bool = False) -> FakeChannel:
+        if self._closed:
+            raise ClientClosedError(f"bookie {bookie_id}: the client is closed")
         key = bookie_id, recovery, copies
         if key not in self._channels:
             self._channels[key] = FakeChannel(bookie_id, self._bookies[bookie_id])
         return self._channels[key]
 
     async def close(self) -> None:
-        return
+        self._closed = True
 
 
 class FakeCluster:

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from bkctl.errors import BookKeeperError
 from bkctl.types import BookieId, EntryId, LedgerMetadata, Segment
 from tests.unit.client.fake_cluster import FakeCluster
 
@@ -37,3 +38,24 @@ async def test_a_writer_tells_the_bookie_where_readers_wait() -> None:
             await asyncio.sleep(0)
         # The add of entry 1 told them of entry 0.
         assert [bool(bookie.explicit_lacs) for bookie in bookies] == [False, True, False]
+
+
+async def test_a_poll_after_the_connections_were_closed_fails_at_once() -> None:
+    cluster = FakeCluster(3)
+    async with cluster.client() as client:
+        ledger = await client.create_ledger()
+        reader = await client.open_ledger_no_recovery(ledger.ledger_id)
+        await client.pool.close()
+        with pytest.raises(BookKeeperError, match="the client is closed"):
+            await reader.poll(EntryId(0), 60_000)
+
+
+async def test_a_writer_tells_nobody_after_the_connections_were_closed() -> None:
+    cluster = FakeCluster(3)
+    async with cluster.client() as client:
+        ledger = await client.create_ledger()
+        await ledger.append(b"entry")
+        await client.pool.close()
+        ledger.tell_readers()
+        await asyncio.sleep(1)
+        assert not any(bookie.explicit_lacs for bookie in cluster.bookies.values())
