@@ -137,6 +137,7 @@ class Connection(asyncio.BufferedProtocol):
             self.account.moved(nbytes)
             return
         view, begun = self._memory.view, len(self._own)
+        self.pace.row_came(nbytes, self._memory.held_bytes > self._memory.plenty_bytes)
         if self._skipped_bytes:
             self._skip(nbytes)
             return
@@ -386,7 +387,7 @@ class Connection(asyncio.BufferedProtocol):
         self._taking, before = True, start
         self._wanted_bytes = LENGTH_BYTES
         length_max = self._frame_bytes_max - LENGTH_BYTES
-        left, self.pace.asked_bytes = _TAKEN_AT_ONCE, end - start
+        left = _TAKEN_AT_ONCE
         try:
             while end - start >= LENGTH_BYTES and not (
                 self._pauses or self._unsent is not None or self.closed

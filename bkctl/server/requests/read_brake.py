@@ -7,7 +7,9 @@ Laws:
 
 - Nobody rests while no adds come, or while the event loop gets a processor when it wants one.
 - A connection that has brought an add never rests: its next add would wait behind its reads.
-- Nor does one with a long row of requests: the last of them would time out.
+- Rests delay no request by a second, however large the answers before it are. A *row* is what one read of the
+  socket brings. A request waits for the rests of its own row, and for those of the row before.
+- A row that is long, or may be cut short, costs no rest: many more may wait behind it.
 - A single read costs no rest: who waits for each answer takes little.
 - The newest entries, those of the active write cache, cost no rest. So a reader keeps up with a writer.
 - Readers are served for at least `share` of the time, all of them together.
@@ -26,7 +28,8 @@ _EASING_NS = 5_000_000_000  # without a shortage, the readers' share grows from 
 _OWN_SHARE = 0.01  # of the time: each reader may have so much, whatever others take
 _REST_NS_MIN = 2_000_000  # shorter ones add up first: a timer is no finer than 1 ms
 _REST_NS_MAX = 50_000_000  # a fence on that connection waits so long; and a slow disk is no busy processor
-_ASKED_BYTES_MAX = 24 << 10  # about 1,000 reads: with small entries, rests delay the last by 1.6 s at most
+_ROW_RESTS_NS_MAX = 400_000_000  # Java's client asks another bookie after 2 s, and gives up after 5
+_ROW_BYTES_MAX = 24 << 10  # about 1,000 reads
 _RESTS = "adds go first"  # why a peer is paused
 
 
@@ -35,9 +38,12 @@ class Pace:
     """What the brake knows of one connection."""
 
     adds: bool = False  # True for good once it has brought one
-    asked_bytes: int = 0  # of the requests that waited when the bookie last turned to it
+    rests_left_ns: float = 0  # for the last row
     resting: bool = False
     served_ns: int = 0  # when it was last served
+
+    def row_came(self, size_bytes: int, may_be_cut: bool) -> None:
+        self.rests_left_ns = 0 if may_be_cut or size_bytes > _ROW_BYTES_MAX else _ROW_RESTS_NS_MAX
 
 
 class Braked(Protocol):
@@ -69,7 +75,7 @@ class ReadBrake:
     def served(self, peer: Braked, since_ns: int) -> None:
         """The bookie has worked on old entries for `peer` from `since_ns` until now."""
         pace = peer.pace
-        if pace.adds or pace.asked_bytes > _ASKED_BYTES_MAX or self._share_min == 1:
+        if pace.adds or pace.rests_left_ns <= 0 or self._share_min == 1:
             return
         now_ns = self._statistics.now_ns()
         if now_ns - self._seen[0] >= _LOOK_NS:
@@ -83,6 +89,7 @@ class ReadBrake:
         rest_ns = min(self._paid_ns - now_ns, took_ns / _OWN_SHARE)
         if rest_ns >= _REST_NS_MIN and not pace.resting:
             pace.resting = True
+            pace.rests_left_ns -= rest_ns
             peer.pause(_RESTS)
             asyncio.get_running_loop().call_later(rest_ns / 1e9, self._rested, peer)
 

@@ -20,7 +20,7 @@ MS = 1_000_000
 
 class Peer:
     def __init__(self):
-        self.pace, self.pauses = Pace(), set()
+        self.pace, self.pauses, self.row = Pace(), set(), (1_000 * 24, False)
         self.pause, self.resume = self.pauses.add, self.pauses.remove
 
 
@@ -44,12 +44,14 @@ class World:
             call, peer = timer[1]
             call(peer)
 
-    def serve(self, peer, ns):
+    def serve(self, peer, ns, *, new_row=True):
+        if new_row:
+            peer.pace.row_came(*peer.row)
         self.passes(ns)
         self.brake.served(peer, self.now_ns - ns)
 
     def share_of(self, *peers, ms=2_000):
-        """The share of the time in which these are served, if each always wants more."""
+        """The share of the time in which these are served, if each always asks for a little more."""
         end_ns, served_ns = self.now_ns + ms * MS, 0
         while self.now_ns < end_ns:
             ready = [peer for peer in peers if not peer.pauses]
@@ -68,13 +70,13 @@ def test_greedy_readers_get_their_share_together(monkeypatch, share, readers):
     assert world.share_of(*peers) == pytest.approx(share, rel=0.03)
 
 
-@pytest.mark.parametrize("why", ["no adds", "processors to spare", "it adds", "a long row"])
+@pytest.mark.parametrize("why", ["no adds", "processors to spare", "it adds", "a long row", "a cut row"])
 def test_who_is_never_held_back(monkeypatch, why):
     world, peer = World(monkeypatch), Peer()
     world.adding = why != "no adds"
     world.waiting = 0.05 if why == "processors to spare" else 0.5
     peer.pace.adds = why == "it adds"
-    peer.pace.asked_bytes = 2_000 * 24 if why == "a long row" else 1_000 * 24
+    peer.row = (2_000 if why == "a long row" else 1_000) * 24, why == "a cut row"
     assert world.share_of(peer) == 1
 
 
@@ -100,6 +102,20 @@ def test_a_modest_reader_is_ready_again_soon_beside_a_greedy_one(monkeypatch):
         world.passes(5 * MS)
         assert not modest.pauses
     assert greedy.pauses
+
+
+@pytest.mark.parametrize("answer_ms", [0.5, 3, 100])
+def test_rests_delay_a_row_by_less_than_half_a_second_whatever_its_answers_take(monkeypatch, answer_ms):
+    world, peer = World(monkeypatch), Peer()
+    world.share_of(peer)
+    world.passes(100 * MS)
+    rested_ms = 0
+    for number in range(1_000):
+        world.serve(peer, int(answer_ms * MS), new_row=not number)
+        while peer.pauses:
+            world.passes(MS // 10)
+            rested_ms += 0.1
+    assert 350 < rested_ms < 500
 
 
 def test_a_slow_disk_costs_a_short_rest(monkeypatch):
@@ -156,7 +172,7 @@ async def deferred_add(wire):
     await v3_add(wire, writeFlags=v3.DEFERRED_SYNC)
 
 
-async def rests(tmp_path, monkeypatch, reading, *, flushed=True, adding=None, **settings):
+async def rests(tmp_path, monkeypatch, reading, *, flushed=True, adding=None, plenty=True, **settings):
     """How often a connection rests that reads five times, on a machine that is always short."""
     async with running_bookie(tmp_path, **settings) as server:
         monkeypatch.setattr(read_brake, "waited_ns", lambda: server.statistics.now_ns() * 1_000)
@@ -169,6 +185,8 @@ async def rests(tmp_path, monkeypatch, reading, *, flushed=True, adding=None, **
             assert (await writer.ask(add(7, entry_id))).rc == 0
         if flushed:
             await server.checkpointer.checkpoint()
+        if not plenty:
+            server.listener.memory.plenty_bytes = -1
         if adding is not None:
             await adding(reader)
         for entry_id in range(5):
@@ -204,19 +222,24 @@ def test_the_brake_can_be_turned_off(tmp_path, monkeypatch):
     assert asyncio.run(rests(tmp_path, monkeypatch, two_reads, **{"bkctl.readShareMin": "1"})) == 0
 
 
-def test_a_long_row_of_reads_is_served_without_a_rest_until_it_is_short(tmp_path, monkeypatch):
-    monkeypatch.setattr(OsFs, "read_cached", OsFs.read)
-    asked_bytes = []
-    served = ReadBrake.served
+def test_nobody_rests_while_the_bookie_reads_sockets_in_small_pieces(tmp_path, monkeypatch):
+    assert asyncio.run(rests(tmp_path, monkeypatch, two_reads, plenty=False)) == 0
 
-    def noting(brake, peer, since_ns):
-        asked_bytes.append(peer.pace.asked_bytes)
-        served(brake, peer, since_ns)
 
+def test_a_long_row_of_reads_costs_no_rest(tmp_path, monkeypatch):
     async def many_reads(wire):
-        wire.send(read(7, 0).encode() * 1_500)
-        return [v2.decode_response(await wire.frame()).entry for _ in range(1_500)][-1]
+        wire.send(read(7, 0).encode() * 1_100)
+        return [v2.decode_response(await wire.frame()).entry for _ in range(1_100)][-1]
 
-    monkeypatch.setattr(ReadBrake, "served", noting)
-    asyncio.run(rests(tmp_path, monkeypatch, many_reads))
-    assert max(asked_bytes) > read_brake._ASKED_BYTES_MAX > min(asked_bytes)
+    monkeypatch.setattr(OsFs, "read_cached", OsFs.read)
+    assert asyncio.run(rests(tmp_path, monkeypatch, many_reads)) == 0
+
+
+def test_each_row_has_rests_of_its_own_and_no_more(tmp_path, monkeypatch):
+    async def some_reads(wire):
+        wire.send(read(7, 0).encode() * 320)  # served in ten turns
+        return [v2.decode_response(await wire.frame()).entry for _ in range(320)][-1]
+
+    monkeypatch.setattr(OsFs, "read_cached", OsFs.read)
+    monkeypatch.setattr(read_brake, "_ROW_RESTS_NS_MAX", 1)
+    assert 3 <= asyncio.run(rests(tmp_path, monkeypatch, some_reads)) <= 5
