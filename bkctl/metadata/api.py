@@ -135,6 +135,10 @@ class MetadataTree(abc.ABC):
         """The node at `path`. Raises NoNodeError (no watch is armed then)."""
 
     @abc.abstractmethod
+    async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
+        """The node at each of at most 999 paths, or None. A store far away answers them together."""
+
+    @abc.abstractmethod
     async def exists(self, path: str, watcher: Watcher | None = None) -> Stat | None:
         """Its Stat, or None; a watch is armed in both cases and fires on creation too."""
 

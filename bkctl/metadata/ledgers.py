@@ -32,10 +32,10 @@ from bkctl.metadata.ledger_ids import LedgerIdGenerator
 from bkctl.metadata.patience import STORE_AWAY, Patience
 from bkctl.types import LedgerId, LedgerMetadata, Versioned
 
-_NAMES_AT_ONCE = 2_500  # of nodes: the event loop needs 2 to 5 ms for them
+_NAMES_AT_ONCE = 1_000  # of nodes: the event loop needs 1 to 2 ms for them
 _SORTED_AT_ONCE = 10_000
 _READS_AT_ONCE = 128  # a store far away answers them together
-_READS_IN_A_TURN = 16  # begun, or decoded, before the event loop does other work
+_DECODED_IN_A_TURN = 16  # before the event loop does other work
 _RETRIES = 2  # for a create or delete whose reply was lost, on top of the caller's patience
 _PRUNED_MAX = 3  # how often others may delete the parents of a new ledger
 _TOKEN_FORMAT_VERSION = 3  # the format that stores a creator token
@@ -100,21 +100,11 @@ class LedgerManager:
         """The metadata of each ledger in the order of `ledger_ids`, some at a time; in its place the error,
         NoSuchLedgerOnMetadataServerError or MetadataSerializationError.
         """
-
-        async def read(turn: int, ledger_id: LedgerId) -> Node | None:
-            for _ in range(turn):  # of the event loop, which other work shares
-                await asyncio.sleep(0)
-            try:
-                return await self._tree.get(self._path(ledger_id))
-            except NoNodeError:
-                return None
-
         for first in range(0, len(ledger_ids), _READS_AT_ONCE):
             some = ledger_ids[first : first + _READS_AT_ONCE]
-            turns = (number // _READS_IN_A_TURN for number in range(len(some)))
-            found = list(zip(some, await asyncio.gather(*map(read, turns, some)), strict=True))
-            for at in range(0, len(found), _READS_IN_A_TURN):
-                yield [self._found(*each) for each in found[at : at + _READS_IN_A_TURN]]
+            found = list(zip(some, await self._tree.get_many(list(map(self._path, some))), strict=True))
+            for at in range(0, len(found), _DECODED_IN_A_TURN):
+                yield [self._found(*each) for each in found[at : at + _DECODED_IN_A_TURN]]
                 await asyncio.sleep(0)
 
     def _found(self, ledger_id: LedgerId, node: Node | None) -> Found:
@@ -349,12 +339,12 @@ class LedgerManager:
 
 async def _in_order(names: list[str]) -> AsyncIterator[list[str]]:
     """Yield the names in order, some at a time: a flat layout has all ledgers in one list. It is used up."""
-    runs: list[list[str]] = []
-    while len(names) > _SORTED_AT_ONCE:
-        runs.append(sorted(names[-_SORTED_AT_ONCE:]))
+    runs: list[tuple[str, ...]] = []  # Python's search for garbage passes over tuples of names, not lists
+    while names:
+        runs.append(tuple(sorted(names[-_SORTED_AT_ONCE:])))
         del names[-_SORTED_AT_ONCE:]
         await asyncio.sleep(0)
-    merged = merge(sorted(names), *runs) if runs else iter(sorted(names))
+    merged = merge(*runs)
     while some := list(islice(merged, _NAMES_AT_ONCE)):
         yield some
         await asyncio.sleep(0)

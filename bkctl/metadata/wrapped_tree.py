@@ -47,6 +47,9 @@ class WrappedTree(MetadataTree):
     async def get(self, path: str, watcher: Watcher | None = None) -> Node:
         return await self._tree.get(path, watcher)
 
+    async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
+        return await self._tree.get_many(paths)
+
     async def exists(self, path: str, watcher: Watcher | None = None) -> Stat | None:
         return await self._tree.exists(path, watcher)
 

@@ -66,6 +66,20 @@ async def test_what_is_not_there_is_no_node(driver: Driver) -> None:
                 await call
 
 
+async def test_many_nodes_are_read_as_each_one_is(driver: Driver) -> None:
+    async with driver.sessions(1) as (tree,):
+        await tree.multi([CreateOp(f"/{number}", b"%d" % number) for number in range(0, 998, 2)])
+        await tree.set("/4", b"", 0)
+        paths = [f"/{number}" for number in (*reversed(range(998)), 4)]
+        each = [await tree.get(path) if int(path[1:]) % 2 == 0 else None for path in paths]
+        assert await tree.get_many(paths) == each
+        assert await tree.get_many([]) == []
+        with pytest.raises(BadInputError):
+            await tree.get_many(["/0", "no path"])
+    with pytest.raises(MetadataLostError):
+        await tree.get_many(["/0"])
+
+
 async def test_the_root_is_always_there(driver: Driver) -> None:
     async with driver.sessions(1) as (tree,):
         assert (await tree.get("/")).data == b""

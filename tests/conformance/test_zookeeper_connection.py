@@ -56,9 +56,11 @@ async def test_a_restart_of_the_server_suspends_the_session_and_fires_its_watche
         await eventually(suspended, "the session is suspended")
         assert data == []
         reading = asyncio.create_task(tree.get("/restart/mine"))  # waits, and is sent again
+        reading_many = asyncio.create_task(tree.get_many(["/restart/absent", "/restart/mine"]))
         await asyncio.to_thread(zookeeper_server.start)
 
         assert (await reading).stat.owner == session_id
+        assert await reading_many == [None, await reading]
         assert await data.first() == WatchEvent(EventKind.CHANGED, "/restart/mine")
         assert await absent.first() == WatchEvent(EventKind.CHANGED, "/restart/absent")
         assert await listing.first() == WatchEvent(EventKind.CHILDREN, "/restart")
@@ -81,6 +83,7 @@ async def test_calls_to_a_server_that_is_gone_end_within_the_session_timeout(
             begin = time.monotonic()
             calls = (
                 tree.get("/gone"),
+                tree.get_many(["/gone"] * 200),
                 tree.create("/gone/x"),
                 tree.set("/gone", b"", 0),
                 tree.delete("/gone", 0),

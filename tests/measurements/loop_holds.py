@@ -35,6 +35,7 @@ from tests.measurements.loop_visitor import Visitor
 from tests.measurements.many_ledgers import BOOKIES, write_ledgers
 from tests.measurements.restarts import fill
 from tests.unit.collector.fake_source import bookie_id
+from tests.zookeeper_server import ZooKeeperServer
 
 KEY = master_key(b"")
 LONG_ENTRIES = 2_000_000
@@ -43,6 +44,7 @@ GARBAGE = 10
 NEW = 500_000
 ADDS = 65_000
 POLLS = 30_000  # a bookie allows 32,768
+IN_ZOOKEEPER = 50_000  # ledgers: an audit takes them in the same steps, however many there are
 
 
 def uri_of(directory: Path) -> str:
@@ -118,8 +120,13 @@ async def serving(directory: Path, began: Callable[[], object] = lambda: None) -
         await store.close()
 
 
+async def audit(uri: str) -> None:
+    async with await BookKeeper.connect(uri) as client:
+        await Audit(client, CopyLook(client, client.pool)).mark(set(map(bookie_id, range(BOOKIES))))
+
+
 def steps(
-    server: BookieServer, directory: Path, ledgers: int, visitor: Visitor
+    server: BookieServer, directory: Path, ledgers: int, visitor: Visitor, zookeeper_uri: str
 ) -> dict[str, Callable[[], Awaitable[object]]]:
     bookie = server.bookie
     places = {endpoint.id: (endpoint.host, endpoint.port) for endpoint in server.endpoints}
@@ -127,10 +134,6 @@ def steps(
 
     def page(path: str) -> Callable[[], Awaitable[None]]:
         return lambda: visitor.ask("http", f"http://{http_host}:{http_port}{path}")
-
-    async def audit() -> None:
-        async with await BookKeeper.connect(uri_of(directory)) as client:
-            await Audit(client, CopyLook(client, client.pool)).mark(set(map(bookie_id, range(BOOKIES))))
 
     async def each(ledger_ids: range, call: Callable[[int], object]) -> None:
         for ledger_id in ledger_ids:
@@ -174,11 +177,12 @@ def steps(
         "the index of entries, compacted": compaction,
         "garbage collection": server.collector.run_now,
         "another one": server.collector.run_now,
-        "an audit of all ledgers": audit,
+        "an audit of all ledgers": lambda: audit(uri_of(directory)),
+        "an audit of 50,000 ledgers in ZooKeeper": lambda: audit(zookeeper_uri),
     }
 
 
-async def measure(directory: Path, ledgers: int, chosen: str) -> None:
+async def measure(directory: Path, ledgers: int, chosen: str, zookeeper_uri: str) -> None:
     timer, visitor = Timer(), Visitor()
     watching = asyncio.create_task(timer.run())
 
@@ -190,7 +194,7 @@ async def measure(directory: Path, ledgers: int, chosen: str) -> None:
     async with serving(directory, timer.take) as server:
         await asyncio.sleep(0.01)
         tell("a start, from when it serves", began_s)
-        for name, step in steps(server, directory, ledgers, visitor).items():
+        for name, step in steps(server, directory, ledgers, visitor, zookeeper_uri).items():
             if not re.search(chosen, name):
                 continue
             await asyncio.sleep(0.1)
@@ -237,14 +241,19 @@ def main() -> None:
     parser.add_argument("--step", default="", help="only those that this regular expression finds")
     options = parser.parse_args()
     directory = options.directory or Path(tempfile.mkdtemp(prefix="bkctl-loop-holds-"))
+    zookeeper = ZooKeeperServer()
     try:
+        zookeeper.start()
+        zookeeper_uri = f"zk+hierarchical://{zookeeper.hosts}/ledgers"
+        asyncio.run(write_ledgers(zookeeper_uri, IN_ZOOKEEPER))
         if not (directory / "ledgers").exists():
             directory.mkdir(exist_ok=True)
             prepare(directory, options.ledgers)
         sys.setswitchinterval(0.0002)  # as `bkctl bookie start`
         print("| with a million ledgers | s | longest hold, ms |\n| --- | ---: | ---: |")
-        uvloop.run(measure(directory, options.ledgers, options.step))
+        uvloop.run(measure(directory, options.ledgers, options.step, zookeeper_uri))
     finally:
+        zookeeper.close()
         if options.directory is None:
             shutil.rmtree(directory)
 

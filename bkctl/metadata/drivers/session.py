@@ -1,13 +1,16 @@
 """What the drivers share: a session's state, its listeners and its armed watches."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from itertools import starmap
 from typing import NamedTuple, TypeVar
 
-from bkctl.errors import MetadataLostError
-from bkctl.metadata.api import EventKind, MetadataTree, SessionState, Watcher, WatchEvent
+from bkctl.errors import MetadataLostError, NoNodeError
+from bkctl.metadata.api import EventKind, MetadataTree, Node, SessionState, Watcher, WatchEvent
 from bkctl.metadata.drivers.tree_rules import parent_and_name
 from bkctl.metadata.outage import Outage
+
+READS_IN_A_TURN = 16  # are begun before the event loop does other work
 
 
 class Change(NamedTuple):
@@ -113,6 +116,17 @@ class SessionTree(MetadataTree):
         while self.session_state is not SessionState.CONNECTED:
             self._require_not_closed()
             await self._next_state.wait()
+
+    async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
+        async def get(number: int, path: str) -> Node | None:
+            for _ in range(number // READS_IN_A_TURN):
+                await asyncio.sleep(0)
+            try:
+                return await self.get(path)
+            except NoNodeError:
+                return None
+
+        return await asyncio.gather(*starmap(get, enumerate(paths)))
 
     def _wake_waiters(self) -> None:
         waited_for, self._next_state = self._next_state, asyncio.Event()

@@ -229,6 +229,11 @@ class SqliteTree(SessionTree):
         arm = None if watcher is None else partial(self._watches.arm_data, path, watcher)
         return await self._read(lambda connection: sqlite_nodes.get(connection, path), arm)
 
+    async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
+        for path in paths:
+            check_path(path)
+        return await self._read(lambda connection: sqlite_nodes.get_many(connection, paths), None)
+
     async def exists(self, path: str, watcher: Watcher | None = None) -> Stat | None:
         check_path(path)
         arm = None if watcher is None else partial(self._watches.arm_data, path, watcher)

@@ -32,6 +32,14 @@ def get(connection: sqlite3.Connection, path: str) -> Node:
     return Node(row[0], Stat(*row[1:]))
 
 
+def get_many(connection: sqlite3.Connection, paths: Sequence[str]) -> list[Node | None]:
+    """`paths`: at most 999, which is what every SQLite takes in one statement."""
+    marks = ",".join("?" * len(paths))
+    rows = connection.execute(f"SELECT path, data, {_STAT} FROM node WHERE path IN ({marks})", paths)
+    nodes = {row[0]: Node(row[1], Stat(*row[2:])) for row in rows}
+    return list(map(nodes.get, paths))
+
+
 def find(connection: sqlite3.Connection, path: str) -> Stat | None:
     row = connection.execute(f"SELECT {_STAT} FROM node WHERE path = ?", (path,)).fetchone()
     return None if row is None else Stat(*row)

@@ -16,7 +16,9 @@ import asyncio
 import logging
 import threading
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from operator import methodcaller
 from typing import Any
 
 from kazoo import exceptions as zk
@@ -44,7 +46,7 @@ from bkctl.metadata.api import (
     Stat,
     Watcher,
 )
-from bkctl.metadata.drivers.session import Change, SessionTree
+from bkctl.metadata.drivers.session import READS_IN_A_TURN, Change, SessionTree
 from bkctl.metadata.drivers.tree_rules import ancestors, check_multi, check_path, check_write, parent_and_name
 from bkctl.metadata.drivers.zookeeper_connection import LoopHandler, Servers
 from bkctl.metadata.drivers.zookeeper_errors import NOT_ANSWERED, NOT_DONE, translated
@@ -86,6 +88,14 @@ def _stat(stat: ZnodeStat) -> Stat:
     return Stat(
         stat.version, stat.cversion, stat.numChildren, stat.ctime, _session_number(stat.ephemeralOwner)
     )
+
+
+async def _node_or_none(reply: "asyncio.Future[Any]") -> Node | None:
+    try:
+        data, stat = await reply
+    except zk.NoNodeError:
+        return None
+    return Node(data, _stat(stat))
 
 
 def _session_number(session_id: int) -> int:
@@ -195,6 +205,30 @@ class ZooKeeperTree(SessionTree):
         watch = None if watcher is None else self._on_event
         data, stat = await self._read(path, lambda client: client.get_async(path, watch), arm)
         return Node(data, _stat(stat))
+
+    async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
+        for path in paths:
+            check_path(path)
+        try:
+            async with asyncio.timeout(self._session_timeout_ms / 1000):
+                with suppress(zk.KazooException):
+                    return await self._get_together(paths)
+                return await super().get_many(paths)  # each is repeated, or has an error with its path
+        except TimeoutError as exc:
+            raise self._unreachable(paths[0]) from exc
+
+    async def _get_together(self, paths: Sequence[str]) -> list[Node | None]:
+        """Without a task for each path: so many objects make Python's search for garbage long."""
+        replies: list[asyncio.Future[Any]] = []
+        try:
+            for path in paths:
+                replies.append(await self._send(methodcaller("get_async", path), None))
+                if len(replies) % READS_IN_A_TURN == 0:
+                    await asyncio.sleep(0)
+            return [await _node_or_none(reply) for reply in replies]
+        finally:
+            for reply in replies:  # else asyncio complains that nobody has looked
+                reply.cancel() or reply.cancelled() or reply.exception()
 
     async def exists(self, path: str, watcher: Watcher | None = None) -> Stat | None:
         check_path(path)
@@ -330,8 +364,15 @@ class ZooKeeperTree(SessionTree):
         )
 
     async def _request(self, send: Callable[[KazooClient], object], arm: Callable[[], None] | None) -> Any:
+        return await (await self._send(send, arm))
+
+    async def _send(
+        self, send: Callable[[KazooClient], object], arm: Callable[[], None] | None
+    ) -> "asyncio.Future[Any]":
+        """Send when there is room; return the future of the reply."""
         self._require_session()
-        async with self._in_flight:
+        await self._in_flight.acquire()
+        try:
             await self._settled.wait()
             self._require_session()
             client = self._client
@@ -344,7 +385,11 @@ class ZooKeeperTree(SessionTree):
             reply: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
             client.handler.on_next_result = partial(self._on_reply, reply, arm)
             send(client)
-            return await reply
+        except BaseException:
+            self._in_flight.release()
+            raise
+        reply.add_done_callback(lambda _: self._in_flight.release())
+        return reply
 
     def _on_reply(self, reply: "asyncio.Future[Any]", arm: Callable[[], None] | None, result: Any) -> None:
         if reply.done():  # cancelled: the caller never learned of the watch

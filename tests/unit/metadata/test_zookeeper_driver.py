@@ -22,6 +22,7 @@ from tests.unit.metadata.fake_zookeeper import SilentServer, fake_zookeeper
 from tests.unit.metadata.world import until
 
 SESSION_MOVED, THROTTLED, OPERATION_TIMEOUT, REQUEST_TIMEOUT, UNKNOWN = -118, -127, -7, -122, -999
+NO_NODE = -101
 CREATE, EXISTS = 1, 3
 LONG_MS = 60_000  # so that no halt of the machine takes the time of the server that answers
 
@@ -176,6 +177,22 @@ async def test_a_read_that_timed_out_is_repeated_and_the_outcome_of_a_write_is_u
         with pytest.raises(MetadataUnreachableError):
             await tree.create("/a")
         assert server.requests == [EXISTS, EXISTS, CREATE]
+        await tree.close()
+
+
+async def test_many_reads_are_repeated_if_one_was_not_answered_and_fail_if_one_is_refused() -> None:
+    """No failure is taken for a node that is not there, and none keeps a place among those in flight."""
+    paths = [f"/{number}" for number in range(100)]
+    async with fake_zookeeper() as server:
+        tree = ZooKeeperTree(server.hosts, session_timeout_ms=LONG_MS)
+        await tree.open()
+        for _ in range(3):
+            server.errors = [THROTTLED] + [NO_NODE] * 199
+            assert await tree.get_many(paths) == [None] * 100
+            assert not server.errors
+        server.errors = [NO_NODE, UNKNOWN] * 2
+        with pytest.raises(MetadataStoreError, match="unknown error at /1"):
+            await tree.get_many(paths[:2])
         await tree.close()
 
 
