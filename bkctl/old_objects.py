@@ -8,11 +8,10 @@ import gc
 from collections import deque
 from typing import Any
 
-MANY_OBJECTS = 10_000  # to search them takes 1 to 4 ms
-_MANY_REFERENCES = 50_000  # the same for what they refer to: a few large dicts are as slow
+MANY_OBJECTS = 5_000  # to search them takes 1 or 2 ms
+_MANY_REFERENCES = 25_000  # the same for what they refer to: a few large dicts are as slow
 _NEW_OBJECTS = 700  # between two short searches, as Python has it
-_SHORT_SEARCHES = 4  # between two longer ones, and
-_LONGER_SEARCHES = 1  # so many of these between two of all objects: so they find about 8,000 new ones
+_SHORT_SEARCHES = 2  # between two longer ones. One of all objects follows each, and finds 3,500 new ones.
 _CONTAINERS = frozenset((dict, list, set, tuple, deque))
 
 
@@ -20,7 +19,7 @@ def search_new_objects_only() -> None:
     """From now on, pass over what is there now, and over what stays of the many objects that come."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(_NEW_OBJECTS, _SHORT_SEARCHES, _LONGER_SEARCHES)
+    gc.set_threshold(_NEW_OBJECTS, _SHORT_SEARCHES, 0)
     if _searched not in gc.callbacks:
         gc.callbacks.append(_searched)
 
