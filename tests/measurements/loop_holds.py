@@ -3,7 +3,8 @@
     python -m tests.measurements.loop_holds --ledgers 1000000
 
 A bookie runs in this process as `bkctl bookie start` runs it. Meanwhile a timer looks each millisecond how
-late it is. It counts only time for which this process had a processor, not what others took.
+late it is. It counts only time for which this process had a processor, not what others took. It cannot leave
+out what the host of a virtual machine takes: the step with the same small work shows how much that is.
 `--directory` keeps the stored ledgers for the next run, perhaps of another commit.
 """
 
@@ -120,6 +121,14 @@ async def serving(directory: Path, began: Callable[[], object] = lambda: None) -
         await store.close()
 
 
+async def even_work() -> None:
+    """About 1 ms each time."""
+    end_s = time.monotonic() + 20
+    while time.monotonic() < end_s:
+        sum(len(str(number)) for number in range(10_000))
+        await asyncio.sleep(0)
+
+
 async def audit(uri: str) -> None:
     async with await BookKeeper.connect(uri) as client:
         await Audit(client, CopyLook(client, client.pool)).mark(set(map(bookie_id, range(BOOKIES))))
@@ -160,6 +169,7 @@ def steps(
 
     return {
         "nothing": lambda: asyncio.sleep(2),
+        "the same small work in each turn: what the machine adds": even_work,
         "metrics over HTTP": page("/metrics"),
         "a list of its ledgers, for `bkctl`": lambda: visitor.ask("ledgers", *places["admin"]),
         "a list of all ledgers over HTTP": page("/api/v1/ledger/list"),
