@@ -1,12 +1,14 @@
 """Reads that wait for news of a ledger: a last add confirmed (LAC) above the reader's, or a fence.
 
 One run of adds may have news for thousands of them. Their answers begin a few at a time, and between these
-steps the event loop serves others.
+steps the event loop serves others. Peers take turns. Few answers are loaded for one at a time: else thousands
+would end in one step, and the reads of other peers would wait behind them.
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
+from functools import partial
 
 from bkctl.errors import TooManyRequestsError
 from bkctl.formats.pb import wire_pb2 as pb
@@ -15,9 +17,10 @@ from bkctl.server.requests.reads import Reader
 
 _WAIT_MS_MAX = 3_600_000
 _ANSWERED_AT_ONCE = 4  # each may have to read from disk
+_LOADING_MAX = 16  # answers to one peer
 
-Answer = Callable[[Reader, pb.Request, bool], None]
-"""Begins the answer to a poll. True: the LAC advanced."""
+Answer = Callable[[Reader, pb.Request, bool], "asyncio.Future[None] | None"]
+"""Answers a poll, or returns the task that will. True: the LAC advanced."""
 
 
 class _Poll:
@@ -50,7 +53,10 @@ class LongPolls:
         self._waiters = waiters
         self._answer = answer
         self._polls: dict[Reader, dict[_Poll, None]] = {}
-        self._woken: deque[_Poll] = deque()
+        self._woken: dict[Reader, deque[_Poll]] = {}
+        self._loading: Counter[Reader] = Counter()
+        self._turns: OrderedDict[Reader, None] = OrderedDict()  # peers with woken polls that may load more
+        self._step_due = False
 
     def begin(self, peer: Reader, request: pb.Request) -> None:
         """Raises TooManyRequestsError."""
@@ -64,21 +70,50 @@ class LongPolls:
         """End those of a peer that has gone."""
         for poll in list(self._polls.get(peer, ())):
             self._end(poll)
+        self._woken.pop(peer, None)
+        self._turns.pop(peer, None)
 
     def woken(self, poll: _Poll) -> None:
         """Answer it when its turn comes."""
-        if not self._woken:
-            asyncio.get_running_loop().call_soon(self._answer_some)
-        self._woken.append(poll)
+        self._woken.setdefault(poll.peer, deque()).append(poll)
+        self._line_up(poll.peer)
 
-    def _answer_some(self) -> None:
-        for _ in range(min(len(self._woken), _ANSWERED_AT_ONCE)):
-            poll = self._woken.popleft()
-            if poll in self._polls.get(poll.peer, ()):
-                self._end(poll)
-                self._answer(poll.peer, poll.request, bool(poll.advanced))
-        if self._woken:
-            asyncio.get_running_loop().call_soon(self._answer_some)
+    def _line_up(self, peer: Reader) -> None:
+        if peer in self._woken and self._loading[peer] < _LOADING_MAX:
+            self._turns[peer] = None
+            self._step_soon()
+
+    def _step_soon(self) -> None:
+        if self._turns and not self._step_due:
+            self._step_due = True
+            asyncio.get_running_loop().call_soon(self._step)
+
+    def _step(self) -> None:
+        try:
+            for _ in range(_ANSWERED_AT_ONCE):
+                if self._turns:
+                    self._answer_next(self._turns.popitem(last=False)[0])
+        finally:
+            self._step_due = False
+            self._step_soon()
+
+    def _answer_next(self, peer: Reader) -> None:
+        woken = self._woken[peer]
+        poll = woken.popleft()
+        if not woken:
+            del self._woken[peer]
+        self._end(poll)
+        loading = self._answer(peer, poll.request, bool(poll.advanced))
+        if loading is not None:
+            self._loading[peer] += 1
+            loading.add_done_callback(partial(self._loaded, peer))
+        self._line_up(peer)
+
+    def _loaded(self, peer: Reader, _task: object) -> None:
+        self._loading[peer] -= 1
+        if not self._loading[peer]:
+            del self._loading[peer]
+        self._line_up(peer)
 
     def _end(self, poll: _Poll) -> None:
         poll.timer.cancel()

@@ -259,7 +259,7 @@ class Reads:
 
     # -- from disk -------------------------------------------------------------------------------
 
-    def spawn(self, peer: Reader, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, peer: Reader, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Prepare an answer in a task of its own. A peer for which many are prepared must wait."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks[task] = peer
@@ -268,6 +268,7 @@ class Reads:
         self._busy[peer] += 1
         if self._busy[peer] >= _TASK_COUNT_MAX:
             peer.pause(_MANY_TASKS)
+        return task
 
     def _done(self, task: asyncio.Task[None]) -> None:
         peer = self._tasks.pop(task)

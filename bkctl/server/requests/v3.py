@@ -4,6 +4,7 @@ Upstream gives none for entry lists of DbLedgerStorage and for unexpected errors
 Source: upstream's *V3 processors.
 """
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -42,7 +43,7 @@ class RequestsV3:
         self._disk_space = disk_space
         self._long_polls = LongPolls(bookie.lac_waiters, self._answer_poll)
         self._add_response = v3.AddResponseEncoder()
-        self._operations: dict[int, Callable[[Reader, pb.Request], None]] = {
+        self._operations: dict[int, Callable[[Reader, pb.Request], object]] = {
             pb.READ_ENTRY: self._read,
             pb.AUTH: self._auth,
             pb.START_TLS: self._start_tls,
@@ -171,13 +172,13 @@ class RequestsV3:
             return
         self._long_polls.begin(peer, request)
 
-    def _answer_poll(self, peer: Reader, request: pb.Request, advanced: bool) -> None:
+    def _answer_poll(self, peer: Reader, request: pb.Request, advanced: bool) -> "asyncio.Task[None] | None":
         update = {"lacUpdateTimestamp": int(time.time() * 1000)} if advanced else {}
         news = self._news_in_cache(request.readRequest) if peer.reads else None
         if news is not None and peer.account.has_room(len(news["body"])):
             peer.send(v3.encode_response(request, ResultCode.EOK, **news, **update))
-        else:
-            self._reads.spawn(peer, self._answering(peer, request, self._polled, **update))
+            return None
+        return self._reads.spawn(peer, self._answering(peer, request, self._polled, **update))
 
     def _news_in_cache(self, read: pb.ReadRequest) -> dict[str, Any] | None:
         """What `_polled` finds, if that is an entry which a cache has. So its answer needs no task."""
@@ -266,7 +267,7 @@ class RequestsV3:
 
     def _later(
         self, work: Callable[[pb.Request], Awaitable[dict[str, Any]]]
-    ) -> Callable[[Reader, pb.Request], None]:
+    ) -> Callable[[Reader, pb.Request], object]:
         return lambda peer, request: self._reads.spawn(peer, self._answering(peer, request, work))
 
     async def _answering(

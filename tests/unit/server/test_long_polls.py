@@ -82,3 +82,48 @@ def test_a_poll_whose_time_ends_while_news_comes_is_answered_once() -> None:
         assert answered == [(1, True)]
 
     _run(scenario)
+
+
+async def _some_steps() -> None:
+    for _ in range(COUNT):
+        await asyncio.sleep(0)
+
+
+async def test_few_answers_are_loaded_for_one_peer_and_others_do_not_wait_for_it() -> None:
+    """Every third answer needs no loading."""
+    waiters, slow, other = LacWaiters(), Peer(), Peer()
+    loads, answered = [], []
+
+    def answer(_peer, request, _news):
+        answered.append(request.header.txnId)
+        if request.header.txnId % 3 == 1:
+            return None
+        loads.append(asyncio.get_running_loop().create_future())
+        return loads[-1]
+
+    polls = LongPolls(waiters, answer)
+    for ledger_id in range(COUNT + 1):
+        polls.begin(slow if ledger_id < COUNT else other, _poll(ledger_id))
+        waiters.advanced(ledger_id, 1)
+    await _some_steps()
+    assert (answered.pop(1), len(loads)) == (COUNT, 16)
+    while loads:
+        loads.pop().set_result(None)
+        await _some_steps()
+        assert len(loads) == 16 or len(answered) == COUNT
+    assert answered == list(range(COUNT))
+    assert not any((slow.waiting, polls._polls, polls._woken, polls._loading, polls._turns))
+
+
+async def test_a_peer_that_goes_while_its_answers_are_loaded_leaves_nothing() -> None:
+    waiters, peer, load = LacWaiters(), Peer(), asyncio.get_running_loop().create_future()
+    polls = LongPolls(waiters, lambda *_: load)
+    for ledger_id in range(COUNT):
+        polls.begin(peer, _poll(ledger_id))
+        waiters.advanced(ledger_id, 1)
+    await _some_steps()
+    assert peer.waiting == COUNT - 16
+    polls.forget(peer)
+    load.cancel()
+    await _some_steps()
+    assert not any((peer.waiting, polls._polls, polls._woken, polls._loading, polls._turns))
