@@ -50,6 +50,21 @@ async def test_a_poll_after_the_connections_were_closed_fails_at_once() -> None:
             await reader.poll(EntryId(0), 60_000)
 
 
+async def test_a_poll_that_turns_to_other_bookies_after_that_fails_too() -> None:
+    cluster, defects = FakeCluster(3), []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: defects.append(context))
+    async with cluster.client() as client:
+        ledger = await client.create_ledger()
+        await ledger.append(b"entry")
+        reader = await client.open_ledger_no_recovery(ledger.ledger_id)
+        polling = asyncio.create_task(reader.poll(EntryId(1), 1_000))
+        await asyncio.sleep(0)
+        await client.pool.close()
+        with pytest.raises(BookKeeperError, match="the client is closed"):
+            await polling
+        assert not defects
+
+
 async def test_a_writer_tells_nobody_after_the_connections_were_closed() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client:
