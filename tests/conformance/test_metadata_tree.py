@@ -206,11 +206,14 @@ async def test_parents_are_made_while_others_prune_them(driver: Driver) -> None:
                 await asyncio.sleep(0.001)
 
         pruning = asyncio.create_task(prune())
-        for _ in range(30):
-            try:
-                await tree.create("/a/b/c", parents=True)
-            except NodeExistsError:
-                pass
+        made = 0
+        async with asyncio.timeout(180):
+            while made < 30:  # each but the first follows a deletion
+                try:
+                    assert await tree.create("/a/b/c", parents=True) == "/a/b/c"
+                    made += 1
+                except NodeExistsError:
+                    await asyncio.sleep(0)
         done = True
         await pruning
 
