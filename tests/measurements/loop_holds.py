@@ -4,7 +4,8 @@
 
 A bookie runs in this process as `bkctl bookie start` runs it. Meanwhile a timer looks each millisecond how
 late it is. It counts only time for which this process had a processor, not what others took. It cannot leave
-out what the host of a virtual machine takes: the step with the same small work shows how much that is.
+out what the host of a virtual machine takes, and a hold may span several turns of the loop. The step with the
+same small work shows what both make of a short turn.
 `--directory` keeps the stored ledgers for the next run, perhaps of another commit.
 """
 
@@ -122,7 +123,7 @@ async def serving(directory: Path, began: Callable[[], object] = lambda: None) -
 
 
 async def even_work() -> None:
-    """About 1 ms each time."""
+    """1 to 2 ms each time."""
     end_s = time.monotonic() + 20
     while time.monotonic() < end_s:
         sum(len(str(number)) for number in range(10_000))
@@ -169,7 +170,7 @@ def steps(
 
     return {
         "nothing": lambda: asyncio.sleep(2),
-        "the same small work in each turn: what the machine adds": even_work,
+        "the same small work in each turn, to compare": even_work,
         "metrics over HTTP": page("/metrics"),
         "a list of its ledgers, for `bkctl`": lambda: visitor.ask("ledgers", *places["admin"]),
         "a list of all ledgers over HTTP": page("/api/v1/ledger/list"),
