@@ -42,7 +42,7 @@ from tests.sim.storage_node import InlineExecutor
 from tests.sim.world import MS, World
 
 if TYPE_CHECKING:
-    from bkctl.server.requests.listener import Connection
+    from bkctl.server.requests.connection import Connection
     from tests.sim.metadata_node import MetadataNode
 
 _CACHE_BYTES = 128 << 10
@@ -320,7 +320,7 @@ class BookieNode:
 
     def accept(self, gone: Callable[["Connection"], None]) -> "Connection":
         """The server's end of a new connection (modes B and C)."""
-        from bkctl.server.requests.listener import Connection
+        from bkctl.server.requests.connection import Connection
         from bkctl.server.requests.peer_account import PeerLimits
         from bkctl.server.requests.peer_memory import PeerMemory
         from bkctl.server.requests.refusals import Refusals

@@ -1,7 +1,7 @@
 """Modes B and C: requests travel as the bytes that ship, over connections that split, join and break.
 
 On the client's side are its own pool, channels and links with both protocol versions; on the bookie's the
-listener's Connection and its dispatch.
+server's Connection and its dispatch.
 """
 
 import asyncio

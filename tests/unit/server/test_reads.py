@@ -9,7 +9,7 @@ import pytest
 
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.index import entry_ids_of_keys
-from bkctl.server.requests.listener import Connection
+from bkctl.server.requests.connection import Connection
 from bkctl.server.requests.reads import LAST_ENTRY, Reads
 from bkctl.server.statistics import Statistics
 from bkctl.storage.fs import OsFs

@@ -20,7 +20,6 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode as E
 from bkctl.security.tls import Renewed
 from bkctl.server.lifecycle import BookieServer
-from bkctl.server.requests import listener
 from bkctl.types import Address, BookieId
 from tests.certificates import Authority, authority
 from tests.unit.server.harness import Wire, add, read, running_bookie, settings_for
@@ -128,7 +127,7 @@ def _read_of_v3() -> pb.Request:
 
 def test_a_peer_that_is_not_let_in_is_closed_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whether it says nothing, or stops in the middle of the handshake."""
-    monkeypatch.setattr(listener, "_OUTSIDE_S_MAX", 0)
+    monkeypatch.setattr("bkctl.server.requests.connection._OUTSIDE_S_MAX", 0)
     texts = authority().write_pem(tmp_path / "keys")
 
     async def scenario() -> None:

@@ -1,0 +1,432 @@
+"""A connection to a bookie: it receives requests, passes them on, sends answers and slows its peer down.
+
+All connections receive into one shared buffer, and the hot paths read frames right there. What cannot be
+processed yet moves to a buffer of the connection. That one grows with the bytes that have come, not with the
+size that the frame announces. The bookie does not read from a peer that is paused, or that does not read its
+answers.
+
+Source: upstream BookieNettyServer.
+"""
+
+import asyncio
+import socket
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, cast
+
+from bkctl.errors import CorruptDataError
+from bkctl.formats.frame import LENGTH, LENGTH_BYTES, V3_FIRST_BYTE
+from bkctl.server.journal_calls import sender_of_whole
+from bkctl.server.requests.entrance import BEFORE_HANDSHAKE, OPEN, Entrance
+from bkctl.server.requests.peer_account import PeerAccount, PeerLimits
+from bkctl.server.requests.peer_memory import MOVED_BYTES_MAX, TURN_BYTES, PeerMemory
+from bkctl.server.requests.read_brake import Pace
+from bkctl.server.requests.reads import READ_FRAME_BYTES
+from bkctl.server.requests.refusals import Refusals
+from bkctl.server.requests.taker import Taker
+from bkctl.server.requests.v2 import Requests
+
+if TYPE_CHECKING:
+    from bkctl.server.requests.admission import Visit
+
+_UNASKED_BYTES_MAX = 4 << 10  # of an unfinished frame: so much may stay, however short memory is
+_FRAME_BYTES_MAX = 1 << 30  # the most that any bookie can be set to take
+_LARGE_ADD_BYTES = 256  # of an add that is too large: enough to answer it
+_ADD_FIRST_BYTES = (b"", b"\x01", b"\x02", bytes([V3_FIRST_BYTE]))  # or nothing yet
+_NO_MEMORY, _OTHERS_TURN = "no memory", "other peers' turn"  # why a peer is paused
+_TAKEN_AT_ONCE = 16  # requests or runs of them, before other peers have their turn: some take 60 us
+_OUTSIDE_BYTES_MAX = 64 << 10  # of a request before the peer is let in, and what a handshake may hold
+_OUTSIDE_S_MAX = 10.0  # until then
+_TLS_HANDSHAKE = 22  # the first byte of a TLS record; that of a frame is 0
+
+
+class Connection(asyncio.BufferedProtocol):
+    """One peer. The bookie sees it as a `reads.Reader`.
+
+    `unwanted`: why it is closed at once; empty if it is welcome.
+    """
+
+    def __init__(
+        self,
+        requests: Requests,
+        limits: PeerLimits,
+        memory: PeerMemory,
+        gone: Callable[["Connection"], None],
+        refusals: Refusals,
+        unwanted: str = "",
+        entrance: Entrance = OPEN,
+    ) -> None:
+        self.closed = False
+        self.version2 = False  # True for good once the peer has sent a v2 frame
+        self.account = PeerAccount(memory, limits, self)
+        self.pace = Pace()
+        self.visit: Visit | None = None  # what the peer has shown of itself, where somebody asks
+        self._requests = requests
+        self._taker: Taker = entrance.doorway or requests
+        self._limits = limits
+        self._entrance = entrance
+        self._deadline: asyncio.TimerHandle | None = None  # set until the peer is let in
+        self._frame_bytes_max = limits.frame_bytes_max if entrance.doorway is None else _OUTSIDE_BYTES_MAX
+        self._began_tls = False
+        self._memory = memory
+        self._gone = gone
+        self._refusals = refusals
+        self._unwanted = unwanted
+        self._transport: asyncio.Transport | None = None
+        self._own = bytearray()  # received and not processed
+        self._wanted_bytes = LENGTH_BYTES  # process nothing before so many bytes are there
+        self._promised = False  # memory for the rest of the frame is reserved
+        self._skipped_bytes = 0  # of an add that was too large and is refused: still to come
+        self._pauses: set[str] = set()  # why the bookie processes nothing from this peer
+        self._unsent: asyncio.Future[None] | None = None  # set while the peer does not read its answers
+        self._send_whole: Callable[[bytes], bool] | None = None
+        self._taking = False
+
+    # -- transport -------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport = self._transport = cast(asyncio.Transport, transport)  # uvloop's is no subclass
+        if self._unwanted:
+            self.refuse(self._unwanted)
+            return
+        transport.set_write_buffer_limits(self._limits.unsent_bytes_high, self._limits.unsent_bytes_low)
+        sock = transport.get_extra_info("socket")
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        self.account.connected(transport)
+        if self._entrance.keys is None:  # else TLS may begin
+            self._send_whole = sender_of_whole(transport)
+        if self._entrance.doorway is not None:
+            self._expect("it neither began TLS nor said who it is")
+        if self._entrance.admission is not None:
+            self._entrance.admission.arrived(self)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._end()
+        self._gone(self)
+        self._transport = None  # no cycle stays, which only a search for garbage would free
+
+    def _end(self) -> None:
+        """Release everything that is held for the peer."""
+        self.closed, self._send_whole = True, None
+        if self._deadline is not None:
+            self._deadline.cancel()
+        self._own = bytearray()
+        self._release_held()
+        self._wake_senders()
+        self._requests.forget(self)
+        self.account.connected(None)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        """Return room behind the bytes that are already there. A large frame gets a buffer of its own."""
+        begun = len(self._own)
+        if not begun and self._memory.held_bytes <= self._memory.plenty_bytes:
+            return self._memory.room
+        if begun > MOVED_BYTES_MAX:
+            begun = 0
+        elif begun:
+            self._memory.view[:begun] = self._own
+        return self._memory.room_behind(begun)
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if nbytes == READ_FRAME_BYTES and not self._own and self._answer_lone():
+            self.account.moved(nbytes)
+            return
+        view, begun = self._memory.view, len(self._own)
+        self.pace.row_came(nbytes, self._memory.held_bytes > self._memory.plenty_bytes)
+        if self._skipped_bytes:
+            self._skip(nbytes)
+            return
+        if begun > MOVED_BYTES_MAX:
+            self._own += view[:nbytes]
+            if begun + nbytes >= self._wanted_bytes:
+                self._take_own()
+        else:
+            taken, end = 0, begun + nbytes
+            if end >= self._wanted_bytes:
+                taken = self._take(self._memory.buffer, view, 0, end)
+            if taken == end and not begun:  # nothing was held and nothing is left: the usual case
+                self.account.moved(nbytes)
+                return
+            if not self.closed:
+                self._own = bytearray(view[taken:end])
+        self._received(nbytes)
+
+    def _answer_lone(self) -> bool:
+        """Answer a read that came alone, as `_take` would, but with fewer steps. False: do it there."""
+        memory, transport = self._memory, self._transport
+        held_up = self._skipped_bytes or self._pauses or self._unsent is not None
+        if held_up or self._taker is not self._requests or memory.held_bytes > memory.plenty_bytes:
+            return False
+        if not self.version2 or transport is None or transport.is_closing():
+            return False
+        return self._requests.reads.answer_lone(self, memory.buffer)
+
+    def _skip(self, nbytes: int) -> None:
+        skipped = min(self._skipped_bytes, nbytes)
+        self._skipped_bytes -= skipped
+        self.account.moved(skipped)
+        if nbytes > skipped:
+            self._own = bytearray(self._memory.view[skipped:nbytes])
+            self._take_own()
+            self._received(nbytes - skipped)
+
+    def _received(self, came_bytes: int) -> None:
+        """Report what is held. The rest of a large frame waits for memory; while that is short, any rest."""
+        held, wanted = len(self._own), self._wanted_bytes
+        begun = 0 < held < wanted
+        self._promised = begun and self._promised
+        self.account.received(came_bytes, wanted if self._promised else held, begun=begun)
+        if begun and not self._promised and held > _UNASKED_BYTES_MAX:
+            rest = wanted - held
+            if held > MOVED_BYTES_MAX or not self._memory.fits(self.account, rest):
+                self._wait_for_memory(rest, self._read_rest)
+
+    def _read_rest(self) -> None:
+        self._promised = True
+        self.resume(_NO_MEMORY)
+
+    def _wait_for_memory(self, size_bytes: int, then: Callable[[], None]) -> None:
+        """Process nothing from the peer until there is memory; then call `then`, which resumes it."""
+        self.pause(_NO_MEMORY)
+        self._memory.ask(self.account, size_bytes, then)
+
+    def eof_received(self) -> bool:
+        return False  # a half-received frame is dropped
+
+    def pause_writing(self) -> None:
+        self._unsent = asyncio.get_running_loop().create_future()
+        self._steer_reading()
+
+    def resume_writing(self) -> None:
+        self._wake_senders()
+        self._go_on()
+
+    def _wake_senders(self) -> None:
+        if self._unsent is not None:
+            self._unsent.set_result(None)
+            self._unsent = None
+
+    @property
+    def paused(self) -> bool:
+        """Whether the bookie does not read from the peer: it has no room, or the peer reads no answers."""
+        return bool(self._pauses) or self._unsent is not None
+
+    # -- what the bookie uses ---------------------------------------------------------------------
+
+    def send(self, data: bytes) -> None:
+        # uvloop raises on a write between its own closing and connection_lost.
+        if not self.closed and self._transport is not None and not self._transport.is_closing():
+            self._transport.write(data)
+            self.account.sent(len(data))
+
+    def send_whole(self, data: bytes) -> bool:
+        send = self._send_whole  # the event loop may change it meanwhile
+        return send is not None and send(data)
+
+    def send_pieces(self, pieces: list[bytes]) -> None:
+        if not self.closed and self._transport is not None and not self._transport.is_closing():
+            self._transport.writelines(pieces)
+            self.account.sent(sum(map(len, pieces)))
+
+    @property
+    def reads(self) -> bool:
+        """Whether the peer has read enough of what was sent."""
+        return self._unsent is None
+
+    async def writable(self) -> None:
+        if self._unsent is not None:
+            await self._unsent
+
+    def may_ask(self) -> bool:
+        """False: there is no memory for answers now. The peer is paused until there is."""
+        memory = self._memory
+        if memory.held_bytes <= memory.plenty_bytes or memory.fits(self.account, TURN_BYTES):
+            return True
+        self._wait_for_memory(TURN_BYTES, partial(self.resume, _NO_MEMORY))
+        return False
+
+    def pause(self, reason: str) -> None:
+        self._pauses.add(reason)
+        self._steer_reading()
+
+    def resume(self, reason: str) -> None:
+        self._pauses.discard(reason)
+        if not self._pauses:
+            self._go_on()
+
+    @property
+    def where(self) -> object:
+        return None if self._transport is None else self._transport.get_extra_info("peername")
+
+    def refuse(self, kind: str, reason: str = "", *, answered: bool = False) -> None:
+        """Close the connection because of the peer's behaviour. `kind`: the reason without its numbers.
+
+        `answered`: what was sent still leaves.
+        """
+        if self._transport is None or self.closed:
+            return
+        self._refusals.tell(kind, self.where, reason or kind)
+        if answered:
+            self._end()
+            self._transport.close()
+        else:
+            self.drop()
+
+    def drop(self) -> None:
+        """Close at once; the peer gets no answer to its open requests."""
+        if not self.closed and self._transport is not None:
+            self._end()
+            self._transport.abort()
+
+    # -- letting the peer in ---------------------------------------------------------------------
+
+    def _expect(self, otherwise: str) -> None:
+        """Close the connection with the reason `otherwise`, unless the peer is let in soon."""
+        if self._deadline is not None:
+            self._deadline.cancel()
+        self._deadline = asyncio.get_running_loop().call_later(_OUTSIDE_S_MAX, self.refuse, otherwise)
+
+    @property
+    def outside(self) -> bool:
+        """Whether the peer has not shown yet that it belongs here."""
+        return self._deadline is not None or self.account.silent
+
+    def let_in(self, limited: Callable[[Taker], Taker] | None = None) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+            self._deadline = None
+        self._taker = self._requests if limited is None else limited(self._requests)
+        self._frame_bytes_max = self._limits.frame_bytes_max
+
+    def start_tls(self, answer: bytes) -> bool:
+        if self._entrance.keys is None or self._began_tls:
+            return False
+        self._began_tls = True
+        if self.visit is not None:
+            self.visit.begin_tls()
+        self.send(answer)
+        self._taker = BEFORE_HANDSHAKE
+        self._frame_bytes_max = _OUTSIDE_BYTES_MAX  # so that no TLS record looks like a frame
+        self._expect("its TLS handshake takes too long")
+        return True
+
+    def _shake_hands(self, begun: bytes) -> None:
+        """`begun`: what has come of the handshake."""
+        from bkctl.security.tls_stream import TlsStream
+
+        assert self._entrance.keys is not None
+        self.account.hold(_OUTSIDE_BYTES_MAX)
+        transport = cast(asyncio.Transport, self._transport)
+        stream = TlsStream(
+            transport,
+            self._entrance.keys,
+            self._encrypted,
+            server_side=True,
+            receive_bytes=self._memory.read_bytes,
+        )
+        stream.carry(self)
+        transport.set_protocol(stream)
+        self._transport = stream
+        stream.feed(begun)
+
+    def _encrypted(self, fault: str) -> None:
+        """The handshake has ended; `fault`: why it failed."""
+        self.account.release(_OUTSIDE_BYTES_MAX)
+        if fault:
+            self.refuse(f"TLS: {fault}")
+            return
+        admission = self._entrance.admission
+        if admission is None:
+            self.let_in()
+            return
+        self._taker = self._entrance.doorway or self._requests
+        self._expect("it did not say who it is")
+        transport = cast(asyncio.Transport, self._transport)
+        certificate = transport.get_extra_info("ssl_object").getpeercert() or {}
+        admission.encrypted(self, certificate.get("subject", ()))
+        if held := self._release_held():
+            self._taker.take(self, held, memoryview(held), 0, len(held), len(held))
+
+    def _release_held(self) -> bytearray:
+        """The beginning of a login that came before the handshake, if any. It is not held any more."""
+        held = bytearray() if self.visit is None else bytearray(self.visit.held)
+        if self.visit is not None and held:
+            self.visit.held = b""
+            self.account.release(len(held))
+        return held
+
+    # -- taking requests -------------------------------------------------------------------------
+
+    def _go_on(self) -> None:
+        if not self._taking and self._own:
+            self._take_own()
+            self._received(0)
+        self._steer_reading()
+
+    def _steer_reading(self) -> None:
+        if self.closed or self._transport is None:
+            return
+        if self._pauses or self._unsent is not None:
+            self._transport.pause_reading()
+        else:
+            self._transport.resume_reading()
+
+    def _take_own(self) -> None:
+        own = self._own
+        with memoryview(own) as view:
+            taken = self._take(own, view, 0, len(own))
+        del own[:taken]
+
+    def _take(self, buffer: bytearray, view: memoryview, start: int, end: int) -> int:
+        """Process complete frames of `buffer[start:end]` until the peer is paused; return the position."""
+        self._taking, before = True, start
+        self._wanted_bytes = LENGTH_BYTES
+        length_max = self._frame_bytes_max - LENGTH_BYTES
+        left = _TAKEN_AT_ONCE
+        try:
+            while end - start >= LENGTH_BYTES and not (
+                self._pauses or self._unsent is not None or self.closed
+            ):
+                (length,) = LENGTH.unpack_from(buffer, start)
+                stop = start + LENGTH_BYTES + length
+                if not 0 < length <= length_max:
+                    start = self._refuse_large(buffer, start, stop, end)
+                    if self._wanted_bytes > LENGTH_BYTES:
+                        break
+                    continue
+                if stop > end:
+                    self._wanted_bytes = stop - start
+                    break
+                start = self._taker.take(self, buffer, view, start, stop, end)
+                left -= 1
+                if not left:
+                    self.pause(_OTHERS_TURN)
+                    asyncio.get_running_loop().call_soon(self.resume, _OTHERS_TURN)
+        except CorruptDataError as error:
+            self.refuse("bad data", str(error))
+        finally:
+            self._taking = False
+        if start > before:
+            self._promised = False  # the memory was for the frame that is now processed
+        return start
+
+    def _refuse_large(self, buffer: bytearray, start: int, stop: int, end: int) -> int:
+        """Answer an add that is larger than frames may be, and pass over it; return the position.
+
+        Raises CorruptDataError: it is no add, or no size.
+        """
+        if self._taker is BEFORE_HANDSHAKE and buffer[start] == _TLS_HANDSHAKE:
+            self._shake_hands(bytes(buffer[start:end]))
+            return end
+        begun = bytes(buffer[start : min(end, start + _LARGE_ADD_BYTES)])
+        is_add = begun[LENGTH_BYTES : LENGTH_BYTES + 1] in _ADD_FIRST_BYTES
+        if _LARGE_ADD_BYTES < stop - start <= _FRAME_BYTES_MAX and is_add:
+            if len(begun) < _LARGE_ADD_BYTES:
+                self._wanted_bytes = _LARGE_ADD_BYTES
+                return start
+            if self._taker.refuse_large(self, begun):
+                self._skipped_bytes = max(stop - end, 0)
+                return min(stop, end)
+        length_max = self._frame_bytes_max - LENGTH_BYTES
+        raise CorruptDataError(f"frame of {stop - start} bytes; 1 to {length_max} are accepted")
