@@ -129,7 +129,7 @@ async def test_a_name_that_does_not_resolve_is_named(monkeypatch: pytest.MonkeyP
 async def test_a_server_that_refuses_is_named_with_the_reason(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("bkctl.metadata.drivers.zookeeper._WORDLESS_S", 0.1)
+    monkeypatch.setattr("bkctl.metadata.drivers.zookeeper_session._WORDLESS_S", 0.1)
     hosts = f"127.0.0.1:{free_port()}"
     tree = ZooKeeperTree(hosts, session_timeout_ms=500)
     opening = asyncio.create_task(tree.open())

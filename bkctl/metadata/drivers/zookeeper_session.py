@@ -1,0 +1,294 @@
+"""A session with ZooKeeper: it opens, sends requests, notices that it is suspended or lost, and ends.
+
+kazoo has a thread of its own for the server. Replies, watch events and session states go to the event loop
+through one queue, in the order in which the server sent them. So here, too, an event comes before a read
+shows the change.
+
+kazoo forgets its watches when a connection breaks. Ours stay. When the session is back, they fire as if what
+they watch had changed. When the session is lost, they fire with LOST.
+"""
+
+import asyncio
+import logging
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from kazoo import exceptions as zk
+from kazoo.client import KazooClient
+from kazoo.protocol.states import KazooState, KeeperState
+from kazoo.retry import KazooRetry
+from kazoo.security import CREATOR_ALL_ACL
+
+from bkctl.errors import BadInputError, MetadataAccessError, MetadataLostError, MetadataUnreachableError
+from bkctl.metadata.api import SessionState
+from bkctl.metadata.drivers.session import SessionTree
+from bkctl.metadata.drivers.zookeeper_connection import LoopHandler, Servers
+from bkctl.security.zookeeper_access import OPEN, ZooKeeperAccess
+
+_WORDLESS_S = 3.0  # so long a caller waits without hearing why
+_CLOSE_S = 2.0  # a server that is gone ends the session by itself
+# kazoo wakes its thread through a socket pair that holds some 270 wake-ups, then blocks the loop.
+_IN_FLIGHT_MAX = 128
+
+log = logging.getLogger(__name__)
+_log = logging.getLogger(__name__ + ".kazoo")
+_log.addHandler(logging.NullHandler())
+_log.setLevel(logging.ERROR)  # it warns about every broken connection, which this module reports itself
+
+
+def _reasons(client: KazooClient) -> str:
+    """Why no server has served `client` yet."""
+    unknown = [f"unknown host {name}" for name in client.hosts.unresolved]
+    reasons = dict.fromkeys([*unknown, *client.handler.silent.values(), client.handler.fault])
+    return "".join(f"; {reason}" for reason in reasons if reason)
+
+
+def session_number(session_id: int) -> int:
+    """kazoo reads session ids as signed. Servers with numbers from 128 on give negative ones."""
+    return session_id & 0xFFFF_FFFF_FFFF_FFFF
+
+
+class ZooKeeperSession(SessionTree):
+    """A session with the servers `hosts`: "h1:2181,h2:2181", with "/chroot" behind it if wished.
+
+    Opening raises MetadataUnreachableError: no server answered within the session timeout;
+    MetadataAccessError: ZooKeeper refuses this identity; BadInputError: `hosts` is not such a list. The
+    timeout is what we ask for, and how long a call may take. The server grants the session its own: 2 to 20
+    of its ticks by default.
+    """
+
+    def __init__(
+        self, hosts: str, *, session_timeout_ms: int = 10_000, access: ZooKeeperAccess = OPEN
+    ) -> None:
+        super().__init__(session_timeout_ms)
+        self._hosts = hosts
+        self._access = access
+        self._refused = False
+        self._session_id = 0
+        self._granted_ms: int | None = None
+        self._client: KazooClient | None = None
+        self._opening = asyncio.Lock()
+        self._settled = asyncio.Event()  # set when connected or lost: nobody needs to wait longer
+        self._in_flight = asyncio.Semaphore(_IN_FLIGHT_MAX)
+
+    @property
+    def session_id(self) -> int:
+        return self._session_id
+
+    @property
+    def session_timeout_ms(self) -> int:
+        return self._granted_ms or self._session_timeout_ms
+
+    async def open(self) -> None:
+        waiting = asyncio.get_running_loop().call_later(_WORDLESS_S, self._tell_that_it_waits)
+        try:
+            await self.reopen()
+        finally:
+            waiting.cancel()
+
+    def _tell_that_it_waits(self) -> None:
+        if self._client is not None:
+            log.warning("no answer yet from ZooKeeper at %s%s", self._hosts, _reasons(self._client))
+
+    async def reopen(self) -> None:
+        async with self._opening:
+            self._require_not_closed()
+            if self._state is not SessionState.LOST:
+                return
+            self._settled.clear()
+            if self._refused:
+                self._access = self._access.renewed()
+            self._refused = False
+            self._client = client = self._new_client()
+            client.handler.on_hopeless = self._settled.set  # no use in waiting
+            try:
+                client.start_async()
+                async with asyncio.timeout(self._session_timeout_ms / 1000):
+                    await self._settled.wait()
+                    client.handler.on_hopeless = lambda: None
+                    if client.handler.is_hopeless:
+                        raise self._nobody(client, "")
+                    if self._access.user:  # kazoo reports a session before it proves who we are
+                        await self._proven(client)
+            except BaseException as exc:
+                self._client = None
+                _stop(client)
+                if isinstance(exc, TimeoutError):
+                    raise self._nobody(client, f" within {self._session_timeout_ms / 1000:g} s") from exc
+                raise
+            if self._refused:
+                raise MetadataAccessError(self._lost_because)
+            self._require_session()
+
+    def _nobody(self, client: KazooClient, when: str) -> MetadataAccessError | MetadataUnreachableError:
+        if client.handler.has_no_ticket:
+            return MetadataAccessError(f"cannot log in to ZooKeeper at {client.handler.fault}")
+        return MetadataUnreachableError(
+            f"no ZooKeeper server answered at {self._hosts}{when}{_reasons(client)}"
+        )
+
+    async def _proven(self, client: KazooClient) -> None:
+        """Return once the server has answered anything: it answers in order."""
+        answered = asyncio.Event()
+        client.handler.on_next_result = lambda _: answered.set()
+        client.exists_async("/")
+        await answered.wait()
+        await asyncio.sleep(0)  # hear of the session's end first
+
+    async def close(self) -> None:
+        if self._closed:
+            return
+        self._mark_closed()
+        self._settled.set()
+        client, self._client = self._client, None
+        if client is not None:
+            await asyncio.wait([_stop(client)], timeout=_CLOSE_S)
+
+    def _unreachable(self, path: str) -> MetadataUnreachableError:
+        limit_s = self._session_timeout_ms / 1000
+        reasons = _reasons(self._client) if self._client is not None else ""
+        return MetadataUnreachableError(
+            f"no answer from ZooKeeper at {self._hosts} for {path} within {limit_s:g} s{reasons}"
+        )
+
+    async def _send(
+        self, send: Callable[[KazooClient], object], arm: Callable[[], None] | None
+    ) -> "asyncio.Future[Any]":
+        """Send when there is room; return the future of the reply."""
+        self._require_session()
+        await self._in_flight.acquire()
+        try:
+            await self._settled.wait()
+            self._require_session()
+            client = self._client
+            assert client is not None  # there is a session
+            # Not while it connects: nobody takes our wake-ups then, see _IN_FLIGHT_MAX. Not in the session
+            # that kazoo begins by itself after ours expired, before we hear of that.
+            client_id = client.client_id
+            if client_id is None or session_number(client_id[0]) != self._session_id:
+                raise zk.ConnectionLoss
+            reply: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+            client.handler.on_next_result = partial(self._on_reply, reply, arm)
+            send(client)
+        except BaseException:
+            self._in_flight.release()
+            raise
+        reply.add_done_callback(lambda _: self._in_flight.release())
+        return reply
+
+    def _on_reply(self, reply: "asyncio.Future[Any]", arm: Callable[[], None] | None, result: Any) -> None:
+        if reply.done():  # cancelled: the caller never learned of the watch
+            return
+        if not result.successful():
+            reply.set_exception(result.exception)
+        elif arm is not None and self._state is SessionState.LOST:
+            reply.set_exception(MetadataLostError(self._lost_because))
+        else:
+            if arm is not None:
+                arm()
+            reply.set_result(result.value)
+
+    def _new_client(self) -> KazooClient:
+        session_s = self._session_timeout_ms / 1000
+        access = self._access
+        handler = LoopHandler(asyncio.get_running_loop(), session_s, access)
+        retry = KazooRetry(
+            max_tries=-1, delay=0.05, backoff=2, max_jitter=0.4, max_delay=1.0, sleep_func=handler.sleep_func
+        )
+        try:
+            client = KazooClient(
+                self._hosts,
+                timeout=session_s,
+                handler=handler,
+                connection_retry=retry,
+                logger=_log,
+                default_acl=CREATOR_ALL_ACL if access.private else None,
+                **_login(access, handler),
+            )
+        except (ValueError, zk.KazooException) as exc:
+            raise BadInputError(f"not a list of ZooKeeper servers: {self._hosts!r}: {exc}") from exc
+        client.hosts = handler.servers = Servers(client.hosts, session_s)
+
+        def on_state(state: KazooState) -> None:  # on kazoo's thread
+            client_id = client.client_id
+            granted_ms = handler.granted_ms
+            refused = client.client_state == KeeperState.AUTH_FAILED
+            refusal = (handler.refusal or access.usual_refusal) if refused else ""
+            if refused and handler.begun is not None:
+                handler.begun[0].may_be_renewed()  # for the next session
+            handler.completion_queue.put(
+                partial(self._on_state, client, state, client_id, granted_ms, refusal)
+            )
+
+        client.add_listener(on_state)
+        return client
+
+    def _on_state(
+        self,
+        client: KazooClient,
+        state: KazooState,
+        client_id: tuple[int, bytes] | None,
+        granted_ms: int | None,
+        refusal: str,
+    ) -> None:
+        """`refusal`: why the server refuses this identity; "": it does not."""
+        if client is not self._client:
+            return
+        if state == KazooState.CONNECTED:
+            assert client_id is not None  # kazoo sets it before it reports the state
+            session_id = session_number(client_id[0])
+            if self._state is SessionState.LOST:
+                self._session_id = session_id
+            self._granted_ms = granted_ms
+            self._settled.set()
+            came_back = self._state is SessionState.SUSPENDED
+            self._change_state(SessionState.CONNECTED)
+            if came_back:
+                self._watches.fire_all()
+        elif state == KazooState.SUSPENDED:
+            self._settled.clear()
+            self._change_state(SessionState.SUSPENDED)
+        else:
+            self._client = None
+            _stop(client)  # else it begins a session that nobody asked for
+            self._settled.set()
+            self._refused = bool(refusal)
+            who = f"ZooKeeper at {self._hosts} refuses {self._access.user}"
+            self._lose(f"{who}: {refusal}" if refusal else "the ZooKeeper session expired")
+
+
+def _login(access: ZooKeeperAccess, handler: LoopHandler) -> dict[str, Any]:
+    """How kazoo is told who we are."""
+    if not access.user:
+        return {}
+    if access.plain:
+        return {"auth_data": [("digest", f"{access.user}:{access.password}")]}
+    from bkctl.metadata.drivers.zookeeper_login import sasl_options
+
+    return {"sasl_options": sasl_options(handler)}
+
+
+def _stop(client: KazooClient) -> "asyncio.Future[None]":
+    """End the client's session and thread, on another thread: this blocks while a server is unreachable."""
+    loop = asyncio.get_running_loop()
+    stopped: asyncio.Future[None] = loop.create_future()
+
+    def tell() -> None:
+        if not stopped.done():
+            stopped.set_result(None)
+
+    def stop() -> None:
+        try:
+            client.stop()
+            client.close()
+        except Exception as exc:  # kazoo raises whatever its dying thread left behind
+            _log.debug("stopping the ZooKeeper client failed: %s", exc)
+        try:
+            loop.call_soon_threadsafe(tell)
+        except RuntimeError:
+            pass  # the loop is closed: nobody waits any more
+
+    threading.Thread(target=stop, name="bkctl-zookeeper-stop", daemon=True).start()
+    return stopped
