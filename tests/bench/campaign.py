@@ -211,11 +211,13 @@ class ContenderRun:
         )
         row = self._client.write({"size": KIB, "outstanding": 1000, **lasts})
         asyncio.run(delete(self._world.uri, row["ledger_ids"]))
+        self._world.collect_garbage()
         return []
 
     def _write(self, cell: Cell) -> list[Row]:
-        row = self._client.write({**cell.load, **self._scale.of(cell.load)})
-        return [self._checked(row)]
+        row = self._checked(self._client.write({**cell.load, **self._scale.of(cell.load)}))
+        self._world.collect_garbage()
+        return [row]
 
     def _checked(self, row: Row) -> Row:
         entries = row["entries"] + row["warmup_entries"]

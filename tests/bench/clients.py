@@ -46,11 +46,7 @@ class BkctlClient:
 
     def __init__(self, world: World) -> None:
         self._command = [sys.executable, "-m", "bkctl", "-u", world.uri, "-q", "-o", "json", "bench"]
-        self._environment = dict(os.environ)
-        if world.client:
-            conf = world.home / "client.conf"
-            conf.write_text("".join(f"{key}={value}\n" for key, value in world.client.items()))
-            self._environment["BKCTL_CLIENT_CONF"] = str(conf)
+        self._environment = world.environment()
 
     def write(self, load: Mapping[str, Any]) -> Row:
         return self._run(*self._write(load))

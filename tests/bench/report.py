@@ -22,7 +22,8 @@ _HEAD = """\
 ## Conditions
 
 Three bookies of one kind, their own client, and ZooKeeper run at a time on one machine, E=3 Qw=3 Qa=2,
-CRC32C. Contenders take turns on empty disks, and each run begins with another one. Every result was checked:
+CRC32C. Contenders take turns on empty disks, and each run begins with another one. After each load of adds
+the bookies collect their garbage. Every result was checked:
 the closed ledgers hold exactly what was acknowledged, and entries of them were read back. v3 is the protocol
 that Java's client speaks by default, v2 the faster one. bkctl's client appends batches, a tenth of what may
 be outstanding; Java's has no such call. Java syncs its entry logs every 10 s, so adds go on for longer.
@@ -177,7 +178,9 @@ def _conditions(rows: Iterable[Row]) -> str:
         f"- JVMs: bookies `{' '.join(BOOKIE_MEMORY)}`, clients `{' '.join(CLIENT_MEMORY)}`, commands "
         f"`{' '.join(TOOL_MEMORY)}`, G1 as `bin/common.sh` sets it; Java's client has `throttle=0`"
     )
-    told.append("- bookies have their defaults, but for `journalMaxBackups=0` (disk space)")
+    told.append(
+        "- bookies have their defaults, but for `journalMaxBackups=0` (disk space) and Java's HTTP server"
+    )
     return "\n".join([*told, *_processor(rows), ""])
 
 

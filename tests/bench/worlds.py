@@ -1,6 +1,7 @@
 """Three bookies of either kind, with their defaults, and how they start, stop and come back.
 
-Not a default: old journals do not stay (journalMaxBackups=0), for they would fill the disk.
+Not defaults: old journals do not stay (journalMaxBackups=0), for they would fill the disk. Java's bookies
+have their HTTP server, since nothing else begins a garbage collection.
 """
 
 import asyncio
@@ -8,6 +9,7 @@ import contextlib
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
@@ -77,6 +79,10 @@ class DefaultJavaBookie(JavaProcess):
             "journalDirectories": directory / "journal",
             "ledgerDirectories": directory / "ledgers",
             "journalMaxBackups": 0,
+            "httpServerEnabled": "true",
+            "httpServerClass": "org.apache.bookkeeper.http.vertx.VertxHttpServer",
+            "httpServerHost": "127.0.0.1",
+            "httpServerPort": free_port(),
         }
         super().__init__(apache, directory, name, own | settings)
 
@@ -161,6 +167,26 @@ class World:
         for bookie in self.bookies:
             bookie.stop()
         self.start(*self.bookies)
+
+    def collect_garbage(self) -> None:
+        """Free the disk of deleted ledgers.
+
+        Else a load pays for those before it, and the more so the faster they were: a virtual disk may take
+        some GB at full speed, and then stall for seconds until room is given back.
+        """
+        words = ["-u", self.uri, "gc", "run", "--all", "--force", "--wait"]
+        command = [sys.executable, "-m", "bkctl", *words]
+        done = subprocess.run(command, env=self.environment(), capture_output=True, text=True, check=False)
+        assert done.returncode == 0, f"no garbage collection: {' '.join((done.stdout + done.stderr).split())}"
+        os.sync()
+
+    def environment(self) -> dict[str, str]:
+        """For commands that talk to these bookies."""
+        if not self.client:
+            return dict(os.environ)
+        conf = self.home / "client.conf"
+        conf.write_text("".join(f"{key}={value}\n" for key, value in self.client.items()))
+        return {**os.environ, "BKCTL_CLIENT_CONF": str(conf)}
 
 
 async def registered(uri: str) -> set[str]:
