@@ -14,6 +14,7 @@ Laws of this file:
 """
 
 from collections.abc import Callable, Sequence
+from copy import copy
 from functools import partial
 from hmac import compare_digest
 from typing import Protocol
@@ -175,7 +176,7 @@ class Bookie:
         elif descriptor is not None and descriptor.limbo:  # this error makes the writer replace this bookie
             refusal = refusal or WriteError(f"entries of ledger {ledger_id} may have been lost here")
         if refusal is not None and not verdict.belongs_here(entry_id):
-            raise refusal
+            raise copy(refusal)  # else it and this frame would refer to each other
         descriptor = self._open_or_create(ledger_id, master_key)
         descriptor.writer_checked = refusal is None
         return descriptor

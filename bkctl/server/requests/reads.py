@@ -11,6 +11,7 @@ import struct
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Executor
+from copy import copy
 from typing import Any, Protocol
 
 from bkctl.errors import BookKeeperError, CorruptDataError, NoSuchEntryError, ReadError
@@ -388,7 +389,7 @@ class Reads:
                     unknown[number] = absent(descriptor, entry_id)
                 by_directory.setdefault(descriptor.directory, []).append((number, ledger_id, real_id))
             except BookKeeperError as error:
-                results[number] = error
+                results[number] = error.with_traceback(None)  # which refers to `results`
         for directory, rows in by_directory.items():
             keys = [(ledger_id, entry_id) for _, ledger_id, entry_id in rows]
             found = await loop.run_in_executor(self.pool, directory.load_entries, keys, bytes_max)
@@ -409,7 +410,7 @@ class Reads:
             return entry
         (result,) = await self.load([(descriptor.ledger_id, entry_id)])
         if isinstance(result, BookKeeperError):
-            raise result
+            raise copy(result)  # else it and this frame would refer to each other
         assert result is not None, "one is always loaded"
         return result
 

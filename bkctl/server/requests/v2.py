@@ -103,24 +103,24 @@ class Requests:
     def _hold(self, peer: Reader, ledger_id: LedgerId, frames: bytearray) -> bool:
         """Process the frames once the ledger's writer was checked. False: the peer is paused instead."""
         assert self._bookie.first_adds is not None
-        view, start, end = memoryview(frames), 0, len(frames)
-
-        def again() -> None:
-            nonlocal start
-            while start < end:  # also if the peer has gone: its writer may count on this copy
-                stop = start + LENGTH_BYTES + LENGTH.unpack_from(frames, start)[0]
-                taken = self.take(peer, frames, view, start, stop, end)
-                if taken == start:
-                    self._bookie.when_room(again)
-                    return
-                start = taken
-            peer.account.release(end)
-
-        peer.account.hold(end)
-        held = self._bookie.first_adds.hold(peer, ledger_id, end, again)
+        peer.account.hold(len(frames))
+        again = partial(self._take_held, peer, frames, 0)
+        held = self._bookie.first_adds.hold(peer, ledger_id, len(frames), again)
         if not held:
-            peer.account.release(end)
+            peer.account.release(len(frames))
         return held
+
+    def _take_held(self, peer: Reader, frames: bytearray, start: int) -> None:
+        """Process `frames` from `start` on, also if the peer has gone: its writer may count on this copy."""
+        view, end = memoryview(frames), len(frames)
+        while start < end:
+            stop = start + LENGTH_BYTES + LENGTH.unpack_from(frames, start)[0]
+            taken = self.take(peer, frames, view, start, stop, end)
+            if taken == start:
+                self._bookie.when_room(partial(self._take_held, peer, frames, start))
+                return
+            start = taken
+        peer.account.release(end)
 
     def forget(self, peer: Reader) -> None:
         """The peer has gone: drop what waits for it."""
