@@ -537,6 +537,15 @@ def test_small_entries_fill_a_cache_by_their_number() -> None:
     assert count == 64 * KIB // 512
 
 
+def test_a_write_cache_forgets_all_of_a_ledger_and_nothing_of_its_neighbours() -> None:
+    cache = WriteCache(64 * KIB)
+    ids = [(ledger_id, entry_id) for ledger_id in (254, 255, 256) for entry_id in (0, 1, 2**63 - 1)]
+    for pair in ids:
+        assert cache.put(*pair, entry_key(*pair) + bytes(16))
+    cache.discard_ledger(255)
+    assert [*cache.index] == [entry_key(*pair) for pair in ids if pair[0] != 255]
+
+
 def test_the_read_cache_forgets_the_oldest_and_keeps_to_its_bytes() -> None:
     cache = ReadCache(4000)
     keys = [entry_key(1, e) for e in range(100)]
