@@ -24,6 +24,12 @@ class SplitDict(MutableMapping[int, V]):
     def __init__(self) -> None:
         self.parts: tuple[dict[int, V], ...] = tuple({} for _ in range(_PARTS))
 
+    def __del__(self) -> None:
+        """Free one part after the other: to free a million keys in one step takes 15 ms."""
+        parts, self.parts = list(self.parts), ()
+        while parts:
+            parts.pop()
+
     def __getitem__(self, key: int) -> V:
         return self.parts[key // NEIGHBOURS % _PARTS][key]
 

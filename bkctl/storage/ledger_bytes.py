@@ -22,7 +22,8 @@ class LedgerBytes(Mapping[int, int]):
 
     def add(self, keys: Sequence[bytes], sizes: NDArray[np.int64]) -> None:
         """Count records with these entry keys, which are ascending."""
-        ledger_ids = np.frombuffer(b"".join(keys), ">i8")[::2].astype(np.int64)  # without the entry ids
+        joined = b"".join([b"".join(keys[at : at + _AT_ONCE]) for at in range(0, len(keys), _AT_ONCE)])
+        ledger_ids = np.frombuffer(joined, ">i8")[::2].astype(np.int64)  # without the entry ids
         self._new.append(_summed(ledger_ids, sizes))
         self._new_count += len(self._new[-1][0])
         if self._new_count > max(len(self._known[0]), _NEW_MIN):

@@ -4,13 +4,14 @@
 
 A bookie runs in this process as `bkctl bookie start` runs it. Meanwhile a timer looks each millisecond how
 late it is. It counts only time for which this process had a processor, not what others took. It cannot leave
-out what the host of a virtual machine takes, and a hold may span several turns of the loop. The step with the
-same small work shows what both make of a short turn.
+out what the host of a virtual machine takes, and a hold may span several turns of the loop. Two steps without
+the bookie show what both make of a short turn, and of new memory.
 `--directory` keeps the stored ledgers for the next run, perhaps of another commit.
 """
 
 import argparse
 import asyncio
+import mmap
 import re
 import shutil
 import sys
@@ -45,6 +46,7 @@ FENCES = 200_000
 GARBAGE = 10
 NEW = 500_000
 ADDS = 65_000
+CACHED = 50
 POLLS = 30_000  # a bookie allows 32,768
 IN_ZOOKEEPER = 50_000  # ledgers: an audit takes them in the same steps, however many there are
 
@@ -130,6 +132,18 @@ async def even_work() -> None:
         await asyncio.sleep(0)
 
 
+async def new_memory() -> None:
+    """2 MiB in each turn, as a growing dict or a new write cache asks for them."""
+    with mmap.mmap(-1, 512 << 20, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS) as memory:
+        for page in range(0, len(memory), mmap.PAGESIZE):
+            memory[page] = 1
+            if page % (2 << 20) == 0:
+                await asyncio.sleep(0)
+        for part in range(0, len(memory), 2 << 20):  # to give all back at once would be the longest hold
+            memory.madvise(mmap.MADV_DONTNEED, part, 2 << 20)
+            await asyncio.sleep(0)
+
+
 async def audit(uri: str) -> None:
     async with await BookKeeper.connect(uri) as client:
         await Audit(client, CopyLook(client, client.pool)).mark(set(map(bookie_id, range(BOOKIES))))
@@ -163,6 +177,13 @@ def steps(
         while server.listener.memory.polls_bytes < POLLS * POLL_BYTES:
             await asyncio.sleep(0.01)
 
+    async def deletions() -> None:
+        """As a garbage collection does them."""
+        for ledger_id in range(ledgers + 1, ledgers + 1 + CACHED):
+            add(ledger_id)
+            bookie.delete_ledger(ledger_id)
+            await asyncio.sleep(0)
+
     async def compaction() -> None:
         server.index_compaction.start(server.index_compaction.paths)
         while server.index_compaction.under_way:
@@ -171,6 +192,7 @@ def steps(
     return {
         "nothing": lambda: asyncio.sleep(2),
         "the same small work in each turn, to compare": even_work,
+        "2 MiB of new memory in each turn, to compare": new_memory,
         "metrics over HTTP": page("/metrics"),
         "a list of its ledgers, for `bkctl`": lambda: visitor.ask("ledgers", *places["admin"]),
         "a list of all ledgers over HTTP": page("/api/v1/ledger/list"),
@@ -183,6 +205,7 @@ def steps(
         "500,000 new ledgers": lambda: each(range(ledgers + 1, ledgers + 1 + NEW), creation),
         "the flush of new ledgers": server.flush,
         "an entry each for 65,000 ledgers": lambda: each(range(ADDS), add),
+        "deletions of 50 ledgers with an entry beside these": deletions,
         "the flush of these entries": server.flush,
         "a list of the 2,000,000 entries of a ledger": lambda: server.reads.availability(0),
         "the index of entries, compacted": compaction,

@@ -2,6 +2,7 @@
 
 import operator
 import sys
+from collections import Counter
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -38,3 +39,26 @@ def test_parts_do_not_grow_at_the_same_moment() -> None:
         before = list(map(sys.getsizeof, split.parts))
         split.update(dict.fromkeys(range(first, first + 100)))
         assert sum(map(operator.ne, before, map(sys.getsizeof, split.parts))) <= 3
+
+
+def test_other_threads_get_turns_while_it_is_freed() -> None:
+    """They can get one between two lines of Python."""
+    lines, freed = 0, list[int]()
+
+    class Value:
+        def __del__(self) -> None:
+            freed.append(lines)
+
+    def trace(frame, event, _argument):
+        nonlocal lines
+        lines += event == "line"
+        return None if frame.f_code.co_filename == __file__ else trace
+
+    split = SplitDict[Value]()
+    split.update((key, Value()) for key in range(10_000))
+    before = sys.gettrace()
+    sys.settrace(trace)
+    del split
+    sys.settrace(before)
+    assert len(freed) == 10_000
+    assert max(Counter(freed).values()) < 100

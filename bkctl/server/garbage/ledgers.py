@@ -40,7 +40,7 @@ from bkctl.server.garbage.plan import GarbagePlan
 from bkctl.server.integrity.check import Peers
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
-_READS_BEGUN_MAX = 64  # to begin them takes 2 ms, or 6 on a busy machine
+_READS_BEGUN_MAX = 32  # to begin them takes 1 ms, or 3 on a busy machine
 
 log = logging.getLogger(__name__)
 

@@ -97,11 +97,11 @@ class LocationsIndex:
     def put(self, keys: Sequence[bytes], locations: Sequence[int] | NDArray[np.int64]) -> None:
         """Durable only after `sync`. Raises OSError."""
         assert len(keys) == len(locations), (len(keys), len(locations))
-        values: list[bytes] = np.asarray(locations, _LOCATION).view(_VALUE).tolist()
+        values = np.asarray(locations, _LOCATION).view(_VALUE)
         for first in range(0, len(keys), BATCH_OPERATIONS):
             end = first + BATCH_OPERATIONS
             batch = WriteBatch(raw_mode=True)
-            deque(map(batch.put, keys[first:end], values[first:end]), maxlen=0)
+            deque(map(batch.put, keys[first:end], values[first:end].tolist()), maxlen=0)
             with naming(self._path):
                 self._writable().write(batch)
 

@@ -34,3 +34,9 @@ def test_memory_grows_with_the_ledgers_and_not_with_the_flushes() -> None:
         counted.add(keys, np.full(len(keys), 8))
         assert sum(len(ledger_ids) for ledger_ids, _ in (counted._known, *counted._new)) <= 2 * len(keys)
     assert counted[999] == 400
+
+
+def test_a_flush_may_have_more_records_than_one_step_takes() -> None:
+    counted, keys = LedgerBytes(), [entry_key(number // 3, number) for number in range(9_000)]
+    counted.add(keys, np.arange(len(keys)))
+    assert dict(counted.items()) == {ledger_id: 9 * ledger_id + 3 for ledger_id in range(3_000)}
