@@ -45,6 +45,9 @@ log = logging.getLogger(__name__)
 
 _FORCED_PAUSE_S = 60  # between two runs that full disks cause
 _DELETIONS_MAX = 50_000  # ledgers that one checkpoint deletes; what it keeps of them must not grow large
+# A deletion that walks through the write cache takes up to 10 ms. A request needs several turns of the event
+# loop, and would wait for one in each.
+_AFTER_CACHE_S = 0.005
 _RETRY_S = 5.0  # after the metadata store failed; then twice as long each time
 
 _Given = ParamSpec("_Given")
@@ -352,8 +355,8 @@ class GarbageCollector:
         self._counters.deleted_ledgers += 1
         if self._counters.deleted_ledgers % _DELETIONS_MAX == 0:
             await self._checkpointer.checkpoint(self._bookie.room_again)
-        elif cached:  # the delete walked through the whole cache, which takes time
-            await asyncio.sleep(0)
+        elif cached:
+            await asyncio.sleep(_AFTER_CACHE_S)
 
     async def _collect_logs(
         self, collector: DirectoryCollector, threshold: Threshold | None, *, force: bool
