@@ -2,10 +2,11 @@
 
     python -m tests.measurements.loop_holds --ledgers 1000000
 
-A bookie runs in this process as `bkctl bookie start` runs it. Meanwhile a timer looks each millisecond how
-late it is. It counts only time for which this process had a processor, not what others took. It cannot leave
-out what the host of a virtual machine takes, and a hold may span several turns of the loop. Two steps without
-the bookie show what both make of a short turn, and of new memory.
+A bookie runs in this process as `bkctl bookie start` runs it. Meanwhile two timers look each millisecond how
+late they are. One is called by the loop, and shows its longest turn. The other is a task that sleeps: like
+a request, it waits for two or three turns. Both count only time for which this process had a processor, not
+what others took. They cannot leave out what the host of a virtual machine takes. Two steps without the bookie
+show what that makes of a short turn, and of new memory.
 `--directory` keeps the stored ledgers for the next run, perhaps of another commit.
 """
 
@@ -56,21 +57,34 @@ def uri_of(directory: Path) -> str:
 
 
 class Timer:
-    """`longest_s`: the longest time for which the loop did not come back since the last `take`."""
+    """The longest turn of the loop, and the longest wait of a task, since the last `take`."""
 
     def __init__(self) -> None:
-        self.longest_s = 0.0
+        self._turn_s = self._wait_s = 0.0
 
     async def run(self) -> None:
+        self._turned(_now())
         while True:
-            before, cpu_before = time.perf_counter(), time.process_time()
+            before = _now()
             await asyncio.sleep(0.001)
-            held_s = min(time.perf_counter() - before, time.process_time() - cpu_before)
-            self.longest_s = max(self.longest_s, held_s)
+            self._wait_s = max(self._wait_s, _held_s(before))
 
-    def take(self) -> float:
-        longest_s, self.longest_s = self.longest_s, 0.0
-        return longest_s
+    def _turned(self, before: tuple[float, float]) -> None:
+        self._turn_s = max(self._turn_s, _held_s(before))
+        asyncio.get_running_loop().call_later(0.001, self._turned, _now())
+
+    def take(self) -> tuple[float, float]:
+        longest = self._turn_s, self._wait_s
+        self._turn_s = self._wait_s = 0.0
+        return longest
+
+
+def _now() -> tuple[float, float]:
+    return time.perf_counter(), time.process_time()
+
+
+def _held_s(before: tuple[float, float]) -> float:
+    return min(now - then for now, then in zip(_now(), before, strict=True))
 
 
 class Admin(Administration):
@@ -178,11 +192,10 @@ def steps(
             await asyncio.sleep(0.01)
 
     async def deletions() -> None:
-        """As a garbage collection does them."""
         for ledger_id in range(ledgers + 1, ledgers + 1 + CACHED):
             add(ledger_id)
-            bookie.delete_ledger(ledger_id)
-            await asyncio.sleep(0)
+            bookie.condemned.add(ledger_id)
+            await server.collector._delete(ledger_id)
 
     async def compaction() -> None:
         server.index_compaction.start(server.index_compaction.paths)
@@ -222,7 +235,8 @@ async def measure(directory: Path, ledgers: int, chosen: str, zookeeper_uri: str
 
     def tell(name: str, began_s: float) -> None:
         took_s = time.perf_counter() - began_s
-        print(f"| {name} | {took_s:.1f} | {timer.take() * 1000:.1f} |", flush=True)
+        turn_s, wait_s = timer.take()
+        print(f"| {name} | {took_s:.1f} | {turn_s * 1000:.1f} | {wait_s * 1000:.1f} |", flush=True)
 
     began_s = time.perf_counter()
     async with serving(directory, timer.take) as server:
@@ -284,7 +298,8 @@ def main() -> None:
             directory.mkdir(exist_ok=True)
             prepare(directory, options.ledgers)
         sys.setswitchinterval(0.0002)  # as `bkctl bookie start`
-        print("| with a million ledgers | s | longest hold, ms |\n| --- | ---: | ---: |")
+        print("| with a million ledgers | s | longest turn, ms | longest wait of a task, ms |")
+        print("| --- | ---: | ---: | ---: |")
         uvloop.run(measure(directory, options.ledgers, options.step, zookeeper_uri))
     finally:
         zookeeper.close()
