@@ -2,8 +2,8 @@
 
     python -m tests.measurements.single_reads --rounds 5
 
-Each round reads at random from three bookies twice. The second time, processes of the lowest priority keep all
-processors awake. Linux only.
+Each round reads at random from three bookies twice. The second time, processes of the lowest priority keep
+all processors awake. Linux only.
 """
 
 import argparse
