@@ -39,6 +39,7 @@ from here on a fifth of the seeds have autorecovery: they tell other stories tha
   a     346000:416000 33e857e
   a     416000:424000 291ed42
   a     424000:432000 be44e91
+  a     432000:435000 4cfaf3d
 """
 _CHUNK_SEEDS = 500
 _TWICE_EVERY = 100  # seeds

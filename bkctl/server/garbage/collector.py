@@ -45,8 +45,8 @@ log = logging.getLogger(__name__)
 
 _FORCED_PAUSE_S = 60  # between two runs that full disks cause
 _DELETIONS_MAX = 50_000  # ledgers that one checkpoint deletes; what it keeps of them must not grow large
-# A deletion that walks through a full write cache takes 3 to 17 ms. A request needs several turns of the event
-# loop, and would wait for one in each.
+# A deletion that walks through a full write cache takes 3 to 17 ms. A request needs several turns of the
+# event loop, and would wait for one in each.
 _AFTER_CACHE_S = 0.005
 _RETRY_S = 5.0  # after the metadata store failed; then twice as long each time
 
