@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.errors import BkctlError, LedgerClosedError, LedgerFencedError
+from bkctl.errors import LedgerFencedError
 from tests.integration.bookies import bookies
 
 pytestmark = pytest.mark.slow
@@ -37,15 +37,15 @@ async def fence_a_busy_writer(uri: str) -> None:
         end = reader.last_add_confirmed
         assert reader.metadata.closed
 
-        with pytest.raises((LedgerFencedError, LedgerClosedError)):
+        with pytest.raises(LedgerFencedError):
             await ledger.add(b"after the fence")  # the very next add
-        with pytest.raises(BkctlError):
+        with pytest.raises(LedgerFencedError):
             await writing
         results = await asyncio.gather(*outcomes, return_exceptions=True)
         acked = [r for r in results if not isinstance(r, BaseException)]
         refused = [r for r in results if isinstance(r, BaseException)]
         assert acked == list(range(len(acked))), "acknowledged in order, nothing after the first refusal"
-        assert any(isinstance(r, LedgerFencedError) for r in refused)
+        assert all(isinstance(r, LedgerFencedError) for r in refused)  # none, if no add was pending
         assert len(acked) - 1 <= end, "an acknowledged entry is behind the end"
 
         for client in (third, writer_client, recoverer):

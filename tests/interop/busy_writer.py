@@ -1,7 +1,6 @@
 """A writer of ours that adds without pause, for tests that disturb it."""
 
 import asyncio
-from contextlib import suppress
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.writer import LedgerWriter
@@ -34,13 +33,17 @@ class BusyWriter:
         )
         return cls(writer)
 
-    async def _write(self) -> None:
-        with suppress(BkctlError):
+    async def _write(self) -> BkctlError | None:
+        """Why the handle refused an add; None after `stop`."""
+        try:
             while not self._stopped:
                 for _ in range(_APPENDS_PER_TURN):
                     await self.writer.wait_writable()
                     self._outcomes.append(self.writer.append(payload(len(self._outcomes), SIZE)))
                 await asyncio.sleep(0.001)
+        except BkctlError as refusal:
+            return refusal
+        return None
 
     @property
     def acked_count(self) -> int:
@@ -59,12 +62,16 @@ class BusyWriter:
         return await self.ended()
 
     async def ended(self) -> tuple[int, BkctlError | None]:
-        """As `stop`, for a writer that an add's failure ends."""
+        """As `stop`, for a writer that a failure ends.
+
+        A bookie beyond the ack quorum may tell of a fence while no add is pending. Then the failure is the
+        handle's refusal of the next one.
+        """
         async with asyncio.timeout(PATIENCE_S):
-            await self._task
+            refusal = await self._task
             results = await asyncio.gather(*self._outcomes, return_exceptions=True)
         acked = [result for result in results if not isinstance(result, BaseException)]
         assert acked == list(range(len(acked))), "in order, and none after the first failure"
-        failure = results[len(acked)] if len(acked) < len(results) else None
+        failure = results[len(acked)] if len(acked) < len(results) else refusal
         assert failure is None or isinstance(failure, BkctlError)
         return len(acked), failure

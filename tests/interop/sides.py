@@ -170,17 +170,18 @@ class BkctlSide:
             await asyncio.sleep(0 if room > 0 else 0.001)
 
     def wait_pipeline(self) -> Outcome:
+        refusals: list[BaseException] = []  # a fence fails no add if none is pending, but refuses the next
         try:
             self._pipeline.result(_WAIT_S)
-        except BkctlError:
-            pass  # the outcomes say it
+        except BkctlError as refusal:
+            refusals.append(refusal)
 
         async def gather() -> list[Any]:
             return await asyncio.gather(*self._outcomes, return_exceptions=True)
 
         results = self.run(gather())
         acked = [r for r in results if not isinstance(r, BaseException)]
-        failures = [r for r in results if isinstance(r, BaseException)]
+        failures = [r for r in results if isinstance(r, BaseException)] + refusals
         error = type(failures[0]).__name__ if failures else None
         return Outcome(len(results), len(acked), max(acked, default=-1), error)
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from bkctl.client.reader import LedgerReader
-from bkctl.errors import LedgerClosedError, LedgerFencedError
+from bkctl.errors import LedgerFencedError
 from bkctl.formats.entry import Digester, master_key
 from bkctl.quorum.reads import Entry
 from bkctl.types import DigestType, EntryId, LedgerId, MetadataState
@@ -153,7 +153,7 @@ async def fenced(writing: BusyWriter) -> int:
     """The number of adds that were acknowledged before the fence."""
     acked, failure = await writing.ended()
     assert isinstance(failure, LedgerFencedError)
-    with pytest.raises((LedgerFencedError, LedgerClosedError)):
+    with pytest.raises(LedgerFencedError):
         await writing.writer.add(b"after the fence")
     with pytest.raises(LedgerFencedError):
         await writing.writer.close()

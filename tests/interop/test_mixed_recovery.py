@@ -52,8 +52,10 @@ def start(writer: Side, seed: int) -> LedgerId:
 
 def ends_of(writes: str, seed: int) -> set[str]:
     """What a fenced writer may end with."""
+    if writes == "bkctl":
+        return {"LedgerFencedError", "WriterFencedError"}  # of a pending add, or of the next one
     shape = shape_of(seed)
-    return {"LedgerFencedError"} if writes == "bkctl" else ends_of_a_fenced_pipeline(shape.write, shape.ack)
+    return ends_of_a_fenced_pipeline(shape.write, shape.ack)
 
 
 def check_end(
