@@ -105,6 +105,24 @@ async def test_a_ledger_that_was_deleted_is_gone_and_its_disk_space_is_back(tmp_
         assert await w.wire.ask(read(2, 2)) == v2.ReadResponse(0, 2, 2, entry(2, 2, b"x" * 1000))
 
 
+async def test_requests_are_served_between_the_deletions_of_cached_ledgers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(collector, "_AFTER_CACHE_S", 3600)
+    async with world(tmp_path) as w:
+        await w.write(1)
+        for ledger_id in (2, 3):
+            await w.write(ledger_id)
+            await w.delete(ledger_id)
+        run = asyncio.create_task(w.collector.run_now())
+        async with asyncio.timeout(60):
+            while len(w.held()) == 3:
+                await asyncio.sleep(0)
+        assert await w.wire.ask(read(1, 2)) == v2.ReadResponse(0, 1, 2, entry(1, 2, b"x" * 1000))
+        assert len(w.held()) == 2
+        run.cancel()
+
+
 async def test_a_forced_run_and_a_full_disk_also_give_back_what_is_dead_in_the_newest_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -6,11 +6,13 @@ see `bkctl.old_objects`.
 
 import gc
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from bkctl.errors import NoSuchLedgerError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode as E
@@ -57,6 +59,21 @@ REQUESTS = {
 }
 
 
+@contextmanager
+def _cycles() -> Iterator[Counter[str]]:
+    """Afterwards it counts, by type, the objects that only a search could free."""
+    left = Counter[str]()
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        yield left
+        gc.collect()
+        left.update(type(each).__name__ for each in gc.garbage)
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+
+
 @pytest.mark.parametrize("checked", ["true", "false"])
 @pytest.mark.parametrize("name", REQUESTS)
 async def test_a_request_leaves_no_cycle(tmp_path: Path, name: str, checked: str) -> None:
@@ -67,14 +84,15 @@ async def test_a_request_leaves_no_cycle(tmp_path: Path, name: str, checked: str
             assert (await wire.ask(add(OPEN, entry_id, flags=v2.RECOVERY_ADD))).rc == 0
         await wire.ask(fence(FENCED))
         wire = await Wire.to(server)  # the other one speaks v2 for good
-        gc.collect()
-        gc.set_debug(gc.DEBUG_SAVEALL)
-        try:
+        with _cycles() as left:
             answers = {await ask(wire) for _ in range(TIMES)}
-            gc.collect()
-            left = Counter(type(each).__name__ for each in gc.garbage)
-        finally:
-            gc.set_debug(0)
-            gc.garbage.clear()
     assert answers == {expected}
+    assert left.total() < TIMES, left
+
+
+async def test_a_read_whose_ledger_went_while_it_waited_leaves_no_cycle(tmp_path: Path) -> None:
+    async with running_bookie(tmp_path) as server:
+        with _cycles() as left:
+            answers = {type((await server.reads.load([(UNKNOWN, 0)]))[0]) for _ in range(TIMES)}
+    assert answers == {NoSuchLedgerError}
     assert left.total() < TIMES, left
