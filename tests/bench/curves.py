@@ -114,6 +114,8 @@ def _measured(curve: Curve, cluster: World, runs: int) -> Iterator[Row]:
                 rows = client.write_together({**_BASE, **own}, load.get("clients", 1))
                 for row in rows:
                     asyncio.run(delete(cluster.uri, row["ledger_ids"]))
+                if not grows_once:  # a forced collection would compact what is stored
+                    cluster.collect_garbage()
                 yield _row(curve, point, 1 + outer + inner, rows)
 
 

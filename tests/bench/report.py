@@ -150,7 +150,7 @@ def insert(directory: Path, page: Path) -> None:
     page.write_text(f"{before}{BEGIN}\n\n{headline(directory)}\n{END}{after}")
 
 
-def _conditions(rows: Iterable[Row]) -> str:
+def _conditions(rows: Sequence[Row]) -> str:
     """The machine and the versions; all of them, if results are of several."""
     machines = [row["machine"] for row in rows if "machine" in row]
     told = []
@@ -163,6 +163,7 @@ def _conditions(rows: Iterable[Row]) -> str:
         shown = (f"{value / 2**30:.1f} GiB" if key == "memory_bytes" else str(value) for value in values)
         warning = " (**results of several: not comparable**)" if len(values) > 1 else ""
         told.append(f"- {words}: {' | '.join(shown)}{warning}")
+    told.append(f"- runs: {len({row['run'] for row in rows})}")
     lasted = sorted({round(row["seconds"]) for row in rows if {"adds_per_s", "seconds"} <= row.keys()})
     if lasted:
         told.append(f"- seconds of adds in a cell: {', '.join(map(str, lasted))}")

@@ -147,6 +147,11 @@ def test_results_of_two_commits_are_not_passed_off_as_one_campaign(tmp_path: Pat
     assert re.search(r"commit: abc \| def .*not comparable", page)
 
 
+def test_the_report_says_of_how_many_runs_its_medians_are(tmp_path: Path) -> None:
+    rows = [result("start", name, run, seconds=1.0) for run in (1, 2) for name in ("bkctl", "java-v3")]
+    assert "\n- runs: 2\n" in reported(tmp_path, *rows)
+
+
 def test_the_report_says_what_the_disk_gave_meanwhile(tmp_path: Path) -> None:
     rows = [result("start", "bkctl", run, seconds=1.0) for run in (1, 2, 3)]
     for row, speed in zip(rows, (900, 1_200, 300), strict=True):
