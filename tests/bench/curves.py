@@ -102,7 +102,8 @@ def measure(home: Path, apache: Apache, runs: int, names: Sequence[str]) -> None
 
 def _measured(curve: Curve, cluster: World, runs: int) -> Iterator[Row]:
     client = BkctlClient(cluster)
-    client.write({**_BASE, "seconds": 6})
+    warm_up = client.write({**_BASE, "seconds": 6})
+    asyncio.run(delete(cluster.uri, warm_up["ledger_ids"]))  # else collections would copy it, slowly
     grows_once = any("stored" in load for _, load in curve.points)  # what is stored stays
     stored = 0
     for outer in range(1 if grows_once else runs):
