@@ -19,6 +19,7 @@ from tests.interop.test_autorecovery import SETTINGS as REPAIR
 from tests.unit.security.jaas_files import READ, REFUSED
 
 WIDE = Shape(4, 4, 3)  # on every bookie
+JAVA_CLIENT = "LoopbackLogins"  # Apache's, without a race that the file in java/ explains
 
 
 class Secured:
@@ -38,7 +39,7 @@ class Secured:
         self.apache, self.bookies, self.kdc = logins.apache(apache), bookies, kdc
 
     def java(self, protocol: str) -> JavaSide:
-        return JavaSide(self.driver, self.uri, protocol, clientAuthProviderFactoryClass=CLIENT)
+        return JavaSide(self.driver, self.uri, protocol, clientAuthProviderFactoryClass=JAVA_CLIENT)
 
 
 @pytest.fixture(scope="module", params=["password", "kerberos"])
@@ -111,7 +112,7 @@ def test_commands_log_in_as_their_settings_say(secured: Secured) -> None:
 @pytest.mark.parametrize("secured", ["kerberos"], indirect=True)
 def test_new_keys_of_bookies_and_clients_count_without_a_restart(secured: Secured) -> None:
     def write_to_all() -> None:
-        java = secured.driver.client("new keys", secured.uri, clientAuthProviderFactoryClass=CLIENT)
+        java = secured.driver.client("new keys", secured.uri, clientAuthProviderFactoryClass=JAVA_CLIENT)
         java.call("create", handle="w", ensemble=4, write=4, ack=4)
         assert java.call("add", handle="w", count=10, size=10)["acked"] == 10
         java.call("close", handle="w")
