@@ -541,4 +541,6 @@ def test_thresholds_that_contradict_each_other_are_refused(overrides: dict[str, 
 @pytest.mark.parametrize("key", ["minorCompactionThreshold", "majorCompactionInterval"])
 def test_zero_or_less_turns_a_compaction_off(key: str) -> None:
     contradiction = {"minorCompactionInterval": "86400", "majorCompactionInterval": "86400"}
+    with pytest.raises(BadInputError, match="CompactionInterval"):
+        load_bookie_settings(None, contradiction)
     load_bookie_settings(None, contradiction | {key: "-1"})
