@@ -38,6 +38,7 @@ from bkctl.formats.record_scan import has_crc
 from bkctl.storage.corruption_reports import CorruptionReports
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
 from bkctl.storage.entry_log_writer import EntryLogWriter
+from bkctl.storage.flush_pacer import FlushPacer
 from bkctl.storage.fs import Fs
 from bkctl.storage.index import LedgersIndex, LocationsIndex
 from bkctl.storage.journal.entry_logs import JournalLogs
@@ -427,7 +428,9 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             locations = self.journal_logs.locations(cache.placements, keys, positions, sizes)
             if locations is not None:  # the journal files that hold the entries become entry logs
                 return keys, locations
-        locations = self._writer.append(cache.view, keys, positions, sizes)
+        locations = self._writer.append(
+            cache.view, keys, positions, sizes, FlushPacer(self.active).next_step_bytes
+        )
         self._writer.force()
         if self.journal_logs is not None:
             self.journal_logs.drop_copied_pages(cache.placements)

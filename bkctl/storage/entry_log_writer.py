@@ -9,7 +9,8 @@ empty log is left behind.
 
 import errno
 import os
-from collections.abc import Container, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -27,16 +28,12 @@ from bkctl.storage.entry_log import (
     log_ids,
     seal,
 )
+from bkctl.storage.flush_pacer import STEP_BYTES_MAX
 from bkctl.storage.fs import Buffer, Fs, read_file, write_file
 from bkctl.storage.ledger_bytes import LedgerBytes
 from bkctl.storage.page_cache import PageCacheWindow
 
-_WRITE_RECORDS = 1024  # records per write, which bounds the length of the buffer lists
 _PIECE_BYTES_MIN = 4096  # shorter buffers are coalesced: each one costs the kernel as much as 3 KiB
-# The log is synced in steps, because on a shared disk one large sync stalls the journal. With 1,000
-# outstanding adds, p99 latency is 75 ms with one sync of 64 MiB, 34 ms with steps of 4 MiB and 29 ms with
-# steps of 1 MiB. Steps of 256 KiB slow the flush enough to cost up to 25% of throughput.
-_SYNC_BYTES = 1 << 20
 
 
 class EntryLogWriter:
@@ -58,12 +55,19 @@ class EntryLogWriter:
         self.page_cache = PageCacheWindow(directory, fs)
 
     def append(
-        self, arena: memoryview, keys: Sequence[bytes], positions: NDArray[np.int64], sizes: NDArray[np.int64]
+        self,
+        arena: memoryview,
+        keys: Sequence[bytes],
+        positions: NDArray[np.int64],
+        sizes: NDArray[np.int64],
+        next_step_bytes: Callable[[float], int] = lambda _progress: STEP_BYTES_MAX,
     ) -> NDArray[np.int64]:
         """Write the records at `positions` in `arena`, and return the location of each entry.
 
         `sizes` are the sizes of the whole records, and `keys` the entry keys in ascending order. Nothing is
-        durable until `force`. Raises OSError, after which no location from this call may be used.
+        durable until `force`. The log is synced in steps; see `FlushPacer.next_step_bytes`.
+
+        Raises OSError, after which no location from this call may be used.
         """
         locations = np.empty(len(keys), np.int64)
         first = 0
@@ -75,7 +79,7 @@ class EntryLogWriter:
                 end = first + count
                 locations[first:end] = ends[:count] - sizes[first:end]
                 locations[first:end] += fmt.pack_location(log.log_id, fmt.SIZE_BYTES)
-                self._write(log, arena, positions[first:end], sizes[first:end], ends[:count])
+                self._write(log, arena, positions[first:end], sizes[first:end], ends[:count], next_step_bytes)
                 log.ledger_bytes.add(keys[first:end], sizes[first:end])
                 first = end
         except BaseException:
@@ -90,13 +94,16 @@ class EntryLogWriter:
         positions: NDArray[np.int64],
         sizes: NDArray[np.int64],
         ends: NDArray[np.int64],
+        next_step_bytes: Callable[[float], int],
     ) -> None:
         """Append records that will end at the offsets `ends`, syncing in steps. Raises OSError."""
-        for first in range(0, len(sizes), _WRITE_RECORDS):
-            some = slice(first, first + _WRITE_RECORDS)
-            self._fs.write_all(log.fd, _pieces(arena, positions[some], sizes[some]), log.position)
-            log.position = int(ends[some][-1])
-            if log.position - log.synced_position >= _SYNC_BYTES:
+        first, start, offsets = 0, log.position, ends.tolist()
+        while first < len(offsets):
+            step_bytes = next_step_bytes((log.position - start) / (offsets[-1] - start))
+            end = min(bisect_left(offsets, log.position + step_bytes, first) + 1, len(offsets))
+            self._fs.write_all(log.fd, _pieces(arena, positions[first:end], sizes[first:end]), log.position)
+            log.position, first = offsets[end - 1], end
+            if log.position - log.synced_position >= step_bytes:
                 self._fs.fdatasync(log.fd)
                 log.synced_position = log.position
 
