@@ -146,6 +146,13 @@ class BookieSettings(SecuritySettings):
     """The journal format version to write. 6 is the newest format of Apache BookKeeper."""
     journal_sync: bool = _setting("journalSyncData", True)
     """`false` acknowledges adds before they are synced, so a power failure loses acknowledged entries."""
+    group_wait_ms: int = _setting("journalMaxGroupWaitMSec", 2)
+    """Under a steady load of adds, the bookie [collects them](../admin/sizing.md#add-coalescing) for this
+    many ms, and commits them together. 0 gives the lowest latency, and needs more CPU. A value above 2 counts
+    as 2.
+    """
+    flush_when_queue_empty: bool = _setting("journalFlushWhenQueueEmpty", False)
+    """`true` has the same effect as `journalMaxGroupWaitMSec=0`."""
     journal_piece_bytes_min: int = _setting("bkctl.journalPieceBytesMin", 32768, low=0)
     """Entries stay in the journal file, which becomes an entry log, if they arrive in contiguous pieces of at
     least this many bytes. 0: entries are always copied.

@@ -75,7 +75,7 @@ _WITHOUT_EFFECT = """
     getBookieInfoRetryIntervalSeconds getBookieInfoTimeoutSecs httpServerClass
     ignoreExtraServerComponentsStartupFailures
     inFlightReadEntryNumInLedgerChecker journalAdaptiveGroupWrites journalBufferedEntriesThreshold
-    journalBufferedWritesThreshold journalFlushWhenQueueEmpty journalMaxGroupWaitMSec
+    journalBufferedWritesThreshold
     journalMaxMemorySizeMb journalPageCacheFlushIntervalMSec journalQueueSize journalRemoveFromPageCache
     journalReuseFiles journalWriteBufferSizeKB ledgerIdFormatterClass ledgerManagerFactoryClass
     ledgerManagerFactoryDisableClassCheck ledgerManagerType ledgerMetadataRocksdbConf

@@ -108,23 +108,48 @@ static Item *new_item(PyObject *append)
     return item;
 }
 
-static PyObject *put(PyObject *self, PyObject *append)
+/* Enqueue the linked items from `first` through `last`, and wake the journal thread. */
+static void enqueue(GroupQueue *queue, Item *first, Item *last)
 {
-    GroupQueue *queue = (GroupQueue *)self;
-    Item *item = new_item(append);
-    if (!item)
-        return NULL;
     pthread_mutex_lock(&queue->lock);
     if (queue->first)
-        queue->last->next = item;
+        queue->last->next = first;
     else
-        queue->first = item;
-    queue->last = item;
+        queue->first = first;
+    queue->last = last;
     pthread_mutex_unlock(&queue->lock);
     __atomic_add_fetch(&queue->puts, 1, __ATOMIC_SEQ_CST);
     if (__atomic_load_n(&queue->waiting, __ATOMIC_SEQ_CST))
         syscall(SYS_futex, &queue->puts, FUTEX_WAKE_PRIVATE, 1, NULL, NULL, 0);
+}
+
+static PyObject *put(PyObject *self, PyObject *append)
+{
+    Item *item = new_item(append);
+    if (!item)
+        return NULL;
+    enqueue((GroupQueue *)self, item, item);
     return Py_NewRef(Py_None);
+}
+
+/* Enqueue a list of appends at once, so that the journal thread cannot start a group with only some of them. */
+static PyObject *put_all(PyObject *self, PyObject *appends)
+{
+    if (!PyList_Check(appends)) {
+        PyErr_SetString(PyExc_TypeError, "put_all: no list");
+        return NULL;
+    }
+    Item *first = NULL, *last = NULL;
+    for (Py_ssize_t number = 0; number < PyList_Size(appends); number++) {
+        Item *item = new_item(PyList_GetItem(appends, number));
+        if (!item)
+            break;
+        *(last ? &last->next : &first) = item;
+        last = item;
+    }
+    if (first)
+        enqueue((GroupQueue *)self, first, last);
+    return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
 }
 
 static int is_empty(GroupQueue *queue)
@@ -329,6 +354,7 @@ static PyMethodDef methods[] = {
     {"empty", empty, METH_NOARGS, NULL},
     {"get", (PyCFunction)(void (*)(void))get, METH_VARARGS | METH_KEYWORDS, NULL},
     {"put", put, METH_O, NULL},
+    {"put_all", put_all, METH_O, NULL},
     {"write_group", write_group, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
 };

@@ -14,7 +14,8 @@ Invariants:
   add to a fenced ledger, because some of its entries must still be stored.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from copy import copy
 from functools import partial
 from hmac import compare_digest
@@ -107,6 +108,7 @@ class Bookie:
         self._now_ns = self.statistics.now_ns
         self.fence_check = fence_check
         self.lac_waiters = LacWaiters()
+        self.received_adds = 0  # by `process_adds`
         self.read_only = False
         self.high_priority_writes = True  # accept recovery adds while read-only
         # Ledgers about to be garbage-collected. Listing a ledger's entries removes it; see server.gc.ledgers.
@@ -276,6 +278,7 @@ class Bookie:
                 self.lac_waiters.advanced(ledger.ledger_id, ledger.max_lac)
         records = cache.view[start : cache.used]
         self.statistics.adds.size_bytes += len(records)
+        self.received_adds += count
         self._journal(descriptor, (records,), (peer, responses, now_ns, count), start=start)
         self._apply_backpressure(peer, descriptor)
         return stop
@@ -381,6 +384,22 @@ class Bookie:
             if logs is not None:
                 placed = logs.after_meta_record(len(key_record), placed)
         self._journal_of(descriptor.ledger_id).append(parts, token, deferred=deferred, placed=placed)
+
+    @property
+    def adds_overlap(self) -> bool:
+        """Whether more than one append is waiting for the journals."""
+        return sum(journal.appended - journal.written for journal in self._journals) > 1
+
+    @contextmanager
+    def one_group_commit(self) -> Iterator[None]:
+        """Pass the records of the enclosed requests to each journal together, at the end of the block."""
+        for journal in self._journals:
+            journal.hold_appends()
+        try:
+            yield
+        finally:
+            for journal in self._journals:
+                journal.release_appends()
 
     def _journal_of(self, ledger_id: int) -> Journal:
         return self._journals[ledger_id % len(self._journals)]

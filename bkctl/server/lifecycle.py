@@ -55,6 +55,7 @@ from bkctl.server.integrity.unclean_shutdown import clear_dirty, mark_dirty
 from bkctl.server.journal_callbacks import JournalCallbacks
 from bkctl.server.read_only import CHECKPOINT, ReadOnlyPolicy, journal_key
 from bkctl.server.replay import ReplayCallback, ReplayLog, replay_journal
+from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
 from bkctl.server.requests.auth_setup import AuthSetup, create_authenticator
 from bkctl.server.requests.listener import Listener, reject_connections
 from bkctl.server.requests.reads import ReadProcessor
@@ -338,7 +339,11 @@ class BookieServer:
         requests = RequestProcessor(
             self.bookie, self.reads, v3, batch_read_bytes_max=settings.batch_read_bytes_max
         )
-        self.listener = Listener(requests, settings, AuthSetup.of(self.keys, self.authenticator, v3))
+        interval_s = coalescing_interval_s(settings)
+        coalescer = AddCoalescer(self.bookie, interval_s) if interval_s else None
+        self.listener = Listener(
+            requests, settings, AuthSetup.of(self.keys, self.authenticator, v3), coalescer
+        )
 
     def _mark_dirty(self) -> None:
         try:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, cast
 from bkctl.errors import CorruptDataError
 from bkctl.formats.frame import LENGTH, LENGTH_BYTES, V3_FIRST_BYTE
 from bkctl.server.journal_callbacks import direct_sender
+from bkctl.server.requests.add_coalescer import AddCoalescer, CoalescingState
 from bkctl.server.requests.auth_setup import BEFORE_HANDSHAKE, NO_AUTH, AuthSetup
 from bkctl.server.requests.connection_memory import ConnectionLimits, ConnectionMemory
 from bkctl.server.requests.handler import RequestHandler
@@ -55,11 +56,15 @@ class Connection(asyncio.BufferedProtocol):
         rejections: RejectionLog,
         unwanted: str = "",
         auth_setup: AuthSetup = NO_AUTH,
+        coalescer: AddCoalescer | None = None,
     ) -> None:
         self.closed = False
         self.version2 = False  # set permanently once the peer has sent a v2 frame
         self.account = ConnectionMemory(memory, limits, self)
         self.throttle_state = ThrottleState()
+        self.coalescing = CoalescingState()
+        self.socket_transport: asyncio.Transport | None = None  # `_transport`, or the one below its TLS
+        self._coalescer = coalescer
         self.auth: AuthState | None = None  # set if the bookie has an authenticator
         self._requests = requests
         self._handler: RequestHandler = auth_setup.auth_handler or requests
@@ -88,6 +93,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport = self._transport = cast(asyncio.Transport, transport)  # uvloop's is not a subclass
+        self.socket_transport = transport
         if self._unwanted:
             self.reject(self._unwanted)
             return
@@ -106,13 +112,16 @@ class Connection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._end()
         self._on_closed(self)
-        self._transport = None  # breaks a reference cycle, which only the cyclic GC could free
+        # This breaks a reference cycle, which only the cyclic GC could free.
+        self._transport = self.socket_transport = None
 
     def _end(self) -> None:
         """Release everything that is held for the peer."""
         self.closed, self._send_whole = True, None
         if self._deadline is not None:
             self._deadline.cancel()
+        if self._coalescer is not None:
+            self._coalescer.release(self)
         self._buffered = bytearray()
         self._release_held()
         self._wake_senders()
@@ -136,7 +145,13 @@ class Connection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         if nbytes == READ_FRAME_BYTES and not self._buffered and self._serve_single_read():
             self.account.moved(nbytes)
+            self.coalescing.other_request = True
             return
+        self._process_received(nbytes)
+        if self._coalescer is not None and self._deadline is None:  # not before it is authorized
+            self._coalescer.on_received(self)
+
+    def _process_received(self, nbytes: int) -> None:
         view, begun = self._memory.view, len(self._buffered)
         self.throttle_state.on_received(nbytes, self._memory.held_bytes > self._memory.low_usage_bytes)
         if self._skipped_bytes:
@@ -204,7 +219,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def pause_writing(self) -> None:
         self._unsent = asyncio.get_running_loop().create_future()
-        self._update_reading()
+        self.update_reading()
 
     def resume_writing(self) -> None:
         self._wake_senders()
@@ -256,7 +271,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def pause(self, reason: str) -> None:
         self._pauses.add(reason)
-        self._update_reading()
+        self.update_reading()
 
     def resume(self, reason: str) -> None:
         self._pauses.discard(reason)
@@ -311,6 +326,8 @@ class Connection(asyncio.BufferedProtocol):
         if self._auth_setup.keys is None or self._began_tls:
             return False
         self._began_tls = True
+        if self._coalescer is not None:  # the handshake pauses and resumes the socket by itself
+            self._coalescer.return_to_loop(self)
         if self.auth is not None:
             self.auth.begin_tls()
         self.send(response)
@@ -370,12 +387,17 @@ class Connection(asyncio.BufferedProtocol):
         if not self._processing and self._buffered:
             self._process_buffered()
             self._received(0)
-        self._update_reading()
+        self.update_reading()
 
-    def _update_reading(self) -> None:
+    def update_reading(self) -> None:
+        """Let the event loop read the socket, unless the connection is paused or the coalescer reads it."""
         if self.closed or self._transport is None:
             return
         if self._pauses or self._unsent is not None:
+            if self._coalescer is not None:
+                self._coalescer.release(self)
+            self._transport.pause_reading()
+        elif self.coalescing.polled_fd is not None:
             self._transport.pause_reading()
         else:
             self._transport.resume_reading()

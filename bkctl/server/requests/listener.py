@@ -14,6 +14,7 @@ from typing import cast
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.server.fd_limit import with_fd_reserve
+from bkctl.server.requests.add_coalescer import AddCoalescer
 from bkctl.server.requests.auth_setup import NO_AUTH, AuthSetup
 from bkctl.server.requests.connection import Connection
 from bkctl.server.requests.connection_memory import ConnectionLimits
@@ -41,8 +42,13 @@ class Listener:
     """Accepts connections on one port."""
 
     def __init__(
-        self, requests: RequestProcessor, settings: BookieSettings, auth_setup: AuthSetup = NO_AUTH
+        self,
+        requests: RequestProcessor,
+        settings: BookieSettings,
+        auth_setup: AuthSetup = NO_AUTH,
+        coalescer: AddCoalescer | None = None,
     ) -> None:
+        self._coalescer = coalescer
         self._requests = requests
         self._entrance = auth_setup
         self._limits = ConnectionLimits.of(settings)
@@ -71,7 +77,14 @@ class Listener:
         full = len(self.connections) >= self._connections_max and not self._drop_idle_connection()
         unwanted = "too many connections" if full else ""
         connection = Connection(
-            self._requests, self._limits, self.memory, self._gone, self._rejections, unwanted, self._entrance
+            self._requests,
+            self._limits,
+            self.memory,
+            self._gone,
+            self._rejections,
+            unwanted,
+            self._entrance,
+            self._coalescer,
         )
         self.connections.add(connection)
         self._new[connection] = None

@@ -21,6 +21,7 @@ from bkctl.formats.record_scan import has_crc
 from bkctl.formats.request_v2 import READ_HEADER, RESPONSE, ReadResponse
 from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.bookie import Bookie, Peer
+from bkctl.server.requests.add_coalescer import CoalescingState
 from bkctl.server.requests.connection_memory import ConnectionMemory
 from bkctl.server.requests.missing_entry import check_not_limbo, missing_entry_error, no_such_entry_error
 from bkctl.server.requests.read_throttle import ReadThrottle, ThrottleState
@@ -56,6 +57,7 @@ class ReadPeer(Peer, Protocol):
     account: ConnectionMemory
     throttle_state: ThrottleState
 
+    coalescing: CoalescingState
     @property
     def remote_address(self) -> object:
         """The peer's address, for the log."""

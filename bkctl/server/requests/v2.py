@@ -71,6 +71,7 @@ class RequestProcessor:
                     body = bytes(view[start + LENGTH_BYTES : start + _ADD_FRAME_BYTES_MIN])
                     self._reject_add(peer, v2.decode_request(body), error)
                     return stop
+            peer.coalescing.other_request = True
             if not peer.has_response_memory():
                 return start
             if size == _READ_FRAME_BYTES:
@@ -139,6 +140,7 @@ class RequestProcessor:
         self, peer: ReadPeer, buffer: bytearray, view: memoryview, start: int, stop: int, end: int
     ) -> int:
         if begins_read(buffer, start):
+            peer.coalescing.other_request = True
             if not peer.has_response_memory():
                 return start
             taken = self.reads.process_v3_reads(peer, buffer, start, end)
@@ -150,6 +152,7 @@ class RequestProcessor:
                 return self._bookie.process_adds(peer, buffer, view, start, end)
             except BookKeeperError:
                 pass  # the same checks reject it below
+        peer.coalescing.other_request = True
         return stop if self._v3.handle(peer, bytes(view[start + LENGTH_BYTES : stop])) else start
 
     def _handle_decoded(self, peer: ReadPeer, request: v2.Request) -> bool:

@@ -16,8 +16,8 @@ Invariants:
   appends, in order. Their records are still written, because later records depend on them.
 - Nothing is appended to a file after its journal has stopped, and no file at or after the mark is deleted.
 
-Source: upstream Journal, JournalChannel. Unlike upstream (journalMaxGroupWaitMSec), a group never waits to
-grow. The next group accumulates while the current one is written and synced, so group size follows the load.
+Source: upstream Journal, JournalChannel. Unlike upstream, this thread never waits for a group to grow. The
+next group accumulates while the current one is written and synced; see also `server.requests.add_coalescer`.
 """
 
 import logging
@@ -106,10 +106,12 @@ class Journal:
         self._resumed = resumed
         self._held: list[_Append] = []  # dequeued while the disk was full; forms the next group
         self._queue: queue.SimpleQueue[_Append | None] = queue.SimpleQueue()
+        self._withheld: list[_Append] | None = None  # see `hold_appends`
+        self._put_all: Callable[[list[_Append]], None] = self._put_each
         self._write_group: Callable[..., Any] | None = None
         if _GroupQueue is not None and isinstance(fs, NativeFs) and settings.sync_data:
             self._queue = group_queue = _GroupQueue()
-            self._write_group = group_queue.write_group
+            self._put_all, self._write_group = group_queue.put_all, group_queue.write_group
         self._thread: threading.Thread | None = None
         self._file: JournalChannel | None = None
         self._group_bytes_max = min(settings.group_bytes_max, settings.size_bytes_max)
@@ -175,7 +177,23 @@ class Journal:
         size_bytes = sum(map(len, parts))
         self.appended += 1
         self._appended_bytes += size_bytes
-        self._queue.put(_Append(parts, size_bytes, token, deferred, placed))
+        append = _Append(parts, size_bytes, token, deferred, placed)
+        if self._withheld is None:
+            self._queue.put(append)
+        else:
+            self._withheld.append(append)
+
+    def hold_appends(self) -> None:
+        """Keep appends from the journal thread until `release_appends`, so that they form one group."""
+        self._withheld = []
+
+    def release_appends(self) -> None:
+        appends, self._withheld = self._withheld or [], None
+        self._put_all(appends)
+
+    def _put_each(self, appends: list[_Append]) -> None:
+        for append in appends:
+            self._queue.put(append)
 
     def end_file(self) -> None:
         """Roll the file after the queued appends. `ending` is True until then, or until the disk is full."""

@@ -1,0 +1,158 @@
+"""Reads the sockets of steady writers once per interval, so that their adds share one group commit.
+
+Between two intervals the adds wait in the kernel's socket buffers, and nothing wakes the bookie for them.
+`CoalescingPolicy` decides when to do this.
+
+Invariants:
+
+- Only connections that send nothing but adds are polled. Any other request is delayed at most once, by one
+  interval, and its connection then stays with the event loop for a while.
+- A polled connection is either read at the end of each interval, or returned to the event loop.
+
+Upstream instead delays its journal (journalMaxGroupWaitMSec), which saves the syncs but not the wake-ups.
+"""
+
+import asyncio
+import os
+import select
+from contextlib import nullcontext
+from dataclasses import dataclass
+from typing import Protocol, cast
+
+from bkctl.config.bookie import BookieSettings
+from bkctl.server.bookie import Bookie
+from bkctl.server.requests.coalescing_policy import CoalescingPolicy
+
+_POLLED_MAX = 256  # bounds the time for which one interval's reads block the event loop
+_EXEMPT_S = 5.0  # after a request that is not an add
+_INTERVAL_MS_MAX = 2  # a longer interval would save little more
+_BULK_BYTES = 64 << 10  # with this much in one interval, the size of the socket buffer may limit the writer
+_BULK_EXEMPT_S = 0.1  # short, because a steady writer also sends that much after a stall
+_NO_CONTEXT = nullcontext()
+
+
+@dataclass(slots=True)
+class CoalescingState:
+    """The coalescer's state for one connection."""
+
+    other_request: bool = False  # set by the request processor, and cleared by the coalescer
+    exempt_until_s: float = 0.0
+    polled_fd: int | None = None  # set while the coalescer reads the socket instead of the event loop
+
+
+class CoalescedPeer(Protocol):
+    """A connection whose socket the coalescer may read."""
+
+    coalescing: CoalescingState
+    socket_transport: asyncio.Transport | None  # below TLS
+
+    @property
+    def paused(self) -> bool: ...
+
+    def update_reading(self) -> None:
+        """Let the event loop read the socket, unless the connection is paused or polled."""
+
+    def drop(self) -> None: ...
+
+
+def coalescing_interval_s(settings: BookieSettings) -> float:
+    """Return the configured interval, or 0 if coalescing is disabled."""
+    if settings.flush_when_queue_empty:
+        return 0
+    return min(max(settings.group_wait_ms, 0), _INTERVAL_MS_MAX) / 1000
+
+
+class AddCoalescer:
+    """Coalesces the adds of one bookie, on its event loop."""
+
+    def __init__(self, bookie: Bookie, interval_s: float) -> None:
+        self._bookie = bookie
+        self._interval_s = interval_s
+        self._policy = CoalescingPolicy()
+        self._active = False
+        self._polled: dict[int, CoalescedPeer] = {}  # by file descriptor
+        self._poll = select.poll()
+
+    def on_received(self, peer: CoalescedPeer) -> None:
+        """Note that the data of one socket read has been processed."""
+        state, bookie = peer.coalescing, self._bookie
+        if state.polled_fd is not None:
+            return
+        now_s = self._now_s()
+        if state.other_request:
+            state.other_request, state.exempt_until_s = False, now_s + _EXEMPT_S
+        if now_s < state.exempt_until_s:
+            return
+        if not self._active:
+            if not self._policy.should_start(now_s, bookie.received_adds, overlapping=bookie.adds_overlap):
+                return
+            self._active = True
+            asyncio.get_running_loop().call_later(self._interval_s, self._end_interval)
+        self._take_over(peer)
+
+    def release(self, peer: CoalescedPeer) -> None:
+        """Stop polling a connection, if it is polled. The caller must update its transport."""
+        fd, peer.coalescing.polled_fd = peer.coalescing.polled_fd, None
+        # After a transport has closed its socket, another connection may already use the descriptor.
+        if fd is not None and self._polled.get(fd) is peer:
+            del self._polled[fd]
+            self._poll.unregister(fd)
+
+    def _take_over(self, peer: CoalescedPeer) -> None:
+        transport = peer.socket_transport
+        if transport is None or transport.is_closing() or peer.paused or len(self._polled) >= _POLLED_MAX:
+            return
+        fd = peer.coalescing.polled_fd = transport.get_extra_info("socket").fileno()
+        self._polled[fd] = peer
+        self._poll.register(fd, select.POLLIN)
+        peer.update_reading()
+
+    def return_to_loop(self, peer: CoalescedPeer) -> None:
+        """Let the event loop read the connection again, if it is polled."""
+        if peer.coalescing.polled_fd is not None:
+            self.release(peer)
+            peer.update_reading()
+
+    def _end_interval(self) -> None:
+        ready = [(fd, self._polled[fd]) for fd, _events in self._poll.poll(0)]
+        try:
+            with self._bookie.one_group_commit() if len(ready) > 1 else _NO_CONTEXT:
+                for fd, peer in ready:
+                    state = peer.coalescing
+                    if state.polled_fd is not None and (not self._read(fd, peer) or state.other_request):
+                        self.return_to_loop(peer)
+        finally:  # whatever happens, no connection may be left without a reader
+            self._continue_or_stop()
+
+    def _continue_or_stop(self) -> None:
+        self._active = self._policy.should_continue(self._now_s(), self._bookie.received_adds)
+        if self._active:
+            asyncio.get_running_loop().call_later(self._interval_s, self._end_interval)
+        else:
+            for peer in list(self._polled.values()):
+                self.return_to_loop(peer)
+
+    def _read(self, fd: int, peer: CoalescedPeer) -> bool:
+        """Read the socket once. Return False if its transport must handle an error, its end, or bulk data."""
+        transport = peer.socket_transport
+        if transport is None or transport.is_closing():
+            return False
+        protocol = cast(asyncio.BufferedProtocol, transport.get_protocol())
+        buffer = cast(memoryview, protocol.get_buffer(-1))
+        try:
+            size_bytes = os.readv(fd, [buffer])
+        except OSError:
+            return False
+        try:
+            if size_bytes:
+                protocol.buffer_updated(size_bytes)
+        except Exception:
+            peer.drop()  # as a transport does, because the connection's state is unknown
+            raise
+        if size_bytes >= min(len(buffer), _BULK_BYTES):
+            peer.coalescing.exempt_until_s = self._now_s() + _BULK_EXEMPT_S
+            return False
+        return size_bytes > 0
+
+    def _now_s(self) -> float:
+        return self._bookie.statistics.now_ns() / 1e9

@@ -1,0 +1,337 @@
+"""A bookie reads its writers' sockets once per interval, and no request gets lost or stuck in between.
+
+The tests replace the policy and end each interval themselves.
+"""
+
+import asyncio
+import select
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import uvloop
+
+from bkctl.formats import request_v2 as v2
+from bkctl.formats import request_v3 as v3
+from bkctl.formats import start_tls
+from bkctl.formats.pb import wire_pb2 as pb
+from bkctl.formats.result_code import ResultCode
+from bkctl.server.lifecycle import BookieServer
+from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
+from bkctl.types import BookieId
+from tests.support.certificates import authority
+from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, running_bookie, settings_for
+from tests.support.polling import eventually_async
+from tests.unit.server.auth_helpers import client_keys, pool_to
+
+Run = Callable[[Coroutine[Any, Any, None]], None]
+
+
+@pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def run(request: pytest.FixtureRequest) -> Run:
+    def run(scenario: Coroutine[Any, Any, None]) -> None:
+        with asyncio.Runner(loop_factory=request.param) as runner:
+            runner.run(scenario)
+
+    return run
+
+
+class Coalescing:
+    """Controls the coalescer of a bookie, and stands in for its policy and its clock."""
+
+    def __init__(self, server: BookieServer) -> None:
+        assert server.listener._coalescer is not None
+        self.server, self.wanted, self.now_s = server, True, 0.0
+        self._coalescer: Any = server.listener._coalescer
+        self._coalescer._policy, self._coalescer._interval_s = self, 3600
+        self._coalescer._now_s = lambda: self.now_s
+
+    def should_start(self, *_: object, overlapping: bool) -> bool:
+        return self.wanted
+
+    def should_continue(self, *_: object) -> bool:
+        return self.wanted
+
+    @property
+    def polled(self) -> int:
+        return len(self._coalescer._polled)
+
+    async def writer(self, ledger_id: int) -> Wire:
+        """Return a polled connection that has added entry 0."""
+        wire, before = await Wire.to(self.server), self.polled
+        assert (await wire.ask(add(ledger_id, 0))).rc == 0
+        assert self.polled == before + 1
+        return wire
+
+    async def readable(self, count: int = 1) -> None:
+        """Wait until `count` sockets have data. Meanwhile, the event loop could read them."""
+        await eventually_async(lambda: len(select.select([*self._coalescer._polled], [], [], 0)[0]) == count)
+        for _ in range(5):
+            await asyncio.sleep(0)
+
+    async def end_interval(self, readable: int = 1) -> None:
+        await self.readable(readable)
+        self._coalescer._end_interval()
+
+
+@asynccontextmanager
+async def coalescing(directory: Path, **overrides: str) -> AsyncIterator[Coalescing]:
+    async with running_bookie(directory, **overrides) as server:
+        yield Coalescing(server)
+
+
+async def response(wire: Wire) -> tuple[int, int]:
+    found: Any = v2.decode_response(await wire.frame())
+    return found.entry_id, found.rc
+
+
+def test_the_adds_of_all_connections_wait_for_the_interval_and_share_one_commit(
+    tmp_path: Path, run: Run
+) -> None:
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            wires = [await control.writer(ledger_id) for ledger_id in range(5)]
+            journal = control.server.journals[0]
+            groups, appended = journal.statistics.groups, journal.appended
+            for ledger_id, wire in enumerate(wires):
+                wire.send(add(ledger_id, 1).encode() + add(ledger_id, 2).encode())
+            await control.readable(5)
+            assert journal.appended == appended
+            await control.end_interval(5)
+            for wire in wires:
+                assert [await response(wire) for _ in range(2)] == [(1, 0), (2, 0)]
+            assert (journal.statistics.groups, control.polled) == (groups + 1, 5)
+
+    run(scenario())
+
+
+def test_a_frame_may_span_intervals(tmp_path: Path, run: Run) -> None:
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            wire, frame = await control.writer(7), add(7, 1, b"x" * 500).encode()
+            for part in (frame[:2], frame[2:100], frame[100:]):
+                wire.send(part)
+                await control.end_interval()
+            assert await response(wire) == (1, 0)
+            assert control.server.storage.directory_for(7).cached_entry(7, 1) == entry(7, 1, b"x" * 500)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("other", [read(7, 0), fence(8), v2.BatchReadRequest(0, 7, 0, 1, 1, 1 << 20)])
+def test_another_request_is_delayed_once_and_exempts_its_connection(
+    tmp_path: Path, run: Run, other: Any
+) -> None:
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            wire = await control.writer(7)
+            wire.send(other.encode())
+            await control.end_interval()
+            await wire.frame()
+            for entry_id in (1, 2):
+                assert (await wire.ask(add(7, entry_id))).rc == 0
+                assert not control.polled
+            control.now_s += 6
+            assert (await wire.ask(add(7, 3))).rc == 0
+            assert control.polled == 1
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("operation", [pb.READ_ENTRY, pb.READ_LAC])
+def test_version_3_adds_are_coalesced_and_other_requests_are_not(
+    tmp_path: Path, run: Run, operation: Any
+) -> None:
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            wire = await Wire.to(control.server)
+            await wire.ask_v3(pb.ADD_ENTRY, ledgerId=7, entryId=0, masterKey=KEY, body=entry(7, 0))
+            assert control.polled == 1
+            fields = {"entryId": 0} if operation == pb.READ_ENTRY else {}
+            wire.send(wire.v3_frame(operation, ledgerId=7, **fields))
+            await control.end_interval()
+            assert (v3.decode_response(await wire.frame()).status, control.polled) == (pb.EOK, 0)
+
+    run(scenario())
+
+
+def test_a_fence_rejects_the_adds_that_were_waiting_in_the_socket(tmp_path: Path, run: Run) -> None:
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            writer, recovery = await control.writer(7), await Wire.to(control.server)
+            writer.send(add(7, 1).encode())
+            await control.readable()
+            assert (await recovery.ask(fence(7, 1))).rc == ResultCode.ENOENTRY.rc
+            await control.end_interval()
+            assert await response(writer) == (1, ResultCode.EFENCED.rc)
+
+    run(scenario())
+
+
+def test_all_connections_return_to_the_event_loop_when_the_policy_stops(tmp_path: Path, run: Run) -> None:
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            wires = [await control.writer(ledger_id) for ledger_id in range(3)]
+            control.wanted = False
+            await control.end_interval(0)
+            for ledger_id, wire in enumerate(wires):
+                assert (await wire.ask(add(ledger_id, 1))).rc == 0
+            assert not control.polled
+
+    run(scenario())
+
+
+def test_a_bulk_writer_returns_to_the_event_loop(
+    tmp_path: Path, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("bkctl.server.requests.add_coalescer._BULK_BYTES", 1000)
+
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            wire = await control.writer(7)
+            wire.send(add(7, 1, bytes(2 << 20)).encode())
+            await control.end_interval()
+            assert (await response(wire), control.polled) == ((1, 0), 0)
+
+    run(scenario())
+
+
+def test_backpressure_takes_precedence(tmp_path: Path, run: Run) -> None:
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            wire = await control.writer(7)
+            [connection] = control.server.listener.connections
+            connection.pause("test")
+            wire.send(add(7, 1).encode())
+            await control.end_interval(0)
+            assert control.server.bookie.received_adds == 1
+            connection.resume("test")
+            assert await response(wire) == (1, 0)
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("end", ["close", "reset", "bad frame", "drop"])
+def test_a_connection_that_ends_is_forgotten(tmp_path: Path, run: Run, end: str) -> None:
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            wire = await control.writer(7)
+            if end == "close":
+                await wire.close()
+            elif end == "reset":  # closing a socket with unread data sends a reset
+                wire._writer.transport.pause_reading()  # type: ignore[attr-defined]
+                wire.send(add(7, 1).encode())
+                await control.end_interval()
+                await eventually_async(lambda: control.server.statistics.adds.latency.count == 2)
+                wire._writer.transport.abort()
+            elif end == "bad frame":
+                wire.send(bytes(8))
+            else:
+                next(iter(control.server.listener.connections)).drop()
+            await control.end_interval(end != "drop")
+            await eventually_async(lambda: not control.server.listener.connections)
+            assert not control.polled
+            await control.writer(8)  # probably with the same descriptor
+
+    run(scenario())
+
+
+def test_an_unexpected_error_closes_only_its_connection(
+    tmp_path: Path, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            failing, other = await control.writer(7), await control.writer(8)
+            failing.send(add(7, 1).encode())
+            control.wanted = False
+            with monkeypatch.context() as patched, pytest.raises(ZeroDivisionError):  # noqa: PT012
+                patched.setattr(control.server.bookie, "process_adds", lambda *_: 1 / 0)
+                await control.end_interval()
+            assert await failing.closed_by_peer()
+            assert (await other.ask(add(8, 1))).rc == 0
+
+    run(scenario())
+
+
+def test_encrypted_adds_are_coalesced(tmp_path: Path, run: Run) -> None:
+    texts = authority().write_pem(tmp_path / "keys")
+
+    class Sink(list[int]):
+        def adds_stored(self, _bookie_id: BookieId, first_entry_id: int, last_entry_id: int) -> None:
+            self.extend(range(first_entry_id, last_entry_id + 1))
+
+        def channel_lost(self, *_: object) -> None: ...
+
+    async def scenario() -> None:
+        async with coalescing(tmp_path, **texts) as control:
+            pool, sink = pool_to(control.server, client_keys(tmp_path, texts)), Sink()
+            channel = pool.channel(BookieId("bookie-1"))
+            channel.attach(7, sink)  # type: ignore[arg-type]
+            for entry_id in range(2):  # the first add starts the exemption that START_TLS has caused
+                channel.send_adds(7, add(7, entry_id).encode())
+                await eventually_async(lambda: entry_id in sink)  # noqa: B023
+                control.now_s += 6
+                if control.polled:
+                    break
+            assert control.polled == 1
+            channel.send_adds(7, add(7, len(sink)).encode())
+            added = len(sink) + 1
+            await control.end_interval()
+            await eventually_async(lambda: len(sink) == added)
+            await pool.close()
+
+    run(scenario())
+
+
+def test_a_connection_returns_to_the_event_loop_before_its_tls_handshake(tmp_path: Path, run: Run) -> None:
+    texts = authority().write_pem(tmp_path / "keys")
+
+    async def scenario() -> None:
+        async with coalescing(tmp_path, **texts) as control:
+            await control.writer(7)
+            [connection] = control.server.listener.connections
+            assert connection.start_tls(start_tls.REQUEST)
+            assert not control.polled
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("settings", "interval_s"),
+    [
+        ({}, 0.002),
+        ({"journalMaxGroupWaitMSec": "1"}, 0.001),
+        ({"journalMaxGroupWaitMSec": "200"}, 0.002),
+        ({"journalMaxGroupWaitMSec": "0"}, 0),
+        ({"journalMaxGroupWaitMSec": "-1"}, 0),
+        ({"journalFlushWhenQueueEmpty": "true"}, 0),
+    ],
+)
+async def test_upstreams_settings_select_the_interval(
+    tmp_path: Path, settings: dict[str, str], interval_s: float
+) -> None:
+    assert coalescing_interval_s(settings_for(tmp_path, **settings)) == interval_s
+    async with running_bookie(tmp_path, **settings) as server:
+        assert isinstance(server.listener._coalescer, AddCoalescer) == bool(interval_s)
+
+
+async def test_the_timer_ends_the_intervals(tmp_path: Path) -> None:
+    async with coalescing(tmp_path) as control:
+        control._coalescer._interval_s = 0.001
+        wire = await control.writer(7)
+        assert [(await wire.ask(add(7, entry_id))).rc for entry_id in range(1, 4)] == [0, 0, 0]
+        assert control.polled == 1
+
+
+async def test_adds_overlap_while_an_earlier_one_waits_for_the_journal(tmp_path: Path) -> None:
+    async with running_bookie(tmp_path, journalMaxGroupWaitMSec="0") as server:
+        wire, bookie = await Wire.to(server), server.bookie
+        with bookie.one_group_commit():
+            for count in (1, 2):
+                wire.send(add(7, count).encode())
+                await eventually_async(lambda: bookie.received_adds == count)  # noqa: B023
+                assert bookie.adds_overlap == (count == 2)
+        assert [await response(wire) for _ in range(2)] == [(1, 0), (2, 0)]
+        assert not bookie.adds_overlap
