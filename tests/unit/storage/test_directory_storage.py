@@ -705,3 +705,20 @@ def test_the_read_cache_holds_a_bounded_number_of_small_entries() -> None:
     for key in keys:
         cache.add({key: bytes(32)}, cache.epoch)
     assert [key for key in keys if cache.get(key)] == keys[3 * 4_096 :]
+
+
+def test_read_ahead_looks_up_few_entries_if_they_are_large(
+    directory: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("bkctl.storage.read_ahead._AHEAD_BYTES", 300)
+    for entry_id in range(120):
+        add(directory, 1, entry_id, bytes(100))
+    flush(directory)
+    following, counts = directory._locations.following, []
+    monkeypatch.setattr(
+        directory._locations, "following", lambda *what: counts.append(what[2]) or following(*what)
+    )
+    for entry_id in range(2):
+        directory.load_entries([(1, entry_id)])
+    assert counts == [8]
+    assert [directory.cached_entry(1, entry_id) is not None for entry_id in (2, 3, 4)] == [True, True, False]
