@@ -6,6 +6,8 @@ which records are entries.
 """
 
 from array import array
+from collections.abc import Iterable
+from itertools import filterfalse
 from struct import Struct
 
 import numpy as np
@@ -30,6 +32,12 @@ _LONG_HEAD = Struct(">iqqqq")
 def has_crc(entry: bytes, /) -> bool:
     """Return whether the entry matches a CRC32C or CRC32 digest, which proves that it is intact."""
     return keyless_digests([entry])[0] is not None
+
+
+@loop
+def without_crc(entries: Iterable[bytes], /) -> list[bytes]:
+    """Return the entries that match no CRC. The compiled loop releases the GIL if they are large."""
+    return list(filterfalse(has_crc, entries))
 
 
 @loop

@@ -1,6 +1,6 @@
 /* The bookie's loop over a run of add frames. Python version: wire/add_run.py. */
 
-#include "loops.h"
+#include "protobuf.h"
 
 enum {
     LENGTH_BYTES = 4,
@@ -13,6 +13,8 @@ enum {
     V2_ANSWER_BYTES = 28, /* length 4 | packet header 4 | result code 4 | ledger id 8 | entry id 8 */
     V3_ANSWER_BYTES_MAX = 56,
     V3_FIRST_BYTE = 0x0A,
+    LARGE_ENTRY_BYTES = 8 << 10,
+    LARGE_COPIES_MAX = 128, /* a socket read has no more large entries than this */
     NEIGHBOURS = 66, /* consecutive ledger ids per shard, as in runtime/sharded_dict.py */
 };
 
@@ -45,31 +47,41 @@ typedef struct {
     int64_t lac;
 } Turn;
 
+/* The copies of large entries, which are made together at the end of a run. */
+typedef struct {
+    struct {
+        void *to;
+        const void *from;
+        size_t size;
+    } each[LARGE_COPIES_MAX];
+    int count;
+    size_t size_bytes;
+} LargeCopies;
+
+static void copy_entry(LargeCopies *later, void *to, const Add *add)
+{
+    if (add->entry_bytes < LARGE_ENTRY_BYTES || later->count == LARGE_COPIES_MAX) {
+        memcpy(to, add->entry, add->entry_bytes);
+        return;
+    }
+    later->each[later->count].to = to;
+    later->each[later->count].from = add->entry;
+    later->each[later->count++].size = add->entry_bytes;
+    later->size_bytes += add->entry_bytes;
+}
+
+/* Other threads may meanwhile see the keys of these entries, but only the event loop reads the active arena. */
+static void finish_copies(const LargeCopies *later)
+{
+    PyThreadState *released = release_gil_for(later->size_bytes);
+    for (int number = 0; number < later->count; number++)
+        memcpy(later->each[number].to, later->each[number].from, later->each[number].size);
+    regain_gil(released);
+}
+
 static int same_ledger(const Add *one, const Add *other)
 {
     return memcmp(one->entry, other->entry, LEDGER_BYTES) == 0 && memcmp(one->key, other->key, KEY_BYTES) == 0;
-}
-
-/* Read a protobuf varint and advance `at` past it. Return 0 if it is incomplete. */
-static int read_varint(const unsigned char **at, const unsigned char *end, uint64_t *value)
-{
-    *value = 0;
-    for (int shift = 0; shift < 70 && *at < end; shift += 7) {
-        unsigned char byte = *(*at)++;
-        *value |= (uint64_t)(byte & 0x7F) << shift;
-        if (byte < 0x80)
-            return 1;
-    }
-    return 0;
-}
-
-/* Advance `at` past these bytes. Return 0 if the input does not match. */
-static int skip(const unsigned char **at, const unsigned char *end, const char *bytes, size_t count)
-{
-    if ((size_t)(end - *at) < count || memcmp(*at, bytes, count) != 0)
-        return 0;
-    *at += count;
-    return 1;
 }
 
 /* Parse a plain version 3 add that ends at `end`. See wire/plain_v3.py for the layout. */
@@ -115,14 +127,6 @@ static size_t read_add(const Run *run, const unsigned char *frame, Py_ssize_t le
         return 0;
     }
     return add->entry[LEDGER_BYTES] & 0x80 ? 0 : frame_bytes; /* a negative entry id ends the run */
-}
-
-static unsigned char *write_varint(unsigned char *at, uint64_t value)
-{
-    for (; value >= 0x80; value >>= 7)
-        *at++ = (unsigned char)(value | 0x80);
-    *at++ = (unsigned char)value;
-    return at;
 }
 
 /* Write the response to a successful add, and return its end. */
@@ -243,6 +247,9 @@ static Py_ssize_t take(const Run *run, const unsigned char *in, Py_ssize_t *posi
     Py_ssize_t count = 0;
     size_t frame_bytes;
     int going = 1;
+    LargeCopies later;
+    later.count = 0;
+    later.size_bytes = 0;
 
     while ((frame_bytes = read_add(run, in + *position, end - *position, &add)) != 0) {
         if (LENGTH_BYTES + add.entry_bytes > (size_t)(arena->len - *used))
@@ -261,7 +268,7 @@ static Py_ssize_t take(const Run *run, const unsigned char *in, Py_ssize_t *posi
         }
         unsigned char *record = (unsigned char *)arena->buf + *used;
         write_u32(record, (uint32_t)add.entry_bytes);
-        memcpy(record + LENGTH_BYTES, add.entry, add.entry_bytes);
+        copy_entry(&later, record + LENGTH_BYTES, &add);
         if (note_record(index, add.entry, *used) < 0) {
             going = -1;
             break;
@@ -278,6 +285,7 @@ static Py_ssize_t take(const Run *run, const unsigned char *in, Py_ssize_t *posi
     if (going >= 0 && note_highest(run, &turn) < 0)
         going = -1;
     leave(&turn);
+    finish_copies(&later);
     return going < 0 ? -1 : count;
 }
 

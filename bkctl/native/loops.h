@@ -91,6 +91,18 @@ long long entry_of(PyObject *outcome);
 /* Schedule the callbacks of these outcomes on the event loop. Return 0, or -1 on error. */
 int run_soon(const Names *names, PyObject *event_loop, PyObject *waiting);
 
+/* Release the GIL before copying or checksumming this many bytes, unless a hand-over would cost as much as the work. */
+static inline PyThreadState *release_gil_for(size_t size_bytes)
+{
+    return size_bytes >= 256 << 10 ? PyEval_SaveThread() : NULL;
+}
+
+static inline void regain_gil(PyThreadState *released)
+{
+    if (released)
+        PyEval_RestoreThread(released);
+}
+
 /* The wire and disk formats are big-endian and unaligned. */
 static inline uint32_t read_u32(const unsigned char *at)
 {
@@ -176,6 +188,9 @@ PyObject *pack_checked(PyObject *module, PyObject *arguments);
 PyObject *pack_records(PyObject *module, PyObject *arguments);
 PyObject *pack_batch(PyObject *module, PyObject *arguments);
 PyObject *payload_sizes(PyObject *module, PyObject *payloads);
+PyObject *pick_records(PyObject *module, PyObject *arguments);
+PyObject *plain_read(PyObject *module, PyObject *arguments);
+PyObject *plain_read_responses(PyObject *module, PyObject *found);
 PyObject *read_responses(PyObject *module, PyObject *arguments);
 PyObject *run_callbacks(PyObject *module, PyObject *waiting);
 PyObject *scan_records(PyObject *module, PyObject *arguments);
@@ -186,6 +201,7 @@ PyObject *stored_runs(PyObject *module, PyObject *arguments);
 PyObject *take_add_run(PyObject *module, PyObject *arguments);
 PyObject *time_answer(PyObject *module, PyObject *arguments);
 PyObject *user_records(PyObject *module, PyObject *arguments);
+PyObject *without_crc(PyObject *module, PyObject *entries);
 #ifdef __linux__
 extern PyType_Spec group_queue_spec;
 

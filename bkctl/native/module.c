@@ -17,6 +17,9 @@ static PyMethodDef methods[] = {
     {"pack_records", pack_records, METH_VARARGS, NULL},
     {"pack_batch", pack_batch, METH_VARARGS, NULL},
     {"payload_sizes", payload_sizes, METH_O, NULL},
+    {"pick_records", pick_records, METH_VARARGS, NULL},
+    {"plain_read", plain_read, METH_VARARGS, NULL},
+    {"plain_read_responses", plain_read_responses, METH_O, NULL},
     {"read_responses", read_responses, METH_VARARGS, NULL},
     {"run_callbacks", run_callbacks, METH_O, NULL},
     {"scan_records", scan_records, METH_VARARGS, NULL},
@@ -27,6 +30,7 @@ static PyMethodDef methods[] = {
     {"take_add_run", take_add_run, METH_VARARGS, NULL},
     {"time_answer", time_answer, METH_VARARGS, NULL},
     {"user_records", user_records, METH_VARARGS, NULL},
+    {"without_crc", without_crc, METH_O, NULL},
 #ifdef __linux__
     {"read_cached", read_cached, METH_VARARGS, NULL},
     {"read_parts", read_parts, METH_O, NULL},

@@ -103,6 +103,44 @@ PyObject *has_crc(PyObject *module, PyObject *entry)
     return PyBool_FromLong(matches_crc((const unsigned char *)data, size));
 }
 
+PyObject *without_crc(PyObject *module, PyObject *entries)
+{
+    (void)module;
+    PyObject *held = PySequence_Tuple(entries), *result = NULL;
+    if (!held)
+        return NULL;
+    Py_ssize_t count = PyTuple_Size(held);
+    struct {
+        char *data;
+        Py_ssize_t size;
+        int matches;
+    } *each = PyMem_Calloc((size_t)count + 1, sizeof *each);
+    size_t size_bytes = 0;
+    if (!each) {
+        PyErr_NoMemory();
+        goto done;
+    }
+    for (Py_ssize_t n = 0; n < count; n++) {
+        if (PyBytes_AsStringAndSize(PyTuple_GetItem(held, n), &each[n].data, &each[n].size) < 0)
+            goto done;
+        size_bytes += (size_t)each[n].size;
+    }
+    pthread_once(&tables_filled, fill_tables);
+    PyThreadState *released = release_gil_for(size_bytes);
+    for (Py_ssize_t n = 0; n < count; n++)
+        each[n].matches = matches_crc((const unsigned char *)each[n].data, each[n].size);
+    regain_gil(released);
+    result = PyList_New(0);
+    for (Py_ssize_t n = 0; result && n < count; n++) {
+        if (!each[n].matches && PyList_Append(result, PyTuple_GetItem(held, n)) < 0)
+            Py_CLEAR(result);
+    }
+done:
+    PyMem_Free(each);
+    Py_DECREF(held);
+    return result;
+}
+
 /* Fill `rows`, advance `*position`, and return the number of rows. */
 static Py_ssize_t scan(const unsigned char *data, Py_ssize_t end, long long after, long long *position, int *in_gap, Row *rows)
 {
@@ -148,9 +186,9 @@ PyObject *scan_records(PyObject *module, PyObject *arguments)
     } else {
         Py_ssize_t count;
         pthread_once(&tables_filled, fill_tables);
-        Py_BEGIN_ALLOW_THREADS
+        PyThreadState *released = release_gil_for((size_t)data.len);
         count = scan(data.buf, data.len, after, &position, &in_gap, rows);
-        Py_END_ALLOW_THREADS
+        regain_gil(released);
         result = Py_BuildValue("y#LN", (char *)rows, count * (Py_ssize_t)sizeof *rows, position, PyBool_FromLong(in_gap));
     }
     free(rows);

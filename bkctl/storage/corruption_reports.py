@@ -6,12 +6,11 @@ tell a corrupt entry from one with another digest type. A report is therefore on
 """
 
 from collections.abc import Callable, Collection, Iterable
-from itertools import filterfalse
 
 import numpy as np
 
 from bkctl.formats.index import ENTRY_KEY_BYTES, LEDGER_KEY_BYTES, entry_key, ledger_key
-from bkctl.formats.record_scan import HAS_CRC, ROW, has_crc, scan_records
+from bkctl.formats.record_scan import HAS_CRC, ROW, scan_records, without_crc
 
 _SUSPECTS_MAX = 1024  # further reports are dropped; the scrubber reads the whole log of a corrupt entry
 _LEDGERS_MAX = 100_000
@@ -44,7 +43,7 @@ class CorruptionReports:
     def check_entries(self, entries: Iterable[bytes]) -> None:
         """Report the entries that match no CRC."""
         if self.notify is not None:
-            for entry in filterfalse(has_crc, entries):
+            for entry in without_crc(entries):
                 self.report_mismatch(entry)
 
     def check_records(self, ledger_id: int, first_entry_id: int, count: int, records: bytes) -> None:
@@ -52,6 +51,8 @@ class CorruptionReports:
         if self.notify is None or ledger_key(ledger_id) in self._without_crc:
             return
         rows = np.frombuffer(scan_records(records, 0, 0, False)[0], ROW)
+        if rows["flags"].tolist().count(HAS_CRC) == count:
+            return
         intact = rows["entry_id"][rows["flags"] & HAS_CRC > 0]
         if len(intact) != count:
             for entry_id in set(range(first_entry_id, first_entry_id + count)).difference(intact.tolist()):

@@ -323,8 +323,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int
     ) -> tuple[bytes, int]:
         deleted = self._pending_deletion(ledger_id)
-        found = self._locations.following(ledger_id, first_entry_id - 1, count_max)
-        locations = [at for n, (entry_id, at) in enumerate(found, first_entry_id) if entry_id == n]
+        locations = self._locations.consecutive(ledger_id, first_entry_id, count_max)
         if deleted or not locations:
             return b"", 0
         return self._reader.records(locations, ledger_id, first_entry_id, bytes_max)

@@ -10,10 +10,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-import numpy as np
-
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
+from bkctl.native import loop
 from bkctl.storage.fs import Fs
 
 SIZE_BYTES_MAX = 1 << 30  # the largest logSizeLimit that upstream allows
@@ -25,8 +24,6 @@ _ENTRIES_GAP_BYTES = 16 << 10
 # The same limits for the records of consecutive entries.
 _RECORDS_SPAN_BYTES = 1 << 20
 _RECORDS_GAP_BYTES = 256 << 10
-_EQUAL_RECORDS_MIN = 8  # fewer records are cheaper to check one by one
-_RECORD_HEAD = np.dtype([("size", ">i4"), ("ledger_id", ">i8"), ("entry_id", ">i8")])
 
 
 class EntryLocation(NamedTuple):
@@ -144,7 +141,7 @@ class EntryLogReader:
         return entries
 
     def records(
-        self, locations: Sequence[int], ledger_id: int, first_entry_id: int, bytes_max: int
+        self, locations: list[int], ledger_id: int, first_entry_id: int, bytes_max: int
     ) -> tuple[bytes, int]:
         """Read the `size | entry` records of consecutive entries in one read; return them and their count.
 
@@ -155,38 +152,16 @@ class EntryLogReader:
         log_id, position = fmt.unpack_location(first)
         start = position - fmt.SIZE_BYTES
         file = self._file(log_id)
-        span_bytes = min(bytes_max, _RECORDS_SPAN_BYTES)
-        if equal := _equal_records(locations, span_bytes):
-            window = self._fs.read(file.fd, equal.step * len(equal), start)
-            if _are_records(window, equal.step, ledger_id, first_entry_id, len(equal)):
-                return window, len(equal)
-        near = _near(locations, span_bytes)
-        window = self._fs.read(file.fd, near[-1] - first + _ENTRY_GUESS_BYTES, start)
-        slices: list[bytes] = []
-        low = end = count = size_bytes = 0
-        for location in near:
-            at = location - first
-            try:
-                record_bytes = fmt.SIZE_BYTES + fmt.unpack_entry_size(
-                    window, at, ledger_id, first_entry_id + count
-                )
-            except CorruptDataError:
-                if count:
-                    break  # the next call starts at this entry and reports the corruption
-                raise
-            size_bytes += record_bytes
-            if count and (size_bytes > bytes_max or at + record_bytes > len(window)):
-                break
-            if at + record_bytes > len(window):
-                self._check_within(file, start + record_bytes, record_bytes)
-                return self._fs.read(file.fd, record_bytes, start), 1
-            if at != end:
-                slices.append(window[low:end])
-                low = at
-            end = at + record_bytes
-            count += 1
-        slices.append(window[low:end])
-        return b"".join(slices), count
+        near = _near(locations, min(bytes_max, _RECORDS_SPAN_BYTES))
+        # The last record is probably as large as the one before it.
+        last_bytes = max(near[-1] - near[-2] if len(near) > 1 else 0, _ENTRY_GUESS_BYTES)
+        window = self._fs.read(file.fd, near[-1] - first + last_bytes, start)
+        records, count = pick_records(window, near, ledger_id, first_entry_id, bytes_max)
+        if count:  # if a corrupt record ended them, the next call starts there and reports it
+            return records, count
+        record_bytes = fmt.SIZE_BYTES + fmt.unpack_entry_size(window, 0, ledger_id, first_entry_id)
+        self._check_within(file, start + record_bytes, record_bytes)
+        return self._fs.read(file.fd, record_bytes, start), 1
 
     def scan(self, log_id: int) -> Iterator[fmt.ScannedEntry]:
         """Yield every entry of a log. Raises OSError, and CorruptDataError as `formats.entry_log.scan`."""
@@ -270,39 +245,48 @@ def group_into_spans(found: list[tuple[int, int]]) -> Iterator[list[tuple[int, i
         first = i
 
 
-def _equal_records(locations: Sequence[int], span_bytes: int) -> range:
-    """Return the leading `locations` within `span_bytes`, if they are evenly spaced like equal records.
+@loop
+def pick_records(
+    window: bytes, locations: list[int], ledger_id: int, first_entry_id: int, bytes_max: int, /
+) -> tuple[bytes, int]:
+    """Return the records of consecutive entries from a window that starts at the first one, and their count.
 
-    The range is empty if they are not, or if they are too few to be worth a vectorized check.
+    They end before a record that is incomplete, has other ids, overlaps its predecessor, or exceeds
+    `bytes_max` without being the first.
     """
-    if len(locations) < _EQUAL_RECORDS_MIN:
-        return range(0)
-    step = locations[1] - locations[0]
-    if step < fmt.SIZE_BYTES + fmt.ENTRY_BYTES_MIN:
-        return range(0)
-    places = range(locations[0], locations[0] + step * len(locations), step)
-    return places[: span_bytes // step] if list(places) == locations else range(0)
+    slices: list[bytes] = []
+    low = end = count = size_bytes = 0
+    for location in locations:
+        at = location - locations[0]
+        if at < end:
+            break
+        try:
+            size = fmt.SIZE_BYTES + fmt.unpack_entry_size(window, at, ledger_id, first_entry_id + count)
+        except CorruptDataError:
+            break
+        size_bytes += size
+        if at + size > len(window) or (count and size_bytes > bytes_max):
+            break
+        if at != end:
+            slices.append(window[low:end])
+            low = at
+        end = at + size
+        count += 1
+    slices.append(window[low:end])
+    return b"".join(slices), count
 
 
-def _are_records(window: bytes, record_bytes: int, ledger_id: int, first_entry_id: int, count: int) -> bool:
-    """Return whether `window` holds `count` consecutive entries in records of `record_bytes` each."""
-    if len(window) != record_bytes * count:
-        return False
-    heads = np.empty(count, _RECORD_HEAD)
-    heads["size"], heads["ledger_id"] = record_bytes - fmt.SIZE_BYTES, ledger_id
-    heads["entry_id"] = np.arange(first_entry_id, first_entry_id + count)
-    return np.ndarray(count, _RECORD_HEAD, window, 0, (record_bytes,)).tobytes() == heads.tobytes()
-
-
-def _near(locations: Sequence[int], span_bytes: int) -> list[int]:
+def _near(locations: list[int], span_bytes: int) -> list[int]:
     """Return the leading `locations` that one read of about `span_bytes` can fetch, at least one."""
-    near = [locations[0]]
+    first = last = locations[0]
+    count = 1
     for location in locations[1:]:
         # Locations in two logs are at least 2**31 apart, since no log is that long.
-        if not 0 < location - near[-1] <= _RECORDS_GAP_BYTES or location - near[0] > span_bytes:
+        if not 0 < location - last <= _RECORDS_GAP_BYTES or location - first > span_bytes:
             break
-        near.append(location)
-    return near
+        last = location
+        count += 1
+    return locations[:count]
 
 
 def seal(fs: Fs, fd: int, position: int, ledger_bytes: Mapping[int, int]) -> None:

@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 from bkctl.formats.entry import HEADER_BYTES, LAC_HEADER
 from bkctl.formats.frame import LENGTH, LENGTH_BYTES
-from bkctl.formats.index import ID_MAX, ledger_key
+from bkctl.formats.index import ID_MAX, entry_key, ledger_key
+from bkctl.native import loop
 
 _NUMBER = rb"([\x80-\xff]{0,9}[\x00-\x7f])"
 _ADD = re.compile(
@@ -24,6 +25,7 @@ _ADD = re.compile(
 _READ = re.compile(rb"\x0a(.)(\x08\x03\x10\x01\x18%b)\xa2\x06(.)(\x08%b\x10%b)" % ((_NUMBER,) * 3), re.DOTALL)
 _READ_HEADER = b"\x08\x03\x10\x01\x18"
 _HEADER_AT = LENGTH_BYTES + 2
+_HEADER_BYTES_MAX = len(_READ_HEADER) + 10  # with the longest txnId
 _MASK = 0xFFFF_FFFF_FFFF_FFFF  # negative numbers are encoded in 64 bits
 
 
@@ -42,22 +44,8 @@ class PlainAdd(NamedTuple):
         return self.master_key + ledger_key(self.ids[0])
 
 
-class PlainRead(NamedTuple):
-    """A decoded plain read. `end` is the end of its frame in the receive buffer."""
-
-    ids: tuple[int, int]  # ledger and entry
-    end: int
-    header: bytes  # echoed in the response
-    numbers: tuple[bytes, bytes]  # the ids as encoded in the request
-
-    def respond(self, entry: bytes, lac: int) -> tuple[bytes, bytes, bytes]:
-        """Return the response frame for this entry and last add confirmed, in three parts."""
-        ledger_id, entry_id = self.numbers
-        start = b"\x08\x00\x10%b\x18%b\x22%b" % (ledger_id, entry_id, _varint(len(entry)))
-        end = b"\x28" + _varint(lac & _MASK)
-        size = _varint(len(start) + len(entry) + len(end))
-        head = b"\x0a%c%b\x10\x00\xa2\x06%b%b" % (len(self.header), self.header, size, start)
-        return LENGTH.pack(len(head) + len(entry) + len(end)) + head, entry, end
+PlainRead = tuple[int, bytes, bytes, int]
+"""A decoded plain read: the ledger id, the entry key, the header to echo, and the end of the frame."""
 
 
 def plain_add(buffer: bytearray, position: int, end: int) -> PlainAdd | None:
@@ -87,7 +75,8 @@ def begins_read(buffer: bytearray, position: int) -> bool:
     return buffer.startswith(_READ_HEADER, position + _HEADER_AT)
 
 
-def plain_read(buffer: bytearray, position: int, end: int) -> PlainRead | None:
+@loop
+def plain_read(buffer: bytearray, position: int, end: int, /) -> PlainRead | None:
     """Decode the frame at `position`. Return None if it is incomplete or not a plain read by entry id."""
     stop = _end_of_frame(buffer, position, end)
     found = _READ.match(buffer, position + LENGTH_BYTES, stop)
@@ -97,7 +86,26 @@ def plain_read(buffer: bytearray, position: int, end: int) -> PlainRead | None:
     ids = _number(numbers[0]), _number(numbers[1])
     if header_bytes[0] != len(header) or read_bytes[0] != len(read) or max(ids) > ID_MAX:
         return None
-    return PlainRead(ids, stop, header, (numbers[0], numbers[1]))
+    return ids[0], entry_key(*ids), header, stop
+
+
+@loop
+def plain_read_responses(found: list[tuple[bytes, bytes, int]], /) -> bytes:
+    """Return the response frames for plain reads, each given as its header, its entry and the ledger's LAC.
+
+    Raises ValueError if a header is too long, or an entry is too short to hold its ids.
+    """
+    parts: list[bytes] = []
+    for header, entry, lac in found:
+        if len(header) > _HEADER_BYTES_MAX or len(entry) < LAC_HEADER.size:
+            raise ValueError("plain_read_responses: no header or no entry")
+        ledger_id, entry_id = (_varint(number & _MASK) for number in LAC_HEADER.unpack_from(entry))
+        start = b"\x08\x00\x10%b\x18%b\x22%b" % (ledger_id, entry_id, _varint(len(entry)))
+        end = b"\x28" + _varint(lac & _MASK)
+        size = _varint(len(start) + len(entry) + len(end))
+        head = b"\x0a%c%b\x10\x00\xa2\x06%b%b" % (len(header), header, size, start)
+        parts += LENGTH.pack(len(head) + len(entry) + len(end)), head, entry, end
+    return b"".join(parts)
 
 
 def _end_of_frame(buffer: bytearray, position: int, end: int) -> int:

@@ -27,7 +27,7 @@ from bkctl.server.requests.missing_entry import check_not_limbo, missing_entry_e
 from bkctl.server.requests.read_throttle import ReadThrottle, ThrottleState
 from bkctl.storage.directory_storage import UNBOUNDED, LedgerDescriptor, NotLoadedError
 from bkctl.storage.gc.source_check import detect_digest
-from bkctl.wire.plain_v3 import plain_read
+from bkctl.wire.plain_v3 import plain_read, plain_read_responses
 
 log = logging.getLogger(__name__)
 
@@ -43,6 +43,7 @@ _TASK_COUNT_MAX = 16  # concurrent response tasks per peer
 _TASK_BYTES = 4 << 10  # memory charged per task, excluding the loaded data
 _QUEUED_READ_BYTES = 400  # memory charged per queued read
 _ENTRY_BYTES = 64 << 10  # assumed size of a response with one entry
+_PIECE_BYTES_MIN = 4 << 10  # buffers of a smaller average size are cheaper to join than to send separately
 _MANY_READS, _MANY_TASKS, _YIELDING = "many reads", "many tasks", "yielding after reads"  # pause reasons
 _SEND_BYTES_MAX = 1 << 20  # bytes sent from the caches before checking that the peer is still reading
 
@@ -56,8 +57,8 @@ class ReadPeer(Peer, Protocol):
 
     account: ConnectionMemory
     throttle_state: ThrottleState
-
     coalescing: CoalescingState
+
     @property
     def remote_address(self) -> object:
         """The peer's address, for the log."""
@@ -171,24 +172,32 @@ class ReadProcessor:
     def process_v3_reads(self, peer: ReadPeer, buffer: bytearray, position: int, end: int) -> int:
         """Serve the plain v3 reads at `position` from memory, and return the position after them."""
         now_ns = self._now_ns()
-        parts: list[bytes] = []
+        found: list[tuple[bytes, bytes, int]] = []
         sent_bytes = count = looked_up = 0
+        descriptor: LedgerDescriptor | None = None
         while sent_bytes < _SEND_BYTES_MAX and count < _MEMORY_COUNT_MAX:
             read = plain_read(buffer, position, end)
-            descriptor = None if read is None else self._bookie.storage.ledger(read.ids[0])
-            if read is None or descriptor is None or descriptor.max_lac is None or descriptor.limbo:
+            if read is None:
                 break
-            key = entry_key(*read.ids)
-            entry = descriptor.directory.cached(key) or descriptor.directory.in_memory(key)
-            looked_up += key not in descriptor.directory.active.index
+            ledger_id, key, header, stop = read
+            if descriptor is None or descriptor.ledger_id != ledger_id:
+                descriptor = self._bookie.storage.ledger(ledger_id)
+            if descriptor is None or descriptor.max_lac is None or descriptor.limbo:
+                break
+            directory = descriptor.directory
+            if key in directory.active.index:
+                entry = directory.cached(key)
+            else:
+                entry = directory.in_memory(key)
+                looked_up += 1
             if entry is None:
                 break
-            parts += read.respond(entry, descriptor.max_lac)
+            found.append((header, entry, descriptor.max_lac))
             sent_bytes += len(entry)
             count += 1
-            position = read.end
-        if parts:
-            peer.send(b"".join(parts))
+            position = stop
+        if found:
+            peer.send(plain_read_responses(found))
             self.count(count, sent_bytes, now_ns)
             if count == _MEMORY_COUNT_MAX:
                 self._yield_to_others(peer)
@@ -214,7 +223,10 @@ class ReadProcessor:
             self._queue(peer, (ledger_id, entry_id, None, self._now_ns()))
         else:
             self.read(
-                peer, ledger_id, entry_id, lambda result: peer.send(_v2_response(ledger_id, entry_id, result))
+                peer,
+                ledger_id,
+                entry_id,
+                lambda result: _send_all(peer, _v2_response(ledger_id, entry_id, result)),
             )
 
     def read(self, peer: ReadPeer, ledger_id: int, entry_id: int, respond: ReadCallback) -> None:
@@ -349,7 +361,7 @@ class ReadProcessor:
                         queue.append(wanted)
                         continue
                     if respond is None:
-                        responses.append(_v2_response(ledger_id, entry_id, result))
+                        responses += _v2_response(ledger_id, entry_id, result)
                     else:
                         respond(result)
                     if isinstance(result, bytes):
@@ -357,7 +369,7 @@ class ReadProcessor:
                     else:
                         self._statistics.reads.failed += 1
                 if responses:
-                    peer.send(b"".join(responses))
+                    _send_all(peer, responses)
                 if len(batch) > 1:
                     self.throttle.served(peer, began_ns)
                 if len(queue) < _QUEUE_COUNT_MAX:
@@ -508,10 +520,18 @@ def _last_entry_id(descriptor: LedgerDescriptor) -> int | None:
     )
 
 
-def _v2_response(ledger_id: int, entry_id: int, result: bytes | BookKeeperError) -> bytes:
+def _v2_response(ledger_id: int, entry_id: int, result: bytes | BookKeeperError) -> list[bytes]:
     if isinstance(result, bytes):
-        return RESPONSE.pack(24 + len(result), READ_HEADER, 0, ledger_id, entry_id) + result
-    return ReadResponse(v2_rc(result), ledger_id, entry_id).encode()
+        return [RESPONSE.pack(24 + len(result), READ_HEADER, 0, ledger_id, entry_id), result]
+    return [ReadResponse(v2_rc(result), ledger_id, entry_id).encode()]
+
+
+def _send_all(peer: ReadPeer, pieces: list[bytes]) -> None:
+    """Send the pieces in one call. Small ones are joined, and large ones are not copied."""
+    if sum(map(len, pieces)) < len(pieces) * _PIECE_BYTES_MIN:
+        peer.send(b"".join(pieces))
+    else:
+        peer.send_pieces(pieces)
 
 
 def v2_rc(error: BookKeeperError) -> int:

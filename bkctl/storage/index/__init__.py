@@ -7,10 +7,12 @@ Source: upstream EntryLocationIndex, LedgerMetadataIndex.
 
 import logging
 import shutil
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain, islice
+from operator import itemgetter
 from pathlib import Path
 from typing import cast
 
@@ -55,6 +57,7 @@ _DELETED_MAX = 10_000
 _OVERLAP_KEY = b"\0"
 _KEYS_AT_ONCE = 512  # keys per read, which holds the GIL
 _LOCATION, _VALUE = np.dtype(">i8"), np.dtype("V8")  # the layout of formats.index.pack_location_value
+_KEY_OF, _VALUE_OF = itemgetter(0), itemgetter(1)
 
 LEDGERS_NAME = "ledgers"  # directories of the two databases, below `current`
 LOCATIONS_NAME = "locations"
@@ -164,15 +167,34 @@ class LocationsIndex:
 
     def following(self, ledger_id: int, entry_id: int, count_max: int) -> list[tuple[int, int]]:
         """Return (entry id, location) of the entries after `entry_id`. Raises OSError, CorruptDataError."""
-        first, end = fmt.entry_key(ledger_id, entry_id + 1), fmt.entry_key_range(ledger_id)[1]
+        found = self._ledger_records(ledger_id, entry_id + 1, count_max)
+        entry_ids = fmt.entry_ids_of_keys(map(_KEY_OF, found))
+        return list(zip(entry_ids, fmt.unpack_location_values(map(_VALUE_OF, found)), strict=True))
+
+    def consecutive(self, ledger_id: int, first_entry_id: int, count_max: int) -> list[int]:
+        """Return the locations of the entries from `first_entry_id` up to the first missing one.
+
+        Raises OSError, CorruptDataError.
+        """
+        found = self._ledger_records(ledger_id, first_entry_id, count_max)
+
+        def follows_gap(number: int) -> bool:
+            return found[number][0] != fmt.entry_key(ledger_id, first_entry_id + number)
+
+        if found and follows_gap(len(found) - 1):
+            del found[bisect_left(range(len(found)), True, key=follows_gap) :]
+        return fmt.unpack_location_values(map(_VALUE_OF, found))
+
+    def _ledger_records(
+        self, ledger_id: int, first_entry_id: int, count_max: int
+    ) -> list[tuple[bytes, bytes]]:
+        first, end = fmt.entry_key(ledger_id, first_entry_id), fmt.entry_key_range(ledger_id)[1]
         with translate_errors(self._path):
             items = self._database.items(from_key=first, read_opt=upper_bound(end))
             found = list(islice(cast(Iterator[tuple[bytes, bytes]], items), count_max))
             if len(found) < count_max:
                 check_end(self._database, found[-1][0] if found else first, upper_bound(end))
-        entry_ids = fmt.entry_ids_of_keys(key for key, _ in found)
-        locations = fmt.unpack_location_values(value for _, value in found)
-        return list(zip(entry_ids, locations, strict=True))
+        return found
 
     def iter_locations(self, ledger_id: int) -> Iterator[tuple[list[bytes], NDArray[np.int64]]]:
         """Yield (keys, locations) of the ledger's entries in ascending batches.

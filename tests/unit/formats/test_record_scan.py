@@ -69,3 +69,11 @@ def test_both_implementations_agree_on_corrupt_input(loops: Any) -> None:
         assert loops.scan_records(*arguments) == reference(*arguments)
     with pytest.raises(ValueError, match="negative"):
         loops.scan_records(intact, -1, 0, False)
+
+
+@pytest.mark.parametrize("size", [50, 100_000])
+def test_the_entries_without_a_matching_crc_are_listed(loops: Any, size: int) -> None:
+    entries = [record(entry_id, size)[4:] for entry_id in range(5)]
+    assert loops.without_crc(entries) == []
+    entries[1], entries[4] = entries[1][:-1], b""
+    assert loops.without_crc(iter(entries)) == [entries[1], b""]

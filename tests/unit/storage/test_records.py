@@ -1,10 +1,13 @@
 """Consecutive entries as records, wherever they are: what a batch read answers with."""
 
 import random
+from itertools import accumulate
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from bkctl import native
 from bkctl.errors import CorruptDataError
 from bkctl.formats.index import entry_key
 from bkctl.formats.request_v2 import pack_records, unpack_records
@@ -129,18 +132,18 @@ def test_a_log_that_a_compaction_deleted_meanwhile_is_asked_for_once_more(
 ) -> None:
     entries = [add(directory, 1, n) for n in range(3)]
     flush(directory)
-    following = directory._locations.following
+    consecutive = directory._locations.consecutive
     asked = []
 
-    def first_the_old_log(*what: int) -> list[tuple[int, int]]:
+    def first_the_old_log(*what: int) -> list[int]:
         asked.append(what)
-        found = following(*what)
-        return [(entry_id, at + (9 << 32)) for entry_id, at in found] if len(asked) == 1 else found
+        found = consecutive(*what)
+        return [at + (9 << 32) for at in found] if len(asked) == 1 else found
 
-    monkeypatch.setattr(directory._locations, "following", first_the_old_log)
+    monkeypatch.setattr(directory._locations, "consecutive", first_the_old_log)
     assert some(directory, 1, 0, 3, 1 << 20) == entries
     assert len(asked) == 2
-    monkeypatch.setattr(directory._locations, "following", lambda *_: [(0, (9 << 32) + 2000)])
+    monkeypatch.setattr(directory._locations, "consecutive", lambda *_: [(9 << 32) + 2000])
     with pytest.raises(FileNotFoundError):
         directory.load_records(1, 0, 3, 1 << 20)
 
@@ -190,3 +193,38 @@ def test_a_record_that_is_corrupt_among_others_of_its_size_ends_the_batch(
     assert len(some(directory, 1, 0, 40, 1 << 20)) == 25
     with pytest.raises(CorruptDataError):
         some(directory, 1, 25, 15, 1 << 20)
+
+
+def window_of(sizes: list[int], gap_bytes: int) -> tuple[bytes, list[int], list[bytes]]:
+    """Return a range of a log with entries 5, 6, ... of ledger 1, their locations, and their records."""
+    records = [pack_records([entry_of(1, 5 + n, bytes([n]) * size)]) for n, size in enumerate(sizes)]
+    locations = [*accumulate((len(record) + gap_bytes for record in records[:-1]), initial=(3 << 32) + 1028)]
+    return bytes(gap_bytes).join(records), locations, records
+
+
+@pytest.mark.parametrize("gap_bytes", [0, 77])
+@pytest.mark.parametrize("sizes", [[0], [10, 900, 10], [100_000] * 4])
+def test_records_are_picked_from_their_locations(loops: Any, sizes: list[int], gap_bytes: int) -> None:
+    window, locations, records = window_of(sizes, gap_bytes)
+    assert loops.pick_records(window, locations, 1, 5, 1 << 20) == (b"".join(records), len(sizes))
+    assert loops.pick_records(window[:-1], locations, 1, 5, 1 << 20) == (
+        b"".join(records[:-1]),
+        len(sizes) - 1,
+    )
+    assert loops.pick_records(window, locations, 1, 5, 0) == (records[0], 1)
+    assert loops.pick_records(window, locations, 2, 5, 1 << 20) == (b"", 0)
+    assert loops.pick_records(window, locations, 1, 6, 1 << 20) == (b"", 0)
+
+
+def test_both_implementations_pick_the_same_records_from_corrupt_input(loops: Any) -> None:
+    draw, counts = random.Random(3), set()
+    for _ in range(3000):
+        window, locations, _ = window_of([draw.randrange(20) for _ in range(5)], draw.choice([0, 9]))
+        corrupt = bytearray(window[: draw.choice([len(window), draw.randrange(len(window))])] + b"\0")
+        corrupt[draw.randrange(len(corrupt))] = draw.choice([0, 15, 60, 0x7F, 0x80, 0xFF])
+        locations[draw.randrange(5)] += draw.choice([0, 0, 0, -1, 1, -60, 1 << 32, -(1 << 62)])
+        arguments = bytes(corrupt), locations, 1, 5, draw.choice([-5, 100, 1 << 20])
+        picked = loops.pick_records(*arguments)
+        assert picked == native.python_implementations["pick_records"](*arguments)
+        counts.add(picked[1])
+    assert counts == set(range(6))

@@ -370,3 +370,11 @@ def test_a_run_finds_its_ledgers_in_every_part_of_their_dict(loops: Any) -> None
     data = b"".join(frame(ledger_id, 0, -1, b"x") for ledger_id in (7, *others))
     run = take(loops, data, *map(Ledger, others))
     assert (run.end, sorted(run.last_entry)) == (len(data), [7, *others])
+
+
+@pytest.mark.parametrize(("count", "size"), [(3, 9000), (20, 64 << 10), (200, 9000)])
+def test_large_entries_among_small_ones_become_the_same_records(loops: Any, count: int, size: int) -> None:
+    """The compiled loop copies a limited number of large entries last, without the GIL."""
+    frames = [frame(7, n, n - 1, random.Random(n).randbytes(size if n % 5 else 10)) for n in range(count)]
+    run = take(loops, b"".join(frames) + frame(8, 0, -1, bytes(size)), arena_bytes=2 << 20)
+    assert (run.count, run.arena[: run.used]) == (count, b"".join(map(record, frames)))

@@ -1,14 +1,16 @@
 """Plain version 3 requests mean what protobuf says that they mean."""
 
 import random
+from typing import Any
 
 import pytest
 
+from bkctl import native
 from bkctl.formats import request_v3 as v3
-from bkctl.formats.index import ID_MAX
+from bkctl.formats.index import ID_MAX, entry_key
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.wire.plain_v3 import PlainAdd, PlainRead, begins_read, plain_add, plain_read
+from bkctl.wire.plain_v3 import begins_read, plain_add
 
 
 def request(txn_id: int, ledger_id: int, entry_id: int, **more: object) -> pb.Request:
@@ -24,15 +26,21 @@ def request(txn_id: int, ledger_id: int, entry_id: int, **more: object) -> pb.Re
     ("txn_id", "lac", "size"), [(0, -1, 32), (200, 5, 100), ((1 << 64) - 1, ID_MAX, 70_000)]
 )
 def test_the_answer_to_a_plain_read_is_that_of_protobuf(
-    ids: tuple[int, int], txn_id: int, lac: int, size: int
+    loops: Any, ids: tuple[int, int], txn_id: int, lac: int, size: int
 ) -> None:
-    asked, entry = request(txn_id, *ids), bytes(range(256)) * (size // 256 + 1)
+    asked, entry = request(txn_id, *ids), entry_key(*ids) + bytes(range(256)) * (size // 256 + 1)
     frame = bytearray(b"before" + v3.encode(asked))
-    read = plain_read(frame, 6, len(frame))
-    assert read is not None
-    assert (read.ids, read.end) == (ids, len(frame))
+    ledger_id, key, header, end = loops.plain_read(frame, 6, len(frame))
+    assert (ledger_id, key, end) == (ids[0], entry_key(*ids), len(frame))
     expected = v3.encode_response(asked, ResultCode.EOK, body=entry, maxLAC=lac)
-    assert b"".join(read.respond(entry, lac)) == expected
+    assert loops.plain_read_responses([(header, entry, lac)] * 5) == expected * 5
+    assert [cut for cut in range(6, len(frame)) if loops.plain_read(frame, 6, cut)] == []
+
+
+@pytest.mark.parametrize("found", [(bytes(16), bytes(32), 0), (b"header", bytes(15), 0)])
+def test_a_response_needs_a_header_and_an_entry(loops: Any, found: tuple[bytes, bytes, int]) -> None:
+    with pytest.raises(ValueError, match="no header or no entry"):
+        loops.plain_read_responses([found])
 
 
 @pytest.mark.parametrize(
@@ -43,13 +51,13 @@ def test_the_answer_to_a_plain_read_is_that_of_protobuf(
         pytest.param(request(1, 7, 3, previousLAC=2, timeOut=50), id="a long poll"),
     ],
 )
-def test_other_reads_are_left_to_protobuf(asked: pb.Request) -> None:
+def test_other_reads_are_left_to_protobuf(loops: Any, asked: pb.Request) -> None:
     frame = bytearray(v3.encode(asked))
-    assert plain_read(frame, 0, len(frame)) is None
+    assert loops.plain_read(frame, 0, len(frame)) is None
     assert begins_read(frame, 0)
 
 
-def test_whatever_is_plain_protobuf_reads_in_the_same_way() -> None:
+def test_whatever_is_plain_protobuf_reads_in_the_same_way(loops: Any) -> None:
     """Requests with damage; some of them still are plain."""
     draw, plain = random.Random(1), [0, 0]
     add = v3.new_request(pb.ADD_ENTRY, 5)
@@ -59,11 +67,13 @@ def test_whatever_is_plain_protobuf_reads_in_the_same_way() -> None:
         frame = bytearray(v3.encode(add if number % 2 else request(5, 300, 3)))
         for _ in range(draw.randrange(3)):
             frame[draw.randrange(4, len(frame))] = draw.choice((0, 1, 2, 3, 8, 16, 0x7F, 0x80, 0xFF))
-        found = (plain_read, plain_add)[number % 2](frame, 0, len(frame))
-        if isinstance(found, PlainRead):
+        found = (loops.plain_read, plain_add)[number % 2](frame, 0, len(frame))
+        if not number % 2:
+            assert found == native.python_implementations["plain_read"](frame, 0, len(frame))
+        if found and not number % 2:
             read = v3.decode_request(bytes(frame[4:])).readRequest
-            assert (found.ids, found.end) == ((read.ledgerId, read.entryId), len(frame))
-        if isinstance(found, PlainAdd):
+            assert (found[1], found[3]) == (entry_key(read.ledgerId, read.entryId), len(frame))
+        if found and number % 2:
             decoded = v3.decode_request(bytes(frame[4:]))
             added = decoded.addRequest
             assert (found.ids, found.txn_id) == ((added.ledgerId, added.entryId), decoded.header.txnId)

@@ -458,3 +458,13 @@ def test_the_search_for_a_last_entry_does_not_walk_over_deleted_ledgers(tmp_path
     locations.close()
     assert found == {-1}
     assert cpu_s < 0.3  # a few milliseconds; a walk takes 20 ms or more each time
+
+
+def test_consecutive_locations_end_at_the_first_missing_entry(tmp_path: Path) -> None:
+    locations = open_locations(tmp_path)
+    ids = [(1, 0), (1, 1), (1, 2), (1, 4), (1, 5), (2, 6)]
+    locations.put([fmt.entry_key(*each) for each in ids], range(10, 16))
+    found = [locations.consecutive(1, first, 9) for first in range(7)]
+    assert found == [[10, 11, 12], [11, 12], [12], [], [13, 14], [14], []]
+    assert locations.consecutive(1, 0, 2) == [10, 11]
+    locations.close()
