@@ -102,13 +102,14 @@ measure-storage: $(READY) ## measure restarts, open ledgers and churn: MINUTES=6
 
 bench: $(READY) ## compare with the released Apache BookKeeper; takes hours on an idle machine: DIR=.cache/bench RUNS=5 BENCH="--cells write-*"
 	$(BIN)/python -m tests.bench run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),5) $(BENCH)
+	$(BIN)/python -m tests.bench report $(or $(DIR),.cache/bench)
 	$(if $(BENCH),,$(MAKE) bench-same-client)
 
 bench-same-client: $(READY) native ## the part of `bench` with the same Java client on both kinds of bookie; resumable, about an hour: BEFORE=CHECKOUT RUNS=3
 	$(BIN)/python -m tests.bench.same_client run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE))
 
-bench-table: $(READY) ## all tables of what `make bench` measured; the first goes into docs/performance.md
-	$(BIN)/python -m tests.bench report $(or $(DIR),.cache/bench)
+bench-table: $(READY) ## update docs/performance.md from what `make bench-same-client` measured
+	$(BIN)/python -m tests.bench.same_client page $(or $(DIR),.cache/bench)
 
 bench-curves: $(READY) ## docs/performance-*.svg: adds as work grows, half an hour on an idle machine, 60 GB of disk
 	$(BIN)/python -m tests.bench curves $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3)

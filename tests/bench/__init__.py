@@ -2,7 +2,7 @@
 
     python -m tests.bench plan                 # the cells, and how long a campaign takes
     python -m tests.bench run DIR --runs 5     # raw results into DIR, as JSON lines
-    python -m tests.bench report DIR           # all tables; the first goes into docs/performance.md
+    python -m tests.bench report DIR           # all tables, as Markdown
     python -m tests.bench curves DIR           # how bkctl's add rate scales with the workload
     python -m tests.bench draw DIR             # docs/performance-*.svg from the curves
 

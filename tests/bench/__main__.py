@@ -10,7 +10,7 @@ from pathlib import Path
 import tests.bench
 from tests.bench.cells import CELLS, CONTENDERS, QUICK, Cell, Contender, Scale, expected_s
 
-_PAGE = Path(__file__).parents[2] / "docs" / "performance.md"
+_DOCS = Path(__file__).parents[2] / "docs"
 
 
 def main() -> int:
@@ -48,9 +48,8 @@ def main() -> int:
             scale, entries=options.entries, warmup_entries=max(1, options.entries // 2)
         )
     if options.work == "report":
-        from tests.bench.report import insert, report
+        from tests.bench.report import report
 
-        insert(options.directory, _PAGE)
         print(report(options.directory))
         return 0
     if options.work == "curves":
@@ -62,7 +61,7 @@ def main() -> int:
     if options.work == "draw":
         from tests.bench.curves import draw
 
-        print(*draw(options.directory, _PAGE.parent), sep="\n")
+        print(*draw(options.directory, _DOCS), sep="\n")
         return 0
     _plan(cells, contenders, scale, options.runs)
     return 0 if options.work == "plan" else _run(options.directory, cells, contenders, scale, options.runs)

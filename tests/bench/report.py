@@ -1,4 +1,4 @@
-"""Builds tables of medians and spreads from raw results. docs/performance.md contains the first table."""
+"""Builds tables of medians and spreads from raw results."""
 
 import json
 import statistics
@@ -17,7 +17,6 @@ Figure = Callable[[Row], float | None]
 
 _MIB = 1 << 20
 _NOT_MEASURED = "not measured"
-BEGIN, END = "<!-- tables: begin -->", "<!-- tables: end -->"
 _HEAD = """\
 ## Conditions
 
@@ -128,27 +127,14 @@ def valid_results(rows: Iterable[Row]) -> dict[tuple[str, str], list[Row]]:
     return good
 
 
-def headline(directory: Path) -> str:
-    """Return the Markdown for docs/performance.md. Raises FileNotFoundError if there are no results."""
-    rows = _rows(directory)
-    return "\n".join([beside(valid_results(rows)), _HEAD, conditions(rows)])
-
-
 def report(directory: Path) -> str:
     """Return all tables as Markdown. Raises FileNotFoundError if there are no results."""
     rows = _rows(directory)
     good = valid_results(rows)
-    parts = [headline(directory), java_settings(), _TABLES_HEAD]
+    parts = [beside(good), _HEAD, conditions(rows), java_settings(), _TABLES_HEAD]
     parts += [_table(subject, good) for subject in _subjects()]
     parts.append(failures([row for row in rows if "error" in row]))
     return "\n".join(parts)
-
-
-def insert(directory: Path, page: Path) -> None:
-    """Insert the headline between the markers in `page`. Raises ValueError if they are missing."""
-    before, rest = page.read_text().split(BEGIN)
-    _, after = rest.split(END)
-    page.write_text(f"{before}{BEGIN}\n\n{headline(directory)}\n{END}{after}")
 
 
 def conditions(rows: Sequence[Row]) -> str:

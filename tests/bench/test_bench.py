@@ -14,7 +14,7 @@ from tests.bench.cells import CELLS, CONTENDERS, QUICK, Scale, expected_s
 from tests.bench.checks import checked, pieces
 from tests.bench.cpu_speed import ProcessorWatch
 from tests.bench.curves import CURVES, picture
-from tests.bench.report import BEGIN, END, insert, report
+from tests.bench.report import report
 from tests.support.bookie_process import bkctl, bookies
 
 MACHINE = {
@@ -109,19 +109,6 @@ def test_ratios_are_to_the_best_java_and_those_that_miss_their_aim_are_bold(tmp_
         "| reads/s at random, 100 outstanding | 10 | not measured | not measured | not measured |"
         " not measured |  | ≥ 1.5 |",
     ]
-
-
-def test_the_tables_are_inserted_between_the_markers_of_the_page(tmp_path: Path) -> None:
-    page = tmp_path / "page.md"
-    page.write_text(f"before\n{BEGIN}\nof before\n{END}\nafter\n")
-    (tmp_path / "results.jsonl").write_text(json.dumps(result("start", "bkctl", 1, seconds=1.0)) + "\n")
-    for _ in range(2):
-        insert(tmp_path, page)
-        told = page.read_text()
-        assert told.startswith(f"before\n{BEGIN}\n\n## Comparison with Apache BookKeeper\n")
-        assert "Adds per second" not in told
-        assert told.endswith(f"\n{END}\nafter\n")
-        assert "of before" not in told
 
 
 def test_a_curve_shows_medians_in_the_order_of_its_points() -> None:

@@ -1,4 +1,4 @@
-"""`python -m tests.bench.same_client plan | run DIR | report DIR`."""
+"""`python -m tests.bench.same_client plan | run DIR | report DIR | page DIR`."""
 
 import argparse
 import signal
@@ -11,6 +11,7 @@ import tests.bench.same_client
 from tests.bench.same_client import results
 from tests.bench.same_client.campaign import measure, pending
 from tests.bench.same_client.checkouts import Checkout
+from tests.bench.same_client.page import insert
 from tests.bench.same_client.plan import AFTER, BEFORE, QUICK, SETUPS, Durations, Setup, expected_s
 from tests.bench.same_client.report import report
 from tests.interop.apache import resolve
@@ -22,7 +23,7 @@ def main() -> int:
         description=tests.bench.same_client.__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("work", choices=["plan", "run", "report"])
+    parser.add_argument("work", choices=["plan", "run", "report", "page"])
     parser.add_argument(
         "directory", type=Path, nargs="?", default=Path(".cache/bench"), help="of the results"
     )
@@ -48,13 +49,16 @@ def main() -> int:
         parser.error("nothing to do; `plan` shows the names of setups and cells, and counts start at 1")
     home = options.directory.absolute()
     try:
-        if options.work != "report":
+        if options.work in ("plan", "run"):
             _plan(home, setups, durations, options.runs)
         if options.work == "run":
             signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # clean up the bookies and their files
             measure(home, resolve(), _checkouts(options.before), setups, durations, options.runs)
         if options.work != "plan":
             assert results.load(home), f"no results in {home}"
+        if options.work == "page":
+            insert(results.load(home), Path(__file__).parents[3] / "docs" / "performance.md")
+        elif options.work != "plan":
             print(report(results.load(home)))
     except AssertionError as error:
         print(error, file=sys.stderr)

@@ -151,7 +151,11 @@ class _Loads:
                 row |= {f"meanwhile_{key}": adds[key] for key in ("p99_ms", "entries")} | {
                     "missed": adds["missed"]
                 }
-        row |= {"jit_cores": jit.cores(), "processor_us": processor.work_us}
+        row |= {
+            "jit_cores": jit.cores(),
+            "processor_us": processor.work_us,
+            "stolen_cores": processor.stolen_cores,
+        }
         assert row["entries"], "no entry completed"
         assert row["entry_bytes"] == load["size"], f"entries of {row['entry_bytes']} bytes"
         if adds is not None:

@@ -9,10 +9,12 @@ from tests.bench.clients import Row
 from tests.bench.report import conditions, failures, java_settings, rounded, valid_results
 from tests.bench.same_client.jit import SETTLED_CORES
 from tests.bench.same_client.plan import AFTER, APACHE, BEFORE, CELLS, SETUPS, Setup
+from tests.bench.worlds import BOOKIES
 
 Results = Mapping[tuple[str, str], Sequence[Row]]
 
 _MISSED_RATIO_MAX = 0.01
+_STOLEN_CORES_MAX = 0.1
 _HEAD = """\
 ## The same Java client on both kinds of bookie
 
@@ -26,7 +28,7 @@ settings. Reads fetch recently written entries without dropping caches; sequenti
 
 
 @dataclass(frozen=True, slots=True)
-class _Figure:
+class Figure:
     """One table. `target` bounds the ratio to Apache BookKeeper in the cells `targeted`."""
 
     title: str
@@ -34,26 +36,46 @@ class _Figure:
     cells: Sequence[Cell]
     target: float
     targeted: Sequence[Cell]
+    unit: int = 1
 
     @property
     def sign(self) -> int:
         """1 if more is better, and otherwise -1."""
         return 1 if self.target > 1 else -1
 
+    def values(self, good: Results, cell: Cell, side: str) -> tuple[Setup | None, list[float]]:
+        """Return the side's setup with the best median, and its results. Without results, it is None."""
+        measured = [
+            (setup, [row[self.key] / self.unit for row in good[cell.name, setup.name]])
+            for setup in _setups(side, cell)
+            if (cell.name, setup.name) in good
+        ]
+        return max(measured, key=lambda each: self.sign * statistics.median(each[1]), default=(None, []))
+
+    def ratio_to_apache(self, cell: Cell, ours: Sequence[float], apache: Sequence[float]) -> str:
+        """Return the ratio of the medians, in bold if it misses the target."""
+        ratio = _ratio(ours, apache)
+        if ratio is None:
+            return ""
+        misses = cell in self.targeted and self.sign * (ratio - self.target) < 0
+        return f"**{ratio:.2f}**" if misses else f"{ratio:.2f}"
+
 
 _STEADY = [cell for cell in CELLS if cell.kind == "write" and "rate" in cell.load]
 _CATCH_UP = [cell for cell in CELLS if cell.kind == "catch-up"]
-_FIGURES = (
-    _Figure("Entries per second", "per_s", [cell for cell in CELLS if cell not in _STEADY], 2, CELLS),
-    _Figure("99th percentile, ms", "p99_ms", CELLS, 0.5, CELLS),
-    _Figure("99th percentile of the adds beside catch-up reads, ms", "meanwhile_p99_ms", _CATCH_UP, 0.5, ()),
-    _Figure(
+FIGURES = (
+    Figure("Entries per second", "per_s", [cell for cell in CELLS if cell not in _STEADY], 2, CELLS),
+    Figure("99th percentile, ms", "p99_ms", CELLS, 0.5, CELLS),
+    Figure("Median latency, ms", "p50_ms", CELLS, 0.5, ()),
+    Figure("99th percentile of the adds beside catch-up reads, ms", "meanwhile_p99_ms", _CATCH_UP, 0.5, ()),
+    Figure(
         "CPU of the three bookies together, µs per entry",
         "bookies_cpu_us_per_entry",
         [cell for cell in CELLS if cell not in _CATCH_UP],  # their adds and reads cannot be told apart
         0.5,
         _STEADY,
     ),
+    Figure("Memory of a bookie, MiB", "bookies_rss_bytes", CELLS, 0.25, (), unit=BOOKIES << 20),
 )
 
 
@@ -62,7 +84,7 @@ def report(rows: Sequence[Row]) -> str:
     good = valid_results(rows)
     valid = [row for row in rows if "error" not in row]
     runs = max(row["run"] for row in rows)
-    tables = [_table(figure, good, runs) for figure in _FIGURES]
+    tables = [_table(figure, good, runs) for figure in FIGURES]
     notes = "\n".join(_notes(good))
     failed = failures([row for row in rows if "error" in row])
     return "\n".join(
@@ -70,7 +92,7 @@ def report(rows: Sequence[Row]) -> str:
     )
 
 
-def _table(figure: _Figure, good: Results, runs: int) -> str:
+def _table(figure: Figure, good: Results, runs: int) -> str:
     lines = [
         f"### {figure.title}",
         "",
@@ -78,28 +100,20 @@ def _table(figure: _Figure, good: Results, runs: int) -> str:
         f"| --- | --- |{' ---: |' * 5}",
     ]
     for cell in figure.cells:
-        values = {
-            setup.name: [row[figure.key] for row in good.get((cell.name, setup.name), ())] for setup in SETUPS
-        }
-        rivals = _setups(APACHE, cell)
-        best = max(
-            (setup for setup in rivals if values[setup.name]),
-            key=lambda setup: figure.sign * statistics.median(values[setup.name]),
-            default=None,
+        (best, apache), (_, before), (_, after) = (
+            figure.values(good, cell, side) for side in (APACHE, BEFORE, AFTER)
         )
-        apache = values[best.name] if best else []
-        before, after = (values[_setups(side, cell)[0].name] for side in (BEFORE, AFTER))
         if not (apache or before or after):
             continue
         name = best.contender.what if best else ""
-        if best and (lacking := [setup.contender.what for setup in rivals if not values[setup.name]]):
+        lacking = [
+            setup.contender.what for setup in _setups(APACHE, cell) if (cell.name, setup.name) not in good
+        ]
+        if best and lacking:
             name += f" (not measured: {', '.join(lacking)})"
-        change, ratio = _ratio(after, before), _ratio(after, apache)
-        misses = ratio is not None and cell in figure.targeted and figure.sign * (ratio - figure.target) < 0
+        change = _ratio(after, before)
         shown = [_spread(each, runs) for each in (apache, before, after)]
-        shown += ["" if each is None else f"{each:.2f}" for each in (change, ratio)]
-        if misses:
-            shown[-1] = f"**{shown[-1]}**"
+        shown += ["" if change is None else f"{change:.2f}", figure.ratio_to_apache(cell, after, apache)]
         lines.append(f"| {cell.title} | {name} | {' | '.join(shown)} |")
     return "\n".join([*lines, ""])
 
@@ -133,6 +147,9 @@ def _notes(good: Results) -> Iterator[str]:
                 f"- warm-up of {setup.name}: {seconds:.0f} s, and the JIT compilers used at most {last:.0%}"
                 " of a core in its last round"
             )
+    rows = [row for found in good.values() for row in found]
+    if stolen := sum(row.get("stolen_cores", 0) > _STOLEN_CORES_MAX for row in rows):
+        yield f"- steal time exceeded {_STOLEN_CORES_MAX:.0%} of a core in {stolen} of {len(rows)} measurements"
     for (cell_name, name), found in good.items():
         if (cores := statistics.median(row["jit_cores"] for row in found)) >= SETTLED_CORES:
             yield f"- **{name} was not fully warm** in {cell_name}: the compilers used {cores:.0%} of a core"

@@ -12,6 +12,7 @@ from tests.bench.same_client import results
 from tests.bench.same_client.campaign import pending
 from tests.bench.same_client.checkouts import Checkout
 from tests.bench.same_client.jit import JitWatch
+from tests.bench.same_client.page import BEGIN, END, insert
 from tests.bench.same_client.plan import CELLS, SETUPS, Durations, expected_s, in_order
 from tests.bench.same_client.report import report
 
@@ -20,6 +21,7 @@ MACHINE = {"cpus": 2, "memory_bytes": 1 << 34, "load_1m": 0.1}
 
 def result(name: str, run: int, cell: str = "v2-one-ledger", **figures: Any) -> dict[str, Any]:
     usual = {"per_s": 1, "p99_ms": 1, "bookies_cpu_us_per_entry": 1, "entries": 1000, "machine": MACHINE}
+    usual |= {"p50_ms": 1, "bookies_rss_bytes": 300 << 20}
     warm_up = {"warm_up_s": 30, "warm_up_jit_cores": 0.01, "jit_cores": 0.0}
     return {"contender": name, "run": run, "cell": cell, "identity": {}, **usual, **warm_up, **figures}
 
@@ -91,14 +93,35 @@ def test_the_report_names_what_is_missing_cold_or_behind_its_rate() -> None:
         [
             result("apache-defaults", 1, "v2-steady", jit_cores=0.3, missed=50),
             result("apache-no-wait", 1, "v2-steady", error="timed out"),
-            result("after", 1, "v2-steady", missed=1),
+            result("after", 1, "v2-steady", missed=1, stolen_cores=0.4),
         ]
     )
     assert only_row(page, "99th percentile, ms") == [
         "defaults (not measured: recommended, no group wait)", "1", "not measured", "1", "", "**1.00**",
     ]  # fmt: skip
     assert page.count("not fully warm") == page.count("fell behind") == 1
+    assert "of a core in 1 of 2 measurements" in page
     assert "apache-no-wait, v2-steady: timed out" in page
+
+
+def test_the_page_gets_one_row_for_each_workload_between_its_markers(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(f"first\n{BEGIN}\noutdated\n{END}\nlast\n")
+    rows = [
+        result("apache-defaults", 1, per_s=20, p99_ms=30, bookies_rss_bytes=1500 << 20),
+        result("apache-recommended", 1, per_s=25, p99_ms=40, bookies_rss_bytes=2400 << 20),
+        result("before", 1, per_s=7),
+        result("after", 1, per_s=40, p99_ms=12),
+    ]
+    for _ in range(2):
+        insert(rows, page)
+        text = page.read_text()
+        assert (text.split(BEGIN)[0], text.split(END)[1]) == ("first\n", "\nlast\n")
+        assert "outdated" not in text
+        assert [line for line in text.splitlines() if line.startswith("| v")] == [
+            "| v2: one ledger, 1,000 outstanding | 40 : 25 | **1.60** | 12 : 30 | 0.40 | 1 : 1 | 1 : 1 | 1.00"
+            " | 100 : 500 |"
+        ]
 
 
 def test_a_checkout_runs_its_own_code_or_is_rejected(tmp_path: Path) -> None:

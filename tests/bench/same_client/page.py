@@ -1,0 +1,53 @@
+"""Writes the campaign's summary, one row for each workload, into docs/performance.md."""
+
+import statistics
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from tests.bench.cells import Cell
+from tests.bench.clients import Row
+from tests.bench.report import conditions, java_settings, rounded, valid_results
+from tests.bench.same_client.plan import AFTER, APACHE, BEFORE, CELLS
+from tests.bench.same_client.report import FIGURES, Results
+
+BEGIN, END = "<!-- campaign: begin -->", "<!-- campaign: end -->"
+
+# The key of each figure, its heading, and whether a column with its ratio follows.
+_COLUMNS = (
+    ("per_s", "Entries/s", True),
+    ("p99_ms", "p99, ms", True),
+    ("p50_ms", "Median, ms", False),
+    ("bookies_cpu_us_per_entry", "CPU, µs", True),
+    ("bookies_rss_bytes", "Memory, MiB", False),
+)
+
+
+def insert(rows: Sequence[Row], page: Path) -> None:
+    """Replace the text between the markers in `page`. Raises ValueError if they are missing."""
+    first, rest = page.read_text().split(BEGIN)
+    _, last = rest.split(END)
+    current = [row for row in rows if "error" not in row and not row["contender"].startswith(BEFORE)]
+    parts = [_table(valid_results(current)), "### Conditions\n", conditions(current), java_settings()]
+    page.write_text(f"{first}{BEGIN}\n\n" + "\n".join(parts) + f"\n{END}{last}")
+
+
+def _table(good: Results) -> str:
+    headings = [text for _, title, has_ratio in _COLUMNS for text in (title, "Ratio")[: 1 + has_ratio]]
+    lines = [f"| Workload | {' | '.join(headings)} |", f"| --- |{' ---: |' * len(headings)}"]
+    found = {cell.title: list(_values(good, cell)) for cell in CELLS}
+    lines += [f"| {title} | {' | '.join(values)} |" for title, values in found.items() if any(values)]
+    return "\n".join([*lines, ""])
+
+
+def _values(good: Results, cell: Cell) -> Iterator[str]:
+    figures = {figure.key: figure for figure in FIGURES}
+    for key, _, has_ratio in _COLUMNS:
+        figure = figures[key]
+        ours, apache = (
+            figure.values(good, cell, side)[1] if cell in figure.cells else [] for side in (AFTER, APACHE)
+        )
+        yield (
+            " : ".join(rounded(statistics.median(each)) for each in (ours, apache)) if ours and apache else ""
+        )
+        if has_ratio:
+            yield figure.ratio_to_apache(cell, ours, apache)
