@@ -149,7 +149,7 @@ def _notes(good: Results) -> Iterator[str]:
             )
     rows = [row for found in good.values() for row in found]
     if stolen := sum(row.get("stolen_cores", 0) > _STOLEN_CORES_MAX for row in rows):
-        yield f"- steal time exceeded {_STOLEN_CORES_MAX:.0%} of a core in {stolen} of {len(rows)} measurements"
+        yield f"- steal time was over {_STOLEN_CORES_MAX:.0%} of a core in {stolen} of {len(rows)} results"
     for (cell_name, name), found in good.items():
         if (cores := statistics.median(row["jit_cores"] for row in found)) >= SETTLED_CORES:
             yield f"- **{name} was not fully warm** in {cell_name}: the compilers used {cores:.0%} of a core"
