@@ -365,6 +365,10 @@ class SimLocationsIndex:
         found = sorted(key + value for key, value in stored if first <= key and (end is None or key < end))
         return b"".join(found[:count_max])
 
+    def consecutive(self, ledger_id: int, first_entry_id: int, count_max: int) -> list[int]:
+        found = self.following(ledger_id, first_entry_id - 1, count_max)
+        return [location for n, (entry_id, location) in enumerate(found, first_entry_id) if entry_id == n]
+
     def following(self, ledger_id: int, entry_id: int, count_max: int) -> list[tuple[int, int]]:
         first = fmt.entry_key(ledger_id, entry_id + 1)
         keys = [k for k in self._keys(ledger_id) if k >= first][:count_max]

@@ -100,7 +100,7 @@ def test_the_report_names_what_is_missing_cold_or_behind_its_rate() -> None:
         "defaults (not measured: recommended, no group wait)", "1", "not measured", "1", "", "**1.00**",
     ]  # fmt: skip
     assert page.count("not fully warm") == page.count("fell behind") == 1
-    assert "of a core in 1 of 2 measurements" in page
+    assert "of a core in 1 of 2 results" in page
     assert "apache-no-wait, v2-steady: timed out" in page
 
 
