@@ -3,9 +3,9 @@
     python -m tests.measurements.bookie_cost --gil [--tls] [--loads add-64k read-64k]
     python -m tests.measurements.bookie_cost --loads steady lone --checkouts ../before .
 
-Only one thread holds the GIL at a time, so the last column is an upper bound for one bookie on any number of
-such cores. It is a calculation, which ignores disks, the network and the hand-overs of the GIL. `--gil` reads
-a clock at each hand-over, which adds about a microsecond to each.
+Neither the time that holds the GIL nor the event loop's time can be shared among cores, so the larger of the
+two gives the ceiling of one bookie. That is a calculation, which ignores disks, the network and waits for the
+GIL. `--gil` reads a clock at each hand-over of the GIL, which adds about a microsecond to each.
 
 The client is a bare socket with protocol v2. The bookies of several checkouts take turns, and the figures
 are medians of the rounds. Needs Linux and a C compiler.
@@ -126,7 +126,7 @@ class Probe:
             "median ms": percentiles[49] * 1000,
             "p99 ms": percentiles[98] * 1000,
             "GIL µs per MiB": found["GIL µs"] * MIB / load.entry_bytes,
-            "ceiling MB/s": found["GIL µs"] and load.entry_bytes / found["GIL µs"],
+            "ceiling MB/s": load.entry_bytes / max(found["GIL µs"], found["event loop µs"]),
         }
 
     def _connect(self) -> socket.socket:
