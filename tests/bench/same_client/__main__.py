@@ -76,8 +76,8 @@ def _matches(name: str, patterns: list[str]) -> bool:
 def _plan(home: Path, setups: list[Setup], durations: Durations, runs: int) -> None:
     for setup in setups:
         print(f"{setup.name:19} {' '.join(cell.name for cell in setup.cells)}", file=sys.stderr)
-    left = [setup for _, setup in pending(home, setups, runs)]
-    count, minutes = sum(len(setup.cells) for setup in left), expected_s(left, durations) / 60
+    left = pending(home, setups, runs)
+    count, minutes = len(left), expected_s(left, durations) / 60
     print(f"{count} measurements are pending: about {minutes:.0f} minutes on two idle cores", file=sys.stderr)
 
 

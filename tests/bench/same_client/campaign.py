@@ -1,11 +1,16 @@
-"""Runs the measurements that a directory lacks, each setup on a new cluster with a new client."""
+"""Runs the measurements that a directory lacks.
+
+All clusters stay up, each with its own client, and take turns at each workload. The speed of a virtual machine
+changes within minutes, so only measurements that are close in time can be compared.
+"""
 
 import asyncio
 import contextlib
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from itertools import groupby
 from pathlib import Path
 
 from bkctl.bench.processes import describe_machine, file_system_of
@@ -18,7 +23,7 @@ from tests.bench.cpu_speed import ProcessorWatch
 from tests.bench.same_client import results
 from tests.bench.same_client.checkouts import Checkout
 from tests.bench.same_client.jit import SETTLED_CORES, JitWatch
-from tests.bench.same_client.plan import QUICK, Durations, Setup, in_order, timed_load
+from tests.bench.same_client.plan import QUICK, Durations, Measurement, Setup, in_order, timed_load
 from tests.bench.worlds import World, disk_mb_per_s, world
 from tests.interop.apache import Apache
 from tests.support.zookeeper_server import ZooKeeperServer
@@ -28,14 +33,11 @@ _COLLECTED_BYTES_MIN = 100 << 20  # less garbage than this does not affect the n
 _WARM_UP_LEDGERS_MAX = 50  # creating more would take time and run no other code
 
 
-def pending(home: Path, setups: Sequence[Setup], runs: int) -> list[tuple[int, Setup]]:
-    """Return the runs and setups in their order, each with only the cells that have no valid result."""
+def pending(home: Path, setups: Sequence[Setup], runs: int) -> list[Measurement]:
+    """Return the measurements that have no valid result, in their order."""
     done = {(row["run"], row["contender"], row["cell"]) for row in results.load(home) if "error" not in row}
     return [
-        (run, replace(setup, cells=cells))
-        for run in range(1, runs + 1)
-        for setup in in_order(setups, run)
-        if (cells := tuple(cell for cell in setup.cells if (run, setup.name, cell.name) not in done))
+        each for each in in_order(setups, runs) if (each.run, each.setup.name, each.cell.name) not in done
     ]
 
 
@@ -53,53 +55,44 @@ def measure(
     identity |= {f"{side} sources": checkout.digest for side, checkout in checkouts.items()}
     results.require_same(home, identity)
     commits = {side: checkout.commit for side, checkout in checkouts.items()}
-    workloads = {setup.name: setup.cells for setup in setups}
     server = ZooKeeperServer(apache.class_path)
     try:
         server.start()
-        for run, setup in pending(home, setups, runs):
+        for _, group in groupby(pending(home, setups, runs), key=lambda each: each.setup.contender.tls):
+            measurements = list(group)
             machine = describe_machine(file_system_of(home))
             machine |= {key: identity[key] for key in ("apache", "java")}
             machine["commit"] = ", ".join(f"{commit} ({side})" for side, commit in commits.items())
             if durations != QUICK:
                 require_space(home)
                 machine["disk_mb_per_s"] = round(disk_mb_per_s(home))
-            uri = f"zk+hierarchical://{server.hosts}/{setup.name}-{run}"
-            program = checkouts[setup.side].program if setup.side in checkouts else ()
-            common = {"run": run, "contender": setup.name, "identity": identity, "machine": machine}
-            with world(setup.contender, apache, uri, home, program) as cluster:
-                for row in _rows(cluster, apache, setup.cells, workloads[setup.name], durations):
+            with contextlib.ExitStack() as stack:
+                clusters: dict[str, _Loads] = {}
+                for setup in {each.setup.name: each.setup for each in measurements}.values():
+                    uri = f"zk+hierarchical://{server.hosts}/{setup.name}"
+                    program = checkouts[setup.side].program if setup.side in checkouts else ()
+                    cluster = stack.enter_context(world(setup.contender, apache, uri, home, program))
+                    cluster.start(*cluster.bookies)
+                    client = JavaClient(apache, cluster, "v2", home / "client.log")
+                    stack.callback(client.close)
+                    clusters[setup.name] = _Loads(cluster, client, durations)
+                    clusters[setup.name].warm_up(setup.cells)
+                for run, setup, cell in measurements:
+                    row = _row(clusters[setup.name], cell)
+                    common = {"run": run, "contender": setup.name, "identity": identity, "machine": machine}
                     results.append(home, common | row)
                     outcome = row.get("error") or f"{row['per_s']:,.0f}/s, p99 {row['p99_ms']} ms"
-                    print(f"{run} {setup.name:19} {row['cell']:20} {outcome}", file=sys.stderr, flush=True)
+                    print(f"{run} {setup.name:19} {cell.name:20} {outcome}", file=sys.stderr, flush=True)
     finally:
         server.close()
 
 
-def _rows(
-    cluster: World, apache: Apache, cells: Sequence[Cell], warm_up: Sequence[Cell], durations: Durations
-) -> Iterator[Row]:
-    """Yield a result or an error for each cell."""
-    with contextlib.ExitStack() as stack:
-        try:
-            cluster.start(*cluster.bookies)
-            client = JavaClient(apache, cluster, "v2", cluster.home.parent / "client.log")
-            stack.callback(client.close)
-            loads = _Loads(cluster, client, durations)
-            warmed = loads.warm_up(warm_up)
-        except _FAILURES as error:
-            yield from (_failed(cell, error) for cell in cells)
-            return
-        # Writes come first, because their garbage collections would compact the ledger to read.
-        for cell in sorted(cells, key=lambda cell: cell.kind != "write"):
-            try:
-                yield {"cell": cell.name, **warmed, **loads.measure(cell)}
-            except _FAILURES as error:
-                yield _failed(cell, error)
-
-
-def _failed(cell: Cell, error: Exception) -> Row:
-    return {"cell": cell.name, "error": " ".join(f"{type(error).__name__}: {error}".split())[:500]}
+def _row(loads: "_Loads", cell: Cell) -> Row:
+    """Return the result of one measurement, or its error."""
+    try:
+        return {"cell": cell.name, **loads.warmed, **loads.measure(cell)}
+    except _FAILURES as error:
+        return {"cell": cell.name, "error": " ".join(f"{type(error).__name__}: {error}".split())[:500]}
 
 
 class _Loads:
@@ -111,8 +104,9 @@ class _Loads:
         self._durations = durations
         self._ledger_id: int | None = None
         self._seed = 0
+        self.warmed: Row = {}  # describes the warm-up
 
-    def warm_up(self, cells: Sequence[Cell]) -> Row:
+    def warm_up(self, cells: Sequence[Cell]) -> None:
         """Run rounds of all workloads until the JIT compilers of the client and the bookies are idle."""
         began, durations = time.monotonic(), self._durations
         cells = [cell for cell in cells if cell.kind != "catch-up"] or cells  # it combines two others
@@ -132,7 +126,7 @@ class _Loads:
                 break
         asyncio.run(delete(self._cluster.uri, written))
         self._cluster.collect_garbage()
-        return {"warm_up_s": round(time.monotonic() - began, 1), "warm_up_jit_cores": cores}
+        self.warmed = {"warm_up_s": round(time.monotonic() - began, 1), "warm_up_jit_cores": cores}
 
     def measure(self, cell: Cell) -> Row:
         """Return the validated result of one workload. `per_s` is its adds or reads per second."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from tests.bench.cells import KIB, Cell, Contender
 
@@ -18,7 +18,7 @@ class Durations:
     read_s: float = 4.0
     lead_s: float = 1.0  # unmeasured adds to the same ledgers, because a first add costs more
     round_s: float = 10.0  # one round of the warm-up, which all workloads share
-    rounds_max: int = 5
+    rounds_max: int = 3  # the JVMs stay up, so the first run warms them further
     read_entries: int = 200_000
     ledgers_max: int = 500
 
@@ -83,10 +83,30 @@ SETUPS = (
 )
 
 
-def in_order(setups: Sequence[Setup], run: int) -> list[Setup]:
-    """Return the order of a run. The sides rotate, and setups with the same workloads stay together."""
+class Measurement(NamedTuple):
+    run: int
+    setup: Setup
+    cell: Cell
+
+
+def in_order(setups: Sequence[Setup], runs: int) -> list[Measurement]:
+    """Return all measurements. The setups of a workload follow each other, and the sides rotate with the run.
+
+    All writes come first, because their garbage collections would compact the ledger to read.
+    """
     sides = list(dict.fromkeys(setup.side for setup in setups))
-    return sorted(setups, key=lambda s: (s.contender.tls, (sides.index(s.side) - run + 1) % len(sides)))
+
+    def position(each: Measurement) -> tuple[int, ...]:
+        place = (sides.index(each.setup.side) - each.run + 1) % len(sides)
+        return each.setup.contender.tls, each.cell.kind != "write", each.run, CELLS.index(each.cell), place
+
+    found = (
+        Measurement(run, setup, cell)
+        for run in range(1, runs + 1)
+        for setup in setups
+        for cell in setup.cells
+    )
+    return sorted(found, key=position)
 
 
 def timed_load(cell: Cell, durations: Durations) -> dict[str, Any]:
@@ -100,15 +120,12 @@ def timed_load(cell: Cell, durations: Durations) -> dict[str, Any]:
     return load | {"seconds": durations.large_write_s if load["size"] > KIB else durations.write_s}
 
 
-def expected_s(setups: Sequence[Setup], durations: Durations) -> float:
-    """Estimate the duration of one run on two idle cores."""
-    total = 0.0
-    for setup in setups:
-        # Beside bkctl's bookies, only the client has code to compile.
-        start_s, rounds = (12, durations.rounds_max) if setup.side == APACHE else (5, 3)
-        total += start_s + min(rounds, durations.rounds_max) * (durations.round_s + 2)
-        total += 6 * any(cell.kind != "write" for cell in setup.cells)  # writing the ledger to read
-        for cell in setup.cells:
-            load = timed_load(cell, durations)
-            total += load["seconds"] + load.get("warmup_seconds", 0) + 2.5 * (cell.kind == "write")
+def expected_s(measurements: Sequence[Measurement], durations: Durations) -> float:
+    """Estimate the duration of these measurements on two idle cores."""
+    total = len({each.setup.name for each in measurements}) * (
+        10 + durations.rounds_max * (durations.round_s + 2)
+    )
+    for _, _, cell in measurements:
+        load = timed_load(cell, durations)
+        total += load["seconds"] + load.get("warmup_seconds", 0) + (4.5 if cell.kind == "write" else 1)
     return total

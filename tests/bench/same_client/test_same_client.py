@@ -3,6 +3,7 @@
 import os
 import threading
 import time
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
@@ -31,23 +32,24 @@ def only_row(page: str, title: str) -> list[str]:
     return [value.strip() for value in line.split("|")[2:-1]]
 
 
-def test_every_side_runs_every_workload_and_has_each_place_once() -> None:
+def test_the_sides_of_a_workload_follow_each_other_and_have_each_place_once() -> None:
+    measurements = in_order(SETUPS, 3)
+    turns = groupby(measurements, key=lambda each: (each.cell.name, each.run))
+    orders = [(name, [*dict.fromkeys(each.setup.side for each in turn)]) for (name, _), turn in turns]
     for cell in CELLS:
-        assert {setup.side for setup in SETUPS if cell in setup.cells} == {"apache", "before", "after"}
-    for tls in (False, True):
-        orders = [
-            dict.fromkeys(setup.side for setup in in_order(SETUPS, run) if setup.contender.tls == tls)
-            for run in (1, 2, 3)
-        ]
-        assert [len(set(place)) for place in zip(*orders, strict=True)] == [3, 3, 3]
-    assert 3 * expected_s(SETUPS, Durations()) < 65 * 60
+        places = zip(*(sides for name, sides in orders if name == cell.name), strict=True)
+        assert [sorted(place) for place in places] == [["after", "apache", "before"]] * 3
+    for setup in SETUPS:
+        reads = [each.cell.kind != "write" for each in measurements if each.setup is setup]
+        assert reads == sorted(reads)
+    assert expected_s(measurements, Durations()) < 60 * 60
 
 
 def test_a_campaign_resumes_with_what_is_missing_or_failed(tmp_path: Path) -> None:
     setups = [setup for setup in SETUPS if setup.name == "apache-no-wait"]
 
     def left() -> list[tuple[int, str]]:
-        return [(run, cell.name) for run, setup in pending(tmp_path, setups, 2) for cell in setup.cells]
+        return [(run, cell.name) for run, _, cell in pending(tmp_path, setups, 2)]
 
     results.append(tmp_path, result("apache-no-wait", 1, "v2-steady"))
     results.append(tmp_path, result("apache-no-wait", 1, "v3-steady", error="timed out"))
