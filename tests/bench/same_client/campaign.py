@@ -1,7 +1,7 @@
 """Runs the measurements that a directory lacks.
 
-All clusters stay up, each with its own client, and take turns at each workload. The speed of a virtual machine
-changes within minutes, so only measurements that are close in time can be compared.
+All clusters stay up, each with its own client, and take turns at each workload. The speed of a virtual
+machine changes within minutes, so only measurements that are close in time can be compared.
 """
 
 import asyncio
