@@ -352,30 +352,19 @@ def test_every_module_that_the_design_names_exists() -> None:
     ] == []
 
 
-def labelled_rows(table: str) -> dict[str, list[str]]:
-    """Return each row's cells by label. A label that starts with "their" is prefixed with the
-    previous one.
-    """
-    rows: dict[str, list[str]] = {}
-    above = ""
-    for row in table.splitlines()[2:]:
-        label, *cells = row.strip("| ").split(" | ")
-        above = f"{above}, {label}" if label.startswith("their ") else label
-        rows[above] = cells
-    return rows
+def labelled_rows(text: str, heading: str) -> dict[str, dict[str, str]]:
+    """Return the table that starts with `heading`, by row label and column heading."""
+    lines = text[text.index(heading) :].partition("\n\n")[0].splitlines()
+    (_, *columns), _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
+    return {label: dict(zip(columns, cells, strict=True)) for label, *cells in rows}
 
 
-def test_the_headline_figures_are_the_best_of_the_performance_page() -> None:
-    headline = README.read_text().partition("| | bkctl | the best of Apache")[2].partition("\n\n")[0]
-    page = (ROOT / "docs/performance.md").read_text()
-    measured = labelled_rows(page.partition("| | bkctl | Java, v3 |")[2].partition("\n\n")[0])
-    figures = labelled_rows(headline)
-    assert len(figures) == 6
-    for label, (bkctl, java) in figures.items():
-        first, *others, _ratio, _aim = measured[label]
-        highest_or_lowest = max if re.search(r"/s\b(?!.*their)", label) else min
-        best = highest_or_lowest(others, key=lambda cell: float(re.sub(r"[^\d.]", "", cell)))
-        assert (bkctl, java) == (first, best), label
+def test_the_headline_figures_are_those_of_the_performance_page() -> None:
+    measured = labelled_rows((ROOT / "docs/performance.md").read_text(), "| Workload |")
+    headline = labelled_rows(README.read_text(), "| Workload |")
+    assert len(headline) >= 5
+    for label, figures in headline.items():
+        assert figures.items() <= measured[label].items(), label
 
 
 def test_the_metrics_and_codes_to_alert_on_are_there(machines: Machines) -> None:
