@@ -24,6 +24,7 @@ _FILL_AT_END = 0.3  # the active cache's fill ratio when the entry log should be
 _FILL_BEHIND = 0.1  # this much more means that the flush has fallen behind
 _PAUSE_RATIO = 4  # a pause is this many times as long as the step before it
 _PAUSE_S_MAX = 0.02
+_PAUSES_S_MAX = 0.5  # in one flush, because they count toward its timeout and also hold up compactions
 
 
 class FlushPacer:
@@ -38,6 +39,7 @@ class FlushPacer:
         self._active = active
         self._now_s = now_s
         self._sleep = sleep
+        self._pauses_left_s = _PAUSES_S_MAX
         self._first_bytes = self._seen_bytes = active.used
         self._began_s = self._step_began_s = now_s()
 
@@ -46,8 +48,12 @@ class FlushPacer:
         used_bytes = self._active.used
         arriving, self._seen_bytes = used_bytes > self._seen_bytes, used_bytes
         ahead = _FILL_AT_END * progress - self._active.fill_ratio
-        if arriving and ahead > 0:
-            self._sleep(min(_PAUSE_RATIO * (self._now_s() - self._step_began_s), _PAUSE_S_MAX))
+        if arriving and ahead > 0 and self._pauses_left_s > 0:
+            pause_s = min(
+                _PAUSE_RATIO * (self._now_s() - self._step_began_s), _PAUSE_S_MAX, self._pauses_left_s
+            )
+            self._pauses_left_s -= pause_s
+            self._sleep(pause_s)
         self._step_began_s = self._now_s()
         added_bytes, took_s = self._active.used - self._first_bytes, self._step_began_s - self._began_s
         if not used_bytes or ahead < -_FILL_BEHIND:

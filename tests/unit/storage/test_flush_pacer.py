@@ -15,16 +15,16 @@ KIB, MIB = 1 << 10, 1 << 20
 
 
 class Flush:
-    """Flushes 6 MiB in virtual time, while adds fill the other cache at a fixed rate."""
+    """Flushes `size` bytes in virtual time, while adds fill the other cache at a fixed rate."""
 
-    def __init__(self, adds_mib_per_s: float, disk_mib_per_s: float = 500) -> None:
-        self.active, self._adds_per_s = WriteCache(12 * MIB), adds_mib_per_s * MIB
+    def __init__(self, adds_mib_per_s: float, disk_mib_per_s: float = 500, size: int = 6 * MIB) -> None:
+        self.active, self._adds_per_s = WriteCache(2 * size), adds_mib_per_s * MIB
         self.now_s = self.paused_s = 0.0
         self.steps: list[int] = []
         pacer = FlushPacer(self.active, lambda: self.now_s, self._pause)
         self._pass(0.001)  # sorting the entries
-        while (done := sum(self.steps)) < 6 * MIB:
-            self.steps.append(pacer.next_step_bytes(done / (6 * MIB)))
+        while (done := sum(self.steps)) < size:
+            self.steps.append(pacer.next_step_bytes(done / size))
             self._pass(self.steps[-1] / MIB / disk_mib_per_s)
 
     def _pause(self, seconds: float) -> None:
@@ -45,6 +45,10 @@ def test_a_light_load_gets_small_steps_and_leaves_the_disk_idle_most_of_the_time
 @pytest.mark.parametrize("adds_mib_per_s", [1, 15, 40, 100, 200])
 def test_pauses_end_before_the_next_flush_is_due(adds_mib_per_s: int) -> None:
     assert not Flush(adds_mib_per_s).active.half_full
+
+
+def test_the_pauses_of_a_large_flush_are_bounded_because_they_count_toward_its_timeout() -> None:
+    assert Flush(1, disk_mib_per_s=50, size=256 * MIB).paused_s == pytest.approx(0.5)
 
 
 def test_steps_grow_with_the_load() -> None:
