@@ -25,6 +25,7 @@ import os
 import queue
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -192,8 +193,8 @@ class Journal:
         self._put_all(appends)
 
     def _put_each(self, appends: list[_Append]) -> None:
-        for append in appends:
-            self._queue.put(append)
+        # Unlike a Python loop, this keeps the GIL, so the journal thread cannot take only some of them.
+        deque(map(self._queue.put, appends), maxlen=0)
 
     def end_file(self) -> None:
         """Roll the file after the queued appends. `ending` is True until then, or until the disk is full."""

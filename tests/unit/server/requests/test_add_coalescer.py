@@ -4,7 +4,6 @@ The tests replace the policy and end each interval themselves.
 """
 
 import asyncio
-import select
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -20,6 +19,7 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.server.lifecycle import BookieServer
 from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
+from bkctl.storage.fs import NativeFs, OsFs
 from bkctl.types import BookieId
 from tests.support.certificates import authority
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, running_bookie, settings_for
@@ -67,7 +67,7 @@ class Coalescing:
 
     async def readable(self, count: int = 1) -> None:
         """Wait until `count` sockets have data. Meanwhile, the event loop could read them."""
-        await eventually_async(lambda: len(select.select([*self._coalescer._polled], [], [], 0)[0]) == count)
+        await eventually_async(lambda: len(self._coalescer._poll.poll(0)) == count)
         for _ in range(5):
             await asyncio.sleep(0)
 
@@ -77,7 +77,7 @@ class Coalescing:
 
 
 @asynccontextmanager
-async def coalescing(directory: Path, **overrides: str) -> AsyncIterator[Coalescing]:
+async def coalescing(directory: Path, **overrides: Any) -> AsyncIterator[Coalescing]:
     async with running_bookie(directory, **overrides) as server:
         yield Coalescing(server)
 
@@ -87,11 +87,12 @@ async def response(wire: Wire) -> tuple[int, int]:
     return found.entry_id, found.rc
 
 
+@pytest.mark.parametrize("fs", [OsFs, NativeFs])  # only the second uses the compiled journal queue
 def test_the_adds_of_all_connections_wait_for_the_interval_and_share_one_commit(
-    tmp_path: Path, run: Run
+    tmp_path: Path, run: Run, fs: type[OsFs]
 ) -> None:
     async def scenario() -> None:
-        async with coalescing(tmp_path) as control:
+        async with coalescing(tmp_path, fs=fs()) as control:
             wires = [await control.writer(ledger_id) for ledger_id in range(5)]
             journal = control.server.journals[0]
             groups, appended = journal.statistics.groups, journal.appended
