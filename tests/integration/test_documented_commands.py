@@ -362,7 +362,7 @@ def labelled_rows(text: str, heading: str) -> dict[str, dict[str, str]]:
 def test_the_headline_figures_are_those_of_the_performance_page() -> None:
     measured = labelled_rows((ROOT / "docs/performance.md").read_text(), "| Workload |")
     headline = labelled_rows(README.read_text(), "| Workload |")
-    assert len(headline) >= 5
+    assert len(headline) == 7
     for label, figures in headline.items():
         assert figures.items() <= measured[label].items(), label
 
