@@ -49,6 +49,7 @@ from bkctl.formats.record_scan import has_crc
 from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.entry_log import seal
+from bkctl.storage.flush_pacer import STEP_BYTES_MAX
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc.log_usage import (
     EntryLogUsage,
@@ -66,7 +67,6 @@ log = logging.getLogger(__name__)
 
 _SLICE_ENTRIES = 1024  # entries looked up, written and moved per batch; bounds the storage thread's stall
 _SLICE_BYTES = 1 << 20
-_SYNC_BYTES = 1 << 20  # the same step as in storage.entry_log_writer
 _CACHED_BYTES = 8 << 20  # page cache allowance for these files, which are read or written only once
 
 _NO_LINKS = frozenset((errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK))
@@ -357,7 +357,7 @@ class _OutputLog:
             raise CorruptDataError("a compaction copied more entries than a log can hold")
         self._fs.write_all(self._fd, buffers, start)
         self.entries += len(entries)
-        if self.position - self._synced >= _SYNC_BYTES:
+        if self.position - self._synced >= STEP_BYTES_MAX:
             self._fs.fdatasync(self._fd)
             self._synced = self.position
             self._cached_from = _drop_behind(self._fs, self._fd, self._cached_from, self.position)
