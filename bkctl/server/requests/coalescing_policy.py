@@ -1,7 +1,7 @@
 """Decides when a bookie reads its writers' sockets periodically instead of on every arrival.
 
 A wake-up and a group commit cost the same for one add as for twenty, so reading a steady stream of adds once
-per interval saves most of its CPU time. It harms writers that wait for their responses before they send more,
+per interval saves much of its CPU time. It harms writers that wait for their responses before they send more,
 because the delay lowers their throughput. The two kinds of load look alike until they are delayed, so the
 policy first samples the add rate without coalescing. If arrivals are frequent and overlap, it coalesces them
 for as long as the rate stays the same, and samples again after a few seconds.
