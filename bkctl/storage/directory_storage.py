@@ -38,7 +38,7 @@ from bkctl.formats.record_scan import has_crc
 from bkctl.storage.corruption_reports import CorruptionReports
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
 from bkctl.storage.entry_log_writer import EntryLogWriter
-from bkctl.storage.flush_pacer import FlushPacer
+from bkctl.storage.flush_throttle import FlushThrottle
 from bkctl.storage.fs import Fs
 from bkctl.storage.index import LedgersIndex, LocationsIndex
 from bkctl.storage.journal.entry_logs import JournalLogs
@@ -428,7 +428,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             if locations is not None:  # the journal files that hold the entries become entry logs
                 return keys, locations
         locations = self._writer.append(
-            cache.view, keys, positions, sizes, FlushPacer(self.active).next_step_bytes
+            cache.view, keys, positions, sizes, FlushThrottle(self.active).next_step_bytes
         )
         self._writer.force()
         if self.journal_logs is not None:

@@ -28,7 +28,7 @@ from bkctl.storage.entry_log import (
     log_ids,
     seal,
 )
-from bkctl.storage.flush_pacer import STEP_BYTES_MAX
+from bkctl.storage.flush_throttle import STEP_BYTES_MAX
 from bkctl.storage.fs import Buffer, Fs, read_file, write_file
 from bkctl.storage.ledger_bytes import LedgerBytes
 from bkctl.storage.page_cache import PageCacheWindow
@@ -65,7 +65,7 @@ class EntryLogWriter:
         """Write the records at `positions` in `arena`, and return the location of each entry.
 
         `sizes` are the sizes of the whole records, and `keys` the entry keys in ascending order. Nothing is
-        durable until `force`. The log is synced in steps; see `FlushPacer.next_step_bytes`.
+        durable until `force`. The log is synced in steps; see `FlushThrottle.next_step_bytes`.
 
         Raises OSError, after which no location from this call may be used.
         """

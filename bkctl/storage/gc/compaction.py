@@ -49,7 +49,7 @@ from bkctl.formats.record_scan import has_crc
 from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.entry_log import seal
-from bkctl.storage.flush_pacer import STEP_BYTES_MAX
+from bkctl.storage.flush_throttle import STEP_BYTES_MAX
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc.log_usage import (
     EntryLogUsage,

@@ -7,7 +7,7 @@ that schedule, it writes small steps and pauses between them.
 Invariants:
 
 - Without adds, as in a shutdown or a replay, a flush writes large steps without pauses.
-- A flush that falls behind its schedule does the same, so pacing limits no throughput.
+- A flush that falls behind its schedule does the same, so throttling limits no throughput.
 """
 
 import time
@@ -27,8 +27,8 @@ _PAUSE_S_MAX = 0.02
 _PAUSES_S_MAX = 0.5  # in one flush, because they count toward its timeout and also hold up compactions
 
 
-class FlushPacer:
-    """Paces one flush on its storage thread. `active` is the cache that receives adds meanwhile."""
+class FlushThrottle:
+    """Throttles one flush on its storage thread. `active` is the cache that receives adds meanwhile."""
 
     def __init__(
         self,

@@ -7,7 +7,7 @@ import pytest
 
 from bkctl.formats.index import entry_key
 from bkctl.storage.entry_log_writer import EntryLogWriter
-from bkctl.storage.flush_pacer import STEP_BYTES_MAX, FlushPacer
+from bkctl.storage.flush_throttle import STEP_BYTES_MAX, FlushThrottle
 from bkctl.storage.fs import OsFs
 from bkctl.storage.write_cache import WriteCache
 
@@ -21,10 +21,10 @@ class Flush:
         self.active, self._adds_per_s = WriteCache(2 * size), adds_mib_per_s * MIB
         self.now_s = self.paused_s = 0.0
         self.steps: list[int] = []
-        pacer = FlushPacer(self.active, lambda: self.now_s, self._pause)
+        throttle = FlushThrottle(self.active, lambda: self.now_s, self._pause)
         self._pass(0.001)  # sorting the entries
         while (done := sum(self.steps)) < size:
-            self.steps.append(pacer.next_step_bytes(done / size))
+            self.steps.append(throttle.next_step_bytes(done / size))
             self._pass(self.steps[-1] / MIB / disk_mib_per_s)
 
     def _pause(self, seconds: float) -> None:
