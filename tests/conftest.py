@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import gc
+import importlib
 import inspect
 import logging
 import os
@@ -158,6 +159,13 @@ def loops(request: pytest.FixtureRequest) -> Any:
     if native.compiled is None:
         pytest.skip("bkctl/native is not compiled: no compiler, or `make native` has not run")
     return native.compiled
+
+
+@pytest.fixture(params=["asyncio", "uvloop"])
+def runner(request: pytest.FixtureRequest) -> Iterator[asyncio.Runner]:
+    """Run the test once on each event loop."""
+    with asyncio.Runner(loop_factory=importlib.import_module(request.param).new_event_loop) as runner:
+        yield runner
 
 
 @pytest.fixture(scope="session")

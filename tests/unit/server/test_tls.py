@@ -2,12 +2,10 @@
 
 import asyncio
 import os
-from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 
 from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError
 from bkctl.formats import request_v3 as v3
@@ -20,15 +18,6 @@ from tests.support.embedded_bookie import Wire, add, read, running_bookie
 from tests.unit.server.auth_helpers import client_keys, pool_to
 
 B1 = BookieId("bookie-1")
-
-
-@pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
-def run(request: pytest.FixtureRequest) -> Callable[[Coroutine[Any, Any, None]], None]:
-    def run(scenario: Coroutine[Any, Any, None]) -> None:
-        with asyncio.Runner(loop_factory=request.param) as runner:
-            runner.run(scenario)
-
-    return run
 
 
 class Sink:
@@ -51,9 +40,7 @@ class Sink:
             self.done.set_exception(error)
 
 
-def test_every_kind_of_connection_is_encrypted(
-    tmp_path: Path, run: Callable[[Coroutine[Any, Any, None]], None]
-) -> None:
+def test_every_kind_of_connection_is_encrypted(tmp_path: Path, runner: asyncio.Runner) -> None:
     """With 3 MiB, each way takes many records, and the bookie's answers fill several buffers."""
     texts = authority().write_pem(tmp_path / "keys")
     required = texts | {"tlsClientAuthentication": "true", "bkctl.tlsRequired": "true"}
@@ -76,7 +63,7 @@ def test_every_kind_of_connection_is_encrypted(
             assert all(not connection.unauthenticated for connection in server.listener.connections)
             await pool.close()
 
-    run(scenario())
+    runner.run(scenario())
 
 
 def test_a_client_without_keys_is_served_unless_tls_is_required(tmp_path: Path) -> None:

@@ -7,7 +7,6 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-import uvloop
 
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.transport.pool import BookiePool
@@ -70,13 +69,9 @@ def _adds(ledger_id: int, first: int, count: int) -> list[Any]:
     return parts
 
 
-@pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
-def run(request: pytest.FixtureRequest) -> Callable[[Body], None]:
-    def run_it(body: Body) -> None:
-        with asyncio.Runner(loop_factory=request.param) as runner:
-            runner.run(asyncio.wait_for(body(), 120))
-
-    return run_it
+@pytest.fixture
+def run(runner: asyncio.Runner) -> Callable[[Body], None]:
+    return lambda body: runner.run(asyncio.wait_for(body(), 120))
 
 
 Run = Callable[[Body], None]

@@ -4,13 +4,12 @@ The tests replace the policy and end each interval themselves.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
@@ -25,17 +24,6 @@ from tests.support.certificates import authority
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, running_bookie, settings_for
 from tests.support.polling import eventually_async
 from tests.unit.server.auth_helpers import client_keys, pool_to
-
-Run = Callable[[Coroutine[Any, Any, None]], None]
-
-
-@pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
-def run(request: pytest.FixtureRequest) -> Run:
-    def run(scenario: Coroutine[Any, Any, None]) -> None:
-        with asyncio.Runner(loop_factory=request.param) as runner:
-            runner.run(scenario)
-
-    return run
 
 
 class Coalescing:
@@ -89,7 +77,7 @@ async def response(wire: Wire) -> tuple[int, int]:
 
 @pytest.mark.parametrize("fs", [OsFs, NativeFs])  # only the second uses the compiled journal queue
 def test_the_adds_of_all_connections_wait_for_the_interval_and_share_one_commit(
-    tmp_path: Path, run: Run, fs: type[OsFs]
+    tmp_path: Path, runner: asyncio.Runner, fs: type[OsFs]
 ) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path, fs=fs()) as control:
@@ -105,10 +93,10 @@ def test_the_adds_of_all_connections_wait_for_the_interval_and_share_one_commit(
                 assert [await response(wire) for _ in range(2)] == [(1, 0), (2, 0)]
             assert (journal.statistics.groups, control.polled) == (groups + 1, 5)
 
-    run(scenario())
+    runner.run(scenario())
 
 
-def test_a_frame_may_span_intervals(tmp_path: Path, run: Run) -> None:
+def test_a_frame_may_span_intervals(tmp_path: Path, runner: asyncio.Runner) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
             wire, frame = await control.writer(7), add(7, 1, b"x" * 500).encode()
@@ -118,12 +106,12 @@ def test_a_frame_may_span_intervals(tmp_path: Path, run: Run) -> None:
             assert await response(wire) == (1, 0)
             assert control.server.storage.directory_for(7).cached_entry(7, 1) == entry(7, 1, b"x" * 500)
 
-    run(scenario())
+    runner.run(scenario())
 
 
 @pytest.mark.parametrize("other", [read(7, 0), fence(8), v2.BatchReadRequest(0, 7, 0, 1, 1, 1 << 20)])
 def test_another_request_is_delayed_once_and_exempts_its_connection(
-    tmp_path: Path, run: Run, other: Any
+    tmp_path: Path, runner: asyncio.Runner, other: Any
 ) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
@@ -138,12 +126,12 @@ def test_another_request_is_delayed_once_and_exempts_its_connection(
             assert (await wire.ask(add(7, 3))).rc == 0
             assert control.polled == 1
 
-    run(scenario())
+    runner.run(scenario())
 
 
 @pytest.mark.parametrize("operation", [pb.READ_ENTRY, pb.READ_LAC])
 def test_version_3_adds_are_coalesced_and_other_requests_are_not(
-    tmp_path: Path, run: Run, operation: Any
+    tmp_path: Path, runner: asyncio.Runner, operation: Any
 ) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
@@ -155,10 +143,12 @@ def test_version_3_adds_are_coalesced_and_other_requests_are_not(
             await control.end_interval()
             assert (v3.decode_response(await wire.frame()).status, control.polled) == (pb.EOK, 0)
 
-    run(scenario())
+    runner.run(scenario())
 
 
-def test_a_fence_rejects_the_adds_that_were_waiting_in_the_socket(tmp_path: Path, run: Run) -> None:
+def test_a_fence_rejects_the_adds_that_were_waiting_in_the_socket(
+    tmp_path: Path, runner: asyncio.Runner
+) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
             writer, recovery = await control.writer(7), await Wire.to(control.server)
@@ -168,10 +158,12 @@ def test_a_fence_rejects_the_adds_that_were_waiting_in_the_socket(tmp_path: Path
             await control.end_interval()
             assert await response(writer) == (1, ResultCode.EFENCED.rc)
 
-    run(scenario())
+    runner.run(scenario())
 
 
-def test_all_connections_return_to_the_event_loop_when_the_policy_stops(tmp_path: Path, run: Run) -> None:
+def test_all_connections_return_to_the_event_loop_when_the_policy_stops(
+    tmp_path: Path, runner: asyncio.Runner
+) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
             wires = [await control.writer(ledger_id) for ledger_id in range(3)]
@@ -181,11 +173,11 @@ def test_all_connections_return_to_the_event_loop_when_the_policy_stops(tmp_path
                 assert (await wire.ask(add(ledger_id, 1))).rc == 0
             assert not control.polled
 
-    run(scenario())
+    runner.run(scenario())
 
 
 def test_a_bulk_writer_returns_to_the_event_loop(
-    tmp_path: Path, run: Run, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, runner: asyncio.Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("bkctl.server.requests.add_coalescer._BULK_BYTES", 1000)
 
@@ -196,10 +188,10 @@ def test_a_bulk_writer_returns_to_the_event_loop(
             await control.end_interval()
             assert (await response(wire), control.polled) == ((1, 0), 0)
 
-    run(scenario())
+    runner.run(scenario())
 
 
-def test_backpressure_takes_precedence(tmp_path: Path, run: Run) -> None:
+def test_backpressure_takes_precedence(tmp_path: Path, runner: asyncio.Runner) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
             wire = await control.writer(7)
@@ -211,11 +203,11 @@ def test_backpressure_takes_precedence(tmp_path: Path, run: Run) -> None:
             connection.resume("test")
             assert await response(wire) == (1, 0)
 
-    run(scenario())
+    runner.run(scenario())
 
 
 @pytest.mark.parametrize("end", ["close", "reset", "bad frame", "drop"])
-def test_a_connection_that_ends_is_forgotten(tmp_path: Path, run: Run, end: str) -> None:
+def test_a_connection_that_ends_is_forgotten(tmp_path: Path, runner: asyncio.Runner, end: str) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
             wire = await control.writer(7)
@@ -236,11 +228,11 @@ def test_a_connection_that_ends_is_forgotten(tmp_path: Path, run: Run, end: str)
             assert not control.polled
             await control.writer(8)  # probably with the same descriptor
 
-    run(scenario())
+    runner.run(scenario())
 
 
 def test_an_unexpected_error_closes_only_its_connection(
-    tmp_path: Path, run: Run, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, runner: asyncio.Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
@@ -253,10 +245,10 @@ def test_an_unexpected_error_closes_only_its_connection(
             assert await failing.closed_by_peer()
             assert (await other.ask(add(8, 1))).rc == 0
 
-    run(scenario())
+    runner.run(scenario())
 
 
-def test_encrypted_adds_are_coalesced(tmp_path: Path, run: Run) -> None:
+def test_encrypted_adds_are_coalesced(tmp_path: Path, runner: asyncio.Runner) -> None:
     texts = authority().write_pem(tmp_path / "keys")
 
     class Sink(list[int]):
@@ -283,10 +275,12 @@ def test_encrypted_adds_are_coalesced(tmp_path: Path, run: Run) -> None:
             await eventually_async(lambda: len(sink) == added)
             await pool.close()
 
-    run(scenario())
+    runner.run(scenario())
 
 
-def test_a_connection_returns_to_the_event_loop_before_its_tls_handshake(tmp_path: Path, run: Run) -> None:
+def test_a_connection_returns_to_the_event_loop_before_its_tls_handshake(
+    tmp_path: Path, runner: asyncio.Runner
+) -> None:
     texts = authority().write_pem(tmp_path / "keys")
 
     async def scenario() -> None:
@@ -296,7 +290,7 @@ def test_a_connection_returns_to_the_event_loop_before_its_tls_handshake(tmp_pat
             assert connection.start_tls(start_tls.REQUEST)
             assert not control.polled
 
-    run(scenario())
+    runner.run(scenario())
 
 
 @pytest.mark.parametrize(
