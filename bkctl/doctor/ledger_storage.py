@@ -5,6 +5,7 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BookieStartError, CorruptDataError
+from bkctl.formats.directory_label import PublishedLabels
 from bkctl.formats.directory_record import ServiceState
 from bkctl.server.directories.startup import plan_start, without_offline
 from bkctl.storage.fs import OsFs
@@ -14,11 +15,19 @@ from bkctl.storage.storage_class import CHANGING_NAME, check_storage_class
 def check_states(settings: BookieSettings) -> tuple[BookieSettings, list[Check]]:
     """Return the settings without the directories that a start would not open, and a result for each."""
     try:
-        record = plan_start(settings, OsFs())
+        plan = plan_start(settings, OsFs(), PublishedLabels())
+        refusal = plan.verdict.refusal
     except CorruptDataError as error:
-        what, _, fix = str(error).rpartition("; ")
+        refusal = str(error)
+    if refusal:
+        what, _, fix = refusal.rpartition("; ")
         return settings, [Check(CheckArea.DISK, "state", CheckState.PROBLEM, "ledger directories", what, fix)]
-    found = []
+    record = plan.record
+    fix = "mount the current disk if you have it; otherwise the bookie restores the entries from the others"
+    found = [
+        Check(CheckArea.DISK, "state", CheckState.WARNING, f"directory {current.parent}", reason, fix)
+        for current, reason in plan.verdict.stale.items()
+    ]
     for path, entry in zip(settings.ledger_directories, record.entries, strict=True):
         if entry.state is ServiceState.OFFLINE:
             detail, fix = f"is offline: {entry.reason}", "replace its disk, and run 'bkctl disk online'"

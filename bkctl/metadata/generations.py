@@ -1,20 +1,22 @@
-"""Nodes that let a bookie detect a metadata store that has been rolled back (see `server.store_guard`).
+"""Nodes that let a bookie detect a rollback of its metadata store or of its disks.
 
 They are stored below `ROOT/underreplication/bkctl`, because Apache BookKeeper ignores unknown children of
 `underreplication`, but refuses to delete a cluster whose root has an unknown child.
 
     incarnations/BOOKIE             changes when the bookie starts with an empty directory
+    labels/BOOKIE                   the generation of its directories (`formats.directory_label`)
     timeline/generations/BOOKIE/N   only the bookie raises N, and it keeps the number on its disk, too
     timeline/restored               changes when an operator restores the store or accepts an older one
     timeline/refused/BOOKIE         the bookie found the store older; holds the id counter that it last saw
 
-`timeline` describes one particular store, so backups omit it.
+`timeline` describes one particular store, so backups omit it. `server.store_guard` explains its use.
 """
 
 import time
 from contextlib import suppress
 
 from bkctl.errors import CorruptDataError, NodeExistsError, NoNodeError
+from bkctl.formats.directory_label import PublishedLabels, decode_published, encode_published
 from bkctl.formats.ledger_id import HOB_PREFIX, high_order_bits, hob_name
 from bkctl.formats.ledger_path import ManagerType
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree
@@ -86,6 +88,30 @@ class Generations:
     async def set_incarnation(self, bookie_id: BookieId, incarnation: int) -> None:
         await _put(self._tree, self._incarnation_path(bookie_id), incarnation)
 
+    async def published_labels(self, bookie_id: BookieId) -> PublishedLabels:
+        """Return what the bookie has last published about its directories."""
+        path = self._labels_path(bookie_id)
+        await self._tree.sync(self._root)
+        try:
+            return decode_published((await self._tree.get(path)).data)
+        except NoNodeError:
+            return PublishedLabels()
+        except CorruptDataError as error:
+            raise CorruptDataError(
+                f"{path} is corrupt ({error}); delete that node if you are sure that no disk of the bookie"
+                " was restored from a snapshot"
+            ) from error
+
+    async def publish_labels(self, bookie_id: BookieId, labels: PublishedLabels, *, create: bool) -> None:
+        """Store the generation of the bookie's directories. Without `create`, it may raise NoNodeError."""
+        path, data = self._labels_path(bookie_id), encode_published(labels)
+        try:
+            await self._tree.set(path, data, ANY_VERSION)
+        except NoNodeError:
+            if not create:
+                raise
+            await self._tree.create(path, data, parents=True)
+
     async def restore_id(self) -> int | None:
         """Return the number that identifies the latest restore, or None if there was none."""
         return await _number(self._tree, f"{self._timeline}/restored")
@@ -132,6 +158,9 @@ class Generations:
 
     def _counter_path(self, high: int) -> str:
         return f"{self._long_ids}/{hob_name(high)}" if high else self._short_ids
+
+    def _labels_path(self, bookie_id: BookieId) -> str:
+        return f"{self._root}/underreplication/bkctl/labels/{bookie_id}"
 
     def _incarnation_path(self, bookie_id: BookieId) -> str:
         return f"{self._root}/underreplication/bkctl/incarnations/{bookie_id}"

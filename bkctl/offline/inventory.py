@@ -12,6 +12,7 @@ from pathlib import Path
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import bookie_history, entry_log, journal, scrub_state, small_files
+from bkctl.formats.directory_label import LABEL_NAME
 from bkctl.formats.directory_record import RECORD_NAME
 from bkctl.formats.journal import GUARD_NAME
 from bkctl.offline.cookies import VERSION_NAME
@@ -48,6 +49,7 @@ _STATUS_NAMES = (
     small_files.BOOKIE_STATUS_NAME,
     "DIRTY",
     scrub_state.NAME,
+    LABEL_NAME,
     RECORD_NAME,
     GUARD_NAME,
     *bookie_history.NAMES,

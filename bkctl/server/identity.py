@@ -18,6 +18,7 @@ from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, Corrup
 from bkctl.formats import bookie_id as bookie_id_format
 from bkctl.formats import cookie as cookie_format
 from bkctl.formats.cookie import Cookie
+from bkctl.formats.directory_label import LABEL_NAME
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.connection_errors import reason
@@ -223,14 +224,14 @@ class CookieValidation:
 
 
 async def check_cookies(
-    settings: BookieSettings, usable: BookieSettings, bookie_id: BookieId, store: MetadataStore, fs: Fs
+    settings: BookieSettings, usable: BookieSettings, bookie_id: BookieId, store: MetadataStore
 ) -> CookieValidation:
     """Refuse to start on directories that belong to another bookie, or that have lost their content.
 
     Empty directories may join if the bookie is new, or was formatted together with its cookie. For a known
     bookie they may join only with `accept_empty`, or if an earlier startup had begun to accept them. The
-    caller must record the possible data loss, and then call `stamp_cookies`. Only the directories that
-    `usable` lists are checked, which excludes those that are offline.
+    caller must call `mark_unchecked`, record the possible data loss, and then call `stamp_cookies`. Only the
+    directories that `usable` lists are checked, which excludes those that are offline.
 
     Raises:
         BookieStartError: A cookie or directory does not match.
@@ -249,10 +250,10 @@ async def check_cookies(
         _verify(master, stored.value, f"the cookie of {bookie_id} in the metadata store")
     stamped = [current for current in everywhere if is_stamped(current, master)]
     bare = current_directories([*usable.ledger_directories, *usable.index_directories])
-    bare = [current for current in bare if os.listdir(current) == [_VERSION]]  # VERSION alone is not data
+    bare = [current for current in bare if is_bare(current)]
     empty = [current for current in everywhere if current not in stamped or current in bare]
     if stamped and stored is None:
-        if len(stamped) < len(everywhere) or any(os.listdir(current) != [_VERSION] for current in everywhere):
+        if len(stamped) < len(everywhere) or not all(map(is_bare, everywhere)):
             raise BookieStartError(
                 f"the directories belong to {bookie_id} but the metadata store has no cookie of it: wrong"
                 " metadata store, or the cookie was deleted while the data is still here. To restore the"
@@ -261,9 +262,18 @@ async def check_cookies(
         empty = everywhere  # the first startup was interrupted
     for current in empty:
         _check_empty(current, settings, bookie_id, known=stored is not None)
+    return CookieValidation(master, tuple(everywhere), tuple(empty), stored is not None)
+
+
+def is_bare(current: Path) -> bool:
+    """Return whether a directory has a cookie, but no data. Raises OSError."""
+    return set(os.listdir(current)) - {LABEL_NAME} == {_VERSION}
+
+
+def mark_unchecked(fs: Fs, empty: Sequence[Path]) -> None:
+    """Record that these directories join empty, before anything else is written to them. Raises OSError."""
     for current in empty:
         write_file(fs, current / UNCHECKED, b"", sync=True)
-    return CookieValidation(master, tuple(everywhere), tuple(empty), stored is not None)
 
 
 def is_stamped(current: Path, master: Cookie) -> bool:
@@ -282,7 +292,7 @@ def is_stamped(current: Path, master: Cookie) -> bool:
 def _check_empty(current: Path, settings: BookieSettings, bookie_id: BookieId, *, known: bool) -> None:
     """Raise BookieStartError unless the directory is empty and may join."""
     found = set(os.listdir(current))
-    if UNCHECKED in found or found == {_VERSION}:
+    if UNCHECKED in found or is_bare(current):
         return
     if CHANGING_NAME in found:
         raise BookieStartError(
@@ -318,7 +328,8 @@ async def stamp_cookies(
     for current in validation.empty:
         write_file(fs, current / _VERSION, cookie_format.encode(validation.cookie), sync=True)
     for current in validation.empty:
-        fs.unlink(current / UNCHECKED)
+        with contextlib.suppress(FileNotFoundError):  # a directory may have two paths
+            fs.unlink(current / UNCHECKED)
         fs.fsync_dir(current)
 
 

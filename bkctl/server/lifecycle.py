@@ -1,11 +1,11 @@
 """Starts, runs and stops a bookie's components in the right order.
 
-Startup: bind the port, determine the identity, lock the usable directories, validate cookies, open the admin
-component and the storage, check for a metadata rollback, record lost data, replay and start the journals,
-take a checkpoint, raise the generation, accept connections, and register.
+Startup: bind the port, determine the identity, check the labels, lock the usable directories, validate
+cookies, open the admin component and the storage, check for a metadata rollback, record lost data, replay and
+start the journals, take a checkpoint, raise the generations, accept connections, and register.
 
-Shutdown: unregister, close the port, raise the generation, take a final checkpoint, stop the garbage
-collector, journals, storage and admin component, and remove the DIRTY files.
+Shutdown: unregister, close the port, raise the store's generation, take a final checkpoint, update the
+labels, stop the garbage collector, journals, storage and admin component, and remove the DIRTY files.
 
 Killing the process at any point loses no data, because the journal holds everything that was acknowledged,
 and the next startup replays it.
@@ -27,13 +27,21 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.formats import journal as journal_format
 from bkctl.formats.service_info import BOOKIE_RPC, HOST_PROPERTY, BookieServiceInfo, Endpoint
+from bkctl.metadata.generations import Generations
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.security.tls import bookie_tls_context
 from bkctl.server.bookie import Bookie, Token
+from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.manager import DirectoryManager
-from bkctl.server.directories.startup import check_still_current, offline_paths, plan_start, without_offline
+from bkctl.server.directories.startup import (
+    StartPlan,
+    confirm_plan,
+    offline_paths,
+    plan_start,
+    without_offline,
+)
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryState, DiskMonitor, disk_space
 from bkctl.server.fence_check import FenceCheck
 from bkctl.server.fence_lookup import FenceLookup
@@ -48,6 +56,7 @@ from bkctl.server.identity import (
     check_cookies,
     current_directories,
     lock_directories,
+    mark_unchecked,
 )
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.integrity.preboot_check import PreBootCheck
@@ -149,6 +158,7 @@ class BookieServer:
         self.checkpointer: Checkpointer
         self.listener: Listener
         self.guard: StoreGuard
+        self.labels: LabelWriter
         self.collector: GarbageCollector
         self.index_compaction: IndexCompaction
         self.state_publisher: StatePublisher
@@ -183,17 +193,64 @@ class BookieServer:
         self._exits.callback(rejecting.close)
         self.address = bookie_address(settings, sock.getsockname()[1])
         self.bookie_id = bookie_id_of(settings, self.address)
-        record = plan_start(settings, self._fs)
+        integrity = await self._open_directories()
+        loop = asyncio.get_running_loop()
+        journals = await loop.run_in_executor(None, self._replay_journals, loop, integrity)
+        await integrity.journals_skipped()
+        await self.directories.record_replayed_fences()
+        self._serve(journals)
+        # Advance the mark past the replayed records, so that a bookie that is killed repeatedly replays each
+        # record only once.
+        try:
+            await self.directories.checkpoint(self.checkpointer.checkpoint)
+            self.labels.note_checkpoint()
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
+            self._checkpoint_failed(error)
+            self._apply_read_only()
+        await self.store.migration.wait_until_writable(f"bookie {self.bookie_id}")  # a replay takes time
+        await self.guard.resume(self.bookie, self.flush)
+        await self.labels.update()
+        self.guard.on_raised = self.labels.request_update
+        self._mark_dirty()
+        self._start_scrubber()  # before the first read, which must not deny an unrepaired entry
+        rejecting.close()
+        await self.listener.open(sock)
+        self._exits.push_async_callback(self.listener.close)
+        await self._register()
+        self._exits.push_async_callback(self.state_publisher.unregister)
+        self._spawn(self.guard.run())
+        self._spawn(self.labels.run(lambda: sum(journal.written for journal in self.journals)))
+        self._start_collector()
+        self._create_integrity_check()
+        if settings.check_first_adds:
+            self._spawn(self.fence_lookup.list_old_ledgers())
+        self._spawn(self._checkpoint_regularly())
+        self._spawn(self._watch_disks())
+        await self.directories.start()
+        self.serving = True
+        if self._component is not None:
+            await self._component.serving(True)
+
+    async def _open_directories(self) -> PreBootCheck:
+        """Check the directories and the metadata store against each other, and open the storage."""
+        settings = self.settings
+        generations = Generations(self.store.tree, self.store.root, self.store.layout.manager)
+        published = await generations.published_labels(self.bookie_id)
+        loop = asyncio.get_running_loop()
+        plan = await loop.run_in_executor(None, plan_start, settings, self._fs, published)
+        record, stale = plan.record, plan.verdict.stale
         usable = self.usable_settings = without_offline(settings, record)
         locks = self._exits.enter_context(lock_directories(usable))
         self.store.warn_if_experimental()
         self.store.migration.join(f"bookie {self.bookie_id}")
         await self.store.migration.wait_until_writable(f"bookie {self.bookie_id}")
-        validation = await check_cookies(settings, usable, self.bookie_id, self.store, self._fs)
+        validation = await check_cookies(settings, usable, self.bookie_id, self.store)
         self._monitor = DiskMonitor(settings, self._fs, offline_paths(settings, record))
-        check_still_current(settings, self._fs, record, validation.empty)
+        confirm_plan(settings, self._fs, plan, validation.empty)
+        mark_unchecked(self._fs, validation.empty)
         await self._open_component()
-        loop = asyncio.get_running_loop()
         # Use threads, because replaying a large journal takes seconds and the metadata session must stay
         # alive.
         await loop.run_in_executor(None, self._open_storage)
@@ -209,7 +266,7 @@ class BookieServer:
             spawn=self._spawn,
         )
         await self.directories.open(validation.empty if validation.known else ())
-        history = await loop.run_in_executor(None, self._load_history)
+        history = await loop.run_in_executor(None, self._load_history, plan)
         instance_id = validation.cookie.instance_id or None
         self.guard = StoreGuard(
             self.store,
@@ -219,42 +276,14 @@ class BookieServer:
             history,
             deletes_on_oxia=settings.oxia_delete_ledgers,
         )
-        await self.guard.open(empty=bool(validation.empty))
-        integrity = PreBootCheck(settings, self.bookie_id, self.storage, self.store)
+        await self.guard.open(empty=bool(validation.empty or stale))
+        self.labels = LabelWriter(
+            settings, self._fs, plan, self.guard, self._monitor, self.directories.recorded_offline_paths
+        )
+        await self.labels.open(validation.empty)
+        integrity = PreBootCheck(settings, self.bookie_id, self.storage, self.store, stale)
         await integrity.admit(validation, self._fs)
-        journals = await loop.run_in_executor(None, self._replay_journals, loop, integrity)
-        await integrity.journals_skipped()
-        await self.directories.record_replayed_fences()
-        self._serve(journals)
-        # Advance the mark past the replayed records, so that a bookie that is killed repeatedly replays each
-        # record only once.
-        try:
-            await self.directories.checkpoint(self.checkpointer.checkpoint)
-        except OSError as error:
-            if error.errno not in NO_SPACE:
-                raise
-            self._checkpoint_failed(error)
-            self._apply_read_only()
-        await self.store.migration.wait_until_writable(f"bookie {self.bookie_id}")  # a replay takes time
-        await self.guard.resume(self.bookie, self.flush)
-        self._mark_dirty()
-        self._start_scrubber()  # before the first read, which must not deny an unrepaired entry
-        rejecting.close()
-        await self.listener.open(sock)
-        self._exits.push_async_callback(self.listener.close)
-        await self._register()
-        self._exits.push_async_callback(self.state_publisher.unregister)
-        self._spawn(self.guard.run())
-        self._start_collector()
-        self._create_integrity_check()
-        if settings.check_first_adds:
-            self._spawn(self.fence_lookup.list_old_ledgers())
-        self._spawn(self._checkpoint_regularly())
-        self._spawn(self._watch_disks())
-        await self.directories.start()
-        self.serving = True
-        if self._component is not None:
-            await self._component.serving(True)
+        return integrity
 
     async def _open_component(self) -> None:
         address = self.address
@@ -271,9 +300,11 @@ class BookieServer:
         )
         self._exits.callback(self.storage.close)
 
-    def _load_history(self) -> StoreHistory:
-        history = StoreHistory(self._fs, self.storage.online_directories, self.directories.check_writable)
+    def _load_history(self, plan: StartPlan) -> StoreHistory:
+        currents = plan.newest_first(self.storage.online_directories)
+        history = StoreHistory(self._fs, currents, self.directories.check_writable)
         history.replicate()
+        history.directories = self.storage.online_directories
         return history
 
     def _replay_journals(self, loop: asyncio.AbstractEventLoop, integrity: PreBootCheck) -> list[Journal]:
@@ -282,16 +313,16 @@ class BookieServer:
         journals = []
         for number, directory in enumerate(journal_currents):
             calls = JournalCallbacks(loop, lambda: self.bookie)
-            mark = read_last_marks(self._fs, self.storage.online_directories, number, len(journal_currents))
-            replay_journal(
-                directory,
-                self._fs,
-                mark,
-                self.storage,
-                skip_invalid=self.settings.journal_skip_invalid,
-                skipped=partial(integrity.journal_skipped, number),
-                replaying=self.replaying,
-            )
+            if (mark := integrity.replay_start(self._fs, number)) is not None:
+                replay_journal(
+                    directory,
+                    self._fs,
+                    mark,
+                    self.storage,
+                    skip_invalid=self.settings.journal_skip_invalid,
+                    skipped=partial(integrity.journal_skipped, number),
+                    replaying=self.replaying,
+                )
             journals.append(
                 Journal(
                     journal_settings(self.settings, directory),
@@ -306,8 +337,9 @@ class BookieServer:
         self.journals = journals
         self._apply_disk_reports(self._monitor.check())
         self._drop_journal_backups()
-        for journal in journals:
-            journal.start(now_ms=int(time.time() * 1000))
+        for number, journal in enumerate(journals):
+            now_ms = int(time.time() * 1000)
+            journal.start(now_ms, integrity.last_used_journal_id(self._fs, number, now_ms))
             self._exits.callback(journal.stop)
         self.checkpointer = Checkpointer(
             self.storage,
@@ -393,6 +425,7 @@ class BookieServer:
             self._peers,
             flush=self.flush,
             bytes_per_s=self.settings.integrity_bytes_per_s,
+            separate_indexes=bool({*self.settings.index_directories} - {*self.settings.ledger_directories}),
         )
 
     # -- ledger directories ----------------------------------------------------------------------
@@ -406,6 +439,7 @@ class BookieServer:
         """Adapt the components to a ledger directory that has gone offline or come online."""
         self.usable_settings = without_offline(self.settings, self.directories.record)
         self.guard.history.directories = self.storage.online_directories
+        self.labels.request_update()
         self.reads.pool = self.storage.read_pool
         if hasattr(self, "collector"):
             self.collector.directories_changed()
@@ -585,6 +619,7 @@ class BookieServer:
         except (OSError, CorruptDataError):
             self.statistics.failed_checkpoints += 1
             raise
+        self.labels.note_checkpoint()
         self.statistics.checkpoint.record(self.statistics.now_ns() - started_ns)
 
     def _apply_read_only(self) -> None:
@@ -624,8 +659,11 @@ class BookieServer:
             await self.listener.close()
             await self.guard.close()
             clean = await self._last_checkpoint()
+            with contextlib.suppress(OSError):  # the next start finds the stale directory
+                await self.labels.update()
+        await self.labels.close()
         self.reads.close()
-        self.abandoned = self.directories.blocked
+        self.abandoned = self.directories.blocked or self.labels.blocked
         if not self.abandoned:
             await self._exits.aclose()
         if clean:

@@ -102,13 +102,15 @@ class StoreGuard:
         self.bookie_id = bookie_id
         self.instance_id = instance_id
         self.history = history
+        self.on_raised: Callable[[], None] = lambda: None
         self._storage = storage
-        self._generations = Generations(store.tree, store.root, store.layout.manager)
+        self.generations = Generations(store.tree, store.root, store.layout.manager)
         self._lock = asyncio.Lock()
         self._wake = asyncio.Event()
         self._raise_wanted = False
         self._reconnected = False
         self._restored = False
+        self._missed_a_restore = False  # the disks have gone back, and have lost the retained ledgers' ids
         self._older: OlderStoreError | None = None
         self._newest_ledger_id = -1
         self._record: GenerationRecord  # ahead of the history's while the disk cannot be written
@@ -120,7 +122,7 @@ class StoreGuard:
     async def open(self, *, empty: bool) -> None:
         """Reject a store that is older than the bookie's data.
 
-        `empty` means that a directory starts empty.
+        `empty` means that a directory starts empty or stale.
         """
         await self.store.tree.sync(self.store.root)
         owner = owner_of(self.bookie_id, self.instance_id)
@@ -129,11 +131,12 @@ class StoreGuard:
             record = self._record = replace(record, owner=owner, generation=0)
         if not record.generation:
             self._restored = await self._is_restored()
-        elif (generation := await self._generations.generation(self.bookie_id)) < record.generation:
+        elif (generation := await self.generations.generation(self.bookie_id)) < record.generation:
             self._restored = await self._is_restored()
             if not self._restored:
                 raise await self._refuse(generation)
         if empty:
+            self._missed_a_restore = await self._is_restored()
             self._record = replace(record, began_empty=True, incarnation=time.time_ns())
             await self._in_thread(self.history.save_record, self._record)
 
@@ -143,30 +146,33 @@ class StoreGuard:
         bookie.was_handed_off, bookie.on_new_ledger = self.history.was_handed_off, self._note_new_ledger
         self.store.tree.on_session(self._session_changed)
         local = await self._in_thread(self._storage.ledger_ids)
-        near = max(self._record.next_ledger_id, await self._generations.next_ledger_id()) + _NEAR_COUNTER
+        near = max(self._record.next_ledger_id, await self.generations.next_ledger_id()) + _NEAR_COUNTER
         self._newest_ledger_id = int(local[local < near].max(initial=-1))
         if self._restored:
             await self._adopt_restored_store(local)
-            generation = await self._generations.generation(self.bookie_id)
+            generation = await self.generations.generation(self.bookie_id)
         else:
             generation = await self._verified_generation()
             await self._retain(np.intersect1d(self.history.retained, local, assume_unique=True))
             await self._retain_unconfirmed()
+            if self._missed_a_restore:
+                known = [ledger_id async for ledger_id, _ in read_all_ledgers(self.store.ledgers)]
+                await self._retain(ascending_ids(self.history.retained, np.setdiff1d(local, known)))
         await self._raise_generation(generation)
         # Last, because a crash before the new generation must find the store's old incarnation again.
         await self._publish_incarnation()
-        await self._generations.clear_refusal(self.bookie_id)
+        await self.generations.clear_refusal(self.bookie_id)
 
     async def _is_restored(self) -> bool:
-        return await self._generations.restore_id() not in (None, *self._record.restore_ids)
+        return await self.generations.restore_id() not in (None, *self._record.restore_ids)
 
     async def _publish_incarnation(self) -> None:
-        if await self._generations.incarnation(self.bookie_id) != self._record.incarnation:
-            await self._generations.set_incarnation(self.bookie_id, self._record.incarnation)
+        if await self.generations.incarnation(self.bookie_id) != self._record.incarnation:
+            await self.generations.set_incarnation(self.bookie_id, self._record.incarnation)
 
     async def _adopt_restored_store(self, local: LedgerIdArray) -> None:
         record, history = self._record, self.history
-        incarnation = await self._generations.incarnation(self.bookie_id)
+        incarnation = await self.generations.incarnation(self.bookie_id)
         lost_directory = record.began_empty and incarnation != record.incarnation
         # A restore writes the cookies after the ledgers. Without a generation, no time is known.
         cookie = await self.store.tree.get(f"{self.store.root}/cookies/{self.bookie_id}")
@@ -192,7 +198,7 @@ class StoreGuard:
         if record.generation and not retained_before:
             self._record = replace(record, retained_since_ms=known_ms)
         await self._retain(np.setdiff1d(local, known, assume_unique=True))
-        await self._generations.skip_ledger_ids(max(record.next_ledger_id, self._newest_ledger_id + 1))
+        await self.generations.skip_ledger_ids(max(record.next_ledger_id, self._newest_ledger_id + 1))
 
     async def _retain_unconfirmed(self) -> None:
         """Retain the ledgers that arrived after the last generation, if the store never generated their ids.
@@ -200,7 +206,7 @@ class StoreGuard:
         Either the store has gone back by a few seconds, or a client chose the id and deleted the ledger.
         A bookie that does not check first adds cannot tell, because its ledgers need not have had metadata.
         """
-        first = max(self._record.newest_ledger_id + 1, await self._generations.next_ledger_id())
+        first = max(self._record.newest_ledger_id + 1, await self.generations.next_ledger_id())
         if self._bookie.fence_check is None or not self._record.generation or first > self._newest_ledger_id:
             return
         local = await self._in_thread(self._storage.ledger_ids)
@@ -213,7 +219,7 @@ class StoreGuard:
         ]
         if unknown:
             await self._retain(ascending_ids(self.history.retained, np.array(unknown, np.int64)))
-            await self._generations.skip_ledger_ids(unknown[-1] + 1)
+            await self.generations.skip_ledger_ids(unknown[-1] + 1)
 
     async def _retain(self, ledger_ids: LedgerIdArray) -> None:
         """Make `ledger_ids` the retained ledgers."""
@@ -288,7 +294,7 @@ class StoreGuard:
 
     async def _poll(self) -> None:
         expected = self._record.generation
-        if self._older is not None or await self._generations.generation(self.bookie_id) < expected:
+        if self._older is not None or await self.generations.generation(self.bookie_id) < expected:
             await self.verify()
 
     async def verify(self) -> None:
@@ -333,7 +339,7 @@ class StoreGuard:
                 f" {cookie.value.instance_id}, and the bookie to {self.instance_id}; check"
                 " metadataServiceUri"
             )
-        generation = await self._generations.generation(self.bookie_id)
+        generation = await self.generations.generation(self.bookie_id)
         await store.migration.require_authoritative()  # after the reads that a deletion rests on
         if generation < self._record.generation:
             if await self._is_restored():
@@ -349,7 +355,7 @@ class StoreGuard:
     async def _refuse(self, generation: int) -> OlderStoreError:
         """Record the rejection for `health` and `gc accept-store`, and return the error for the operator."""
         with suppress(BkctlError):
-            await self._generations.refuse(self.bookie_id, self._record.next_ledger_id + _ID_MARGIN)
+            await self.generations.refuse(self.bookie_id, self._record.next_ledger_id + _ID_MARGIN)
         return OlderStoreError(
             f"the metadata store is older than the data of {self.bookie_id} (generation {generation},"
             f" expected {self._record.generation}), so it may lack ledgers and reuse their ids; nothing was"
@@ -360,12 +366,13 @@ class StoreGuard:
         record, newest_ledger_id, self._raise_wanted = self._record, self._newest_ledger_id, False
         generation = max(stored, record.generation) + 1
         try:
-            next_ledger_id = await self._generations.next_ledger_id()
-            restore_id = await self._generations.restore_id()
-            raised_ms = await self._generations.replace(self.bookie_id, stored, generation)
+            next_ledger_id = await self.generations.next_ledger_id()
+            restore_id = await self.generations.restore_id()
+            raised_ms = await self.generations.replace(self.bookie_id, stored, generation)
         except BaseException:
             self._raise_wanted = True
             raise
+        self.on_raised()
         restore_ids = record.restore_ids
         if restore_id is not None and restore_id not in restore_ids:
             restore_ids = (*restore_ids, restore_id)[-RESTORE_IDS_MAX:]

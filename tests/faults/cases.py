@@ -109,11 +109,24 @@ SECTIONS = {
         ),
         "F51": (
             "A failed or replaced disk comes back with old data",
-            "It stays offline. Neither bkctl nor Apache BookKeeper serves it.",
+            "It stays offline, and neither bkctl nor Apache BookKeeper serves it. If it cannot go offline,"
+            " the bookie does not start.",
         ),
         "F52": (
             "A bookie is killed while a directory goes offline or online",
             "No entry is denied, and no fence is forgotten.",
+        ),
+        "F53": (
+            "Two volumes of a bookie change places",
+            "The bookie does not start, names the paths, and changes nothing.",
+        ),
+        "F54": (
+            "Some or all volumes of a bookie are restored from a snapshot",
+            "The bookie denies no entry of their ledgers, and copies the missing ones from other bookies.",
+        ),
+        "F55": (
+            "A bookie is killed while it updates its directory labels",
+            "A current directory is still trusted, and a stale one is still recognized.",
         ),
         "F41": ("The clock jumps", "Timeouts are unaffected, and journal files keep their order."),
     },
@@ -241,6 +254,30 @@ The tables show the behaviour under each fault, and the [design](../DESIGN.md#in
 invariants.
 """
 _TAIL = """
+## Storage fault model
+
+A bookie responds "no such entry" only if its directories have proved that they hold everything that it has
+acknowledged. Any journal, ledger or index volume may:
+
+- fail, fill up, disappear, or return corrupt data;
+- keep any subset of its unsynced sectors in a power cut;
+- be mounted in the place of another one, or come back after it was replaced;
+- go back to an earlier state, alone or together with the others.
+
+bkctl assumes that a completed sync is durable, that a 512-byte sector is written atomically, and that a
+snapshot shows one instant of its volume. [Directory labels](admin/disks.md#swapped-and-stale-disks) reveal a
+rollback, except in these cases:
+
+| Rollback | Writes that can be missing unnoticed |
+|---|---|
+| After a crash, to a snapshot that is younger than the last label update | At most the last 10 s |
+| The same, while a directory in service cannot write its label | Those since the bookie logged that failure |
+| Of all volumes, after the bookie stopped during a metadata outage | Those since the outage began |
+| Of all volumes, with a metadata store that is at least as old | All since the snapshot |
+| Within a period in which Apache BookKeeper or a release without labels ran | Those of that period |
+
+In these cases, empty the bookie's journal directories and start it with `--accept-empty`, which puts all its
+ledgers in limbo.
 ## How the guarantees are tested
 
 Each case has tests that inject the fault. `python -m tests.faults.cases F18` lists them, `pytest -k F18` runs

@@ -16,7 +16,7 @@ from bkctl.formats import entry_log
 from bkctl.formats.index import entry_key
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
-from tests.support.embedded_bookie import Wire, add, entry, fence, read, running_bookie
+from tests.support.embedded_bookie import Wire, add, entry, fence, read, remove_labels, running_bookie
 
 LEDGERS, ENTRIES = (7, 8), 3
 FENCED = 9  # a fenced ledger without entries
@@ -37,6 +37,7 @@ class Bookie:
     def restore(self) -> None:
         shutil.rmtree(self.directory)
         shutil.copytree(self.saved, self.directory)
+        remove_labels(self.directory, self.metadata)
 
     async def rejected_or_intact(self) -> bool:
         """Return whether the start fails with a clear error. If it succeeds, assert that all data

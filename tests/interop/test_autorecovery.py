@@ -247,6 +247,8 @@ def lose_second_half(checked: Checked, side: Side, victim: BookieProcess) -> Led
     side.close_ledger()
     victim.kill()
     for name in ("journal", "ledgers"):
+        for label in (victim.directory / name).glob("current/bkctl-label"):  # this hides the rollback
+            shutil.copy(label, copy / name / "current")
         shutil.rmtree(victim.directory / name)
         shutil.copytree(copy / name, victim.directory / name)
     forget(checked.uri, victim.name)

@@ -50,9 +50,9 @@ class InlineExecutor(Executor):
 class SteppedJournal(Journal):
     """No thread: `step` does what the thread would do with what is queued now."""
 
-    def start(self, now_ms: int) -> None:
+    def start(self, now_ms: int, after_id: int = 0) -> None:
         ids = journal_ids(self._fs, self._settings.directory)
-        self._open_file(ids[-1] + 1 if ids else now_ms + 1)
+        self._open_file(max(ids[-1] if ids else now_ms, after_id) + 1)
 
     def step(self) -> None:
         """Raises whatever ends the journal; a bookie leaves then."""

@@ -12,6 +12,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.config.bookie import BookieSettings, load_bookie_settings
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
+from bkctl.formats.directory_label import LABEL_NAME, PublishedLabels, encode_published
 from bkctl.formats.entry import master_key
 from bkctl.formats.frame import pack_frame
 from bkctl.formats.pb import wire_pb2 as pb
@@ -82,6 +83,17 @@ async def running_bookie(
                 await Wire.opened.pop().close()
     finally:
         await store.close()
+
+
+def remove_labels(directory: Path, metadata: MemoryStore) -> None:
+    """Remove the labels of `bookie-1` below `directory` and in the store, as before its first upgrade.
+
+    A test that imitates a crash by restoring a copy of the files needs this, because that is a rollback.
+    """
+    for path in directory.rglob(LABEL_NAME):
+        path.unlink()
+    if node := metadata.find("/ledgers/underreplication/bkctl/labels/bookie-1"):
+        node.data = encode_published(PublishedLabels())
 
 
 class Wire:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.formats.cookie import Cookie, split_directories
+from bkctl.formats.directory_label import Role, describe_positions, positions_conflict
 from bkctl.formats.directory_record import ServiceState
 from bkctl.offline.cookies import read_version
 from bkctl.offline.directories import CURRENT, BookieDirectories
@@ -83,6 +84,22 @@ def check_all_directories_given(directories: BookieDirectories, *, journals: boo
         if directory.name != CURRENT:
             raise BadInputError(f"{directory} is not the 'current' of a bookie's directory")
     check_cookie(read_version(directories.ledgers[0])[0], directories, journals=journals)
+    _check_labels(Role.LEDGER, directories.ledgers)
+    _check_labels(Role.INDEX, directories.indexes)
+    _check_labels(Role.JOURNAL, directories.journals if journals else ())
+
+
+def _check_labels(role: Role, currents: Sequence[Path]) -> None:
+    from bkctl.storage.directory_label import read_label
+    from bkctl.storage.fs import OsFs
+
+    for number, current in enumerate(currents):
+        if (label := read_label(OsFs(), current)) and positions_conflict({role: number}, label.positions):
+            raise BadInputError(
+                f"{current.parent} should be {role} directory {number} but holds"
+                f" {describe_positions(label.positions)} (counting from 0): correct the mounts, or the order"
+                " of the directories"
+            )
 
 
 def check_cookie(cookie: Cookie, directories: BookieDirectories, *, journals: bool) -> None:

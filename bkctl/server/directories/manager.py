@@ -30,6 +30,7 @@ from bkctl.formats import cookie as cookie_format
 from bkctl.formats.cookie import Cookie
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
 from bkctl.server.directories import join
+from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.markers import ReplicaMarkers
 from bkctl.server.directories.probe import (
     describe,
@@ -39,7 +40,7 @@ from bkctl.server.directories.probe import (
     paths_of,
     probe,
 )
-from bkctl.server.directories.startup import without_offline
+from bkctl.server.directories.startup import check_position, offline_paths, without_offline
 from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.identity import UNCHECKED, DirectoryLocks, check_separate_disks, current_directories
 from bkctl.server.integrity.unclean_shutdown import mark_dirty
@@ -68,6 +69,7 @@ class Host(Protocol):
     """The part of `BookieServer` that depends on the directories."""
 
     guard: StoreGuard
+    labels: LabelWriter
 
     async def flush(self) -> None: ...
 
@@ -158,6 +160,11 @@ class DirectoryManager:
         """Raise OSError if a change of state is not durable yet (any thread)."""
         if not self._recorded:
             raise OSError(errno.EAGAIN, "the state of the ledger directories is not recorded yet")
+
+    def recorded_offline_paths(self) -> list[str]:
+        """Return the directories that are durably offline. Raises as `require_recorded`."""
+        self.require_recorded()
+        return offline_paths(self._settings, self.record)
 
     def check_writable(self) -> None:
         """Raise OSError unless the set of directories is the recorded one, on the same disks (any thread)."""
@@ -405,6 +412,7 @@ class DirectoryManager:
         await self._write(self.record)
         self._recorded = True
         if self._running:
+            self._host.labels.request_update()
             self._spawn(self._host.guard.save_pending())
 
     async def _write(self, record: DirectoryRecord) -> None:
@@ -457,6 +465,7 @@ class DirectoryManager:
             check = partial(join.check_replacement, keep_data=keep_data, any_mount=force)
             try:
                 await self._in_thread(check, self._settings, number, entry, self._cookie)
+                await self._in_thread(check_position, self._settings, self._fs, number)
                 if keep_data and not force:
                     await self._in_thread(join.check_same_disks, self._settings, number, self._fs)
                 if not dry_run:
@@ -514,6 +523,7 @@ class DirectoryManager:
         self._recorded = False
         try:
             await self._host.guard.copy_history(directory.directory)
+            await self._host.labels.admit(number)
             await self._in_thread(self._write_copies, number, record)
             await self._write(record)
             await self._in_thread(self._remove_unchecked, number)

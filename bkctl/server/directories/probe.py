@@ -2,9 +2,11 @@
 
 import errno
 import os
+from collections.abc import Sequence
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.formats.directory_label import Positions, Role
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
 from bkctl.storage.fs import NO_SPACE, Fs
 
@@ -24,6 +26,19 @@ def paths_of(settings: BookieSettings, number: int) -> list[str]:
     """Return a ledger directory, followed by its index directory if that is a separate one."""
     indexes = settings.index_directories or settings.ledger_directories
     return [*dict.fromkeys((settings.ledger_directories[number], indexes[number]))]
+
+
+def directories_by_role(settings: BookieSettings) -> dict[Role, Sequence[str]]:
+    return {
+        Role.JOURNAL: settings.journal_directories,
+        Role.LEDGER: settings.ledger_directories,
+        Role.INDEX: settings.index_directories or settings.ledger_directories,
+    }
+
+
+def positions_of(settings: BookieSettings, path: str) -> Positions:
+    """Return the roles and positions that the configuration gives to a directory."""
+    return {role: paths.index(path) for role, paths in directories_by_role(settings).items() if path in paths}
 
 
 def is_separable(settings: BookieSettings, number: int) -> bool:

@@ -1,17 +1,47 @@
-"""Decides which ledger directories a starting bookie must not open."""
+"""Inspects the directories of a starting bookie, and applies the `verdict` to the directory record."""
 
+import os
 import time
-from collections.abc import Collection
-from dataclasses import replace
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BookieStartError, CorruptDataError
+from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLabels, Role
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
-from bkctl.server.directories.probe import describe, is_separable, paths_of, probe
-from bkctl.server.identity import UNCHECKED
+from bkctl.server.directories.contents import sample_contents
+from bkctl.server.directories.probe import (
+    describe,
+    directories_by_role,
+    is_disk_failure,
+    is_separable,
+    paths_of,
+    positions_of,
+    probe,
+)
+from bkctl.server.directories.verdict import Observation, Verdict, judge
+from bkctl.server.identity import UNCHECKED, is_bare
+from bkctl.storage.directory_label import read_label
 from bkctl.storage.directory_record import load_record, read_copy
 from bkctl.storage.fs import Fs
+
+
+@dataclass(frozen=True, slots=True)
+class StartPlan:
+    """The evidence about a bookie's directories, the verdict, and the record to start with."""
+
+    observed: tuple[Observation, ...]
+    published: PublishedLabels
+    verdict: Verdict
+    record: DirectoryRecord
+
+    def newest_first(self, currents: Sequence[Path]) -> list[Path]:
+        """Move the stale ones of these directories to the end, and the oldest of them last."""
+        committed, stale = self.verdict.committed, self.verdict.stale
+        ages = {each.current: committed - each.generation for each in self.observed if each.current in stale}
+        return sorted(currents, key=lambda current: ages.get(current, 0))
 
 
 def recorded_states(settings: BookieSettings, fs: Fs) -> DirectoryRecord:
@@ -23,60 +53,126 @@ def recorded_states(settings: BookieSettings, fs: Fs) -> DirectoryRecord:
     )
 
 
-def plan_start(settings: BookieSettings, fs: Fs) -> DirectoryRecord:
-    """Return the record to start with, in which unusable and stale directories are offline too. Blocks.
-
-    A missing or empty directory goes offline only with `accept_missing`, and no directory does unless another
-    one is intact, because the cause may be a forgotten mount. The cookie check rejects what remains.
+def plan_start(settings: BookieSettings, fs: Fs, published: PublishedLabels) -> StartPlan:
+    """Inspect the directories, and decide how the bookie may start. Blocks, and changes nothing.
 
     Raises:
-        CorruptDataError: The record is unusable, or every remaining directory is stale.
+        CorruptDataError: The directory record is unusable.
     """
     record = recorded_states(settings, fs)
-    if len(record.entries) < 2:
-        return record
-    unusable: dict[int, str] = {}
-    stale, intact = None, False
-    for number, entry in enumerate(record.entries):
-        if entry.state is ServiceState.OFFLINE:
-            continue
-        paths = paths_of(settings, number)
-        errors = {path: error for path in paths if (error := probe(fs, path)) is not None}
-        for path, error in errors.items():
-            missing = isinstance(error, FileNotFoundError)
-            may_join = settings.integrity_checking and settings.accept_empty
-            if is_separable(settings, number) and (not missing or (settings.accept_missing and not may_join)):
-                unusable[number] = describe(path, error)
-        settled = [p for p in paths if p not in errors and not fs.exists(Path(p, "current", UNCHECKED))]
-        if older := next((path for path in settled if _is_stale(fs, path, record, number)), None):
-            stale = unusable[number] = f"{older} holds older data than the disk that replaced it"
-        intact |= settled == paths and not older
-    if not intact and stale:
-        raise CorruptDataError(f"{stale}, and no other ledger directory is usable; mount the right disks")
-    for number, reason in unusable.items() if intact else ():
+    observed = _with_contents(
+        fs, [_observe(settings, fs, record, *each) for each in _distinct(settings, record)]
+    )
+    verdict = judge(
+        observed,
+        _counts(settings),
+        published,
+        accept_empty=settings.integrity_checking and settings.accept_empty,
+        accept_missing=settings.accept_missing,
+    )
+    stale = {  # under each of their paths
+        Path(directories_by_role(settings)[role][number], "current"): verdict.stale[each.current]
+        for each in observed
+        for role, number in each.positions.items()
+        if each.current in verdict.stale
+    }
+    # A stale record may be from before the directory came online again and stored further ledgers.
+    for number in record.numbers(ServiceState.OFFLINE) if verdict.stale else ():
+        record = record.with_entry(number, replace(record.entries[number], complete=False))
+    for number, reason in verdict.offline.items():
         entry = DirectoryEntry(ServiceState.OFFLINE, since_ms=time.time_ns() // 1_000_000, reason=reason)
         record = record.with_entry(number, entry)
-    return record
+    return StartPlan(observed, published, replace(verdict, stale=stale), record)
 
 
-def check_still_current(
-    settings: BookieSettings, fs: Fs, record: DirectoryRecord, empty: Collection[Path]
-) -> None:
-    """Check that no stale disk was mounted after `plan_start`. Blocks. Raises BookieStartError.
+def confirm_plan(settings: BookieSettings, fs: Fs, plan: StartPlan, empty: Collection[Path]) -> None:
+    """Check that the bookie may start, and that no disk has changed since `plan_start`. Blocks.
 
     Call it after the disk monitor has recorded the mounts, so that no remount falls between the two checks.
-    `empty` are the `current` directories that join without data.
+    `empty` are the `current` directories that the cookie check has found empty. Raises BookieStartError.
     """
-    for number, entry in enumerate(record.entries):
-        for path in () if entry.state is ServiceState.OFFLINE else paths_of(settings, number):
-            if Path(path, "current") not in empty and _is_stale(fs, path, record, number):
-                raise BookieStartError(
-                    f"the disk of {path} has failed or was replaced during startup: check the mounts, and"
-                    " start the bookie again"
-                )
+    if plan.verdict.refusal:
+        raise BookieStartError(plan.verdict.refusal)
+    offline = offline_paths(settings, plan.record)
+    for before in (each for each in plan.observed if each.path not in offline):
+        now = _observe(settings, fs, plan.record, before.path, before.positions)
+        if now.failure and not now.empty:
+            raise BookieStartError(f"{now.failure}; check the disk and its mount")
+        if now != replace(before, contents={}) or (now.empty and now.current not in empty):
+            raise BookieStartError(
+                f"the disk of {before.path} has failed or was replaced during startup: check the mounts, and"
+                " start the bookie again"
+            )
+        try:
+            _read_label(fs, before.current)
+        except OSError as error:
+            raise BookieStartError(f"cannot read {error.filename}: {error.strerror}") from error
 
 
-def _is_stale(fs: Fs, path: str, record: DirectoryRecord, number: int) -> bool:
+def check_position(settings: BookieSettings, fs: Fs, number: int) -> None:
+    """Check that the disks of an offline ledger directory are not those of another directory. Blocks.
+
+    Raises BookieStartError, OSError.
+    """
+    observed = [
+        Observation(path, positions_of(settings, path), label=_read_label(fs, Path(path, "current")))
+        for path in paths_of(settings, number)
+    ]
+    if refusal := judge(_with_contents(fs, observed), _counts(settings), PublishedLabels()).refusal:
+        raise BookieStartError(refusal)
+
+
+def _counts(settings: BookieSettings) -> dict[Role, int]:
+    return {role: len(paths) for role, paths in directories_by_role(settings).items()}
+
+
+def _with_contents(fs: Fs, observed: Sequence[Observation]) -> tuple[Observation, ...]:
+    unlabelled = [each.current for each in observed if not (each.label or each.empty or each.failure)]
+    contents = sample_contents(fs, unlabelled)
+    return tuple(replace(each, contents=contents.get(each.current, {})) for each in observed)
+
+
+def _distinct(settings: BookieSettings, record: DirectoryRecord) -> Iterator[tuple[str, Positions]]:
+    """Yield each directory in service once, with all its positions, even if it has several paths."""
+    offline = offline_paths(settings, record)
+    distinct: dict[object, tuple[str, dict[Role, int]]] = {}
+    for paths in directories_by_role(settings).values():
+        for path in (path for path in paths if path not in offline):
+            identity: object = os.path.abspath(path)
+            with suppress(OSError):
+                status = os.stat(path)
+                identity = status.st_dev, status.st_ino
+            distinct.setdefault(identity, (path, {}))[1].update(positions_of(settings, path))
+    yield from distinct.values()
+
+
+def _observe(
+    settings: BookieSettings, fs: Fs, record: DirectoryRecord, path: str, positions: Positions
+) -> Observation:
+    current, number = Path(path, "current"), positions.get(Role.LEDGER, positions.get(Role.INDEX))
+    separable = number if number is not None and is_separable(settings, number) else None
+    if (error := probe(fs, path)) is not None:
+        missing = isinstance(error, FileNotFoundError)
+        return Observation(path, positions, separable, describe(path, error), empty=missing)
+    label, empty = None, False
+    with suppress(OSError):  # `confirm_plan` reports it
+        empty = fs.exists(current / UNCHECKED) or (number is not None and is_bare(current))
+        label = _read_label(fs, current)
+    predates_record = number is not None and _predates_record(fs, path, record, number)
+    return Observation(path, positions, separable, "", empty, label, predates_record)
+
+
+def _read_label(fs: Fs, current: Path) -> DirectoryLabel | None:
+    """Return the label, or None if the disk has lost it. Raises OSError for any other cause."""
+    try:
+        return read_label(fs, current)
+    except OSError as error:
+        if not is_disk_failure(error):
+            raise
+        return None
+
+
+def _predates_record(fs: Fs, path: str, record: DirectoryRecord, number: int) -> bool:
     """Return whether the directory lacks the record that it received when it came online."""
     if not record.joined(number):
         return False

@@ -41,6 +41,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.preboot_check import master_key_of, read_all_ledgers
+from bkctl.storage.directory_storage import DirectoryStorage, NotLoadedError
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.types import (
     BookieId,
@@ -59,6 +60,7 @@ _LEDGERS_AT_ONCE = 4
 _WINDOW_ENTRIES = 2048  # entries per index lookup
 _RETRY_S_MIN, _RETRY_S_MAX = 3.0, 300.0
 _PROGRESS_S = 10.0
+_READ_BYTES_MAX = 8 << 20
 
 _Result = TypeVar("_Result")
 
@@ -128,7 +130,10 @@ class IntegrityCheck:
         *,
         flush: Callable[[], Awaitable[None]],
         bytes_per_s: int,
+        separate_indexes: bool = False,
     ) -> None:
+        """With `separate_indexes`, an index may be newer than its entry logs, so it proves no entry."""
+        self._separate_indexes = separate_indexes
         self.status = IntegrityStatus()
         self._bookie = bookie
         self._storage = bookie.storage
@@ -299,6 +304,9 @@ class IntegrityCheck:
         """Return those of the entries that are not stored on this bookie."""
         directory = self._storage.directory_for(ledger_id)
         unknown = [entry_id for entry_id in entry_ids if directory.cached_entry(ledger_id, entry_id) is None]
+        descriptor = self._storage.ledger(ledger_id)
+        if self._separate_indexes and descriptor is not None and descriptor.limbo:
+            return await self._in_thread(lambda: _unreadable(directory, ledger_id, unknown))
         keys = [index_format.entry_key(ledger_id, entry_id) for entry_id in unknown]
         loop = asyncio.get_running_loop()
         found = await loop.run_in_executor(self._storage.read_pool, directory.locations, keys)
@@ -323,3 +331,14 @@ class IntegrityCheck:
         self.status.entries_copied += 1
         self.status.bytes_copied += len(entry)
         return synced
+
+
+def _unreadable(directory: DirectoryStorage, ledger_id: LedgerId, entry_ids: list[EntryId]) -> list[EntryId]:
+    """Return those of the entries that cannot be read from the entry logs, ascending. Blocks."""
+    unreadable = []
+    while entry_ids:
+        loaded = directory.load_entries([(ledger_id, entry_id) for entry_id in entry_ids], _READ_BYTES_MAX)
+        results = [*zip(entry_ids, loaded, strict=True)]
+        unreadable += [entry_id for entry_id, each in results if not isinstance(each, bytes | NotLoadedError)]
+        entry_ids = [entry_id for entry_id, each in results if isinstance(each, NotLoadedError)]
+    return sorted(unreadable)

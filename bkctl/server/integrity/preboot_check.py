@@ -6,8 +6,8 @@ ledger because of the loss.
 
 Invariants:
 
-1. A bookie that has lost a directory, or that starts for the first time under its address, scans all ledger
-   metadata before it registers and serves. A new bookie is indistinguishable from a formatted one.
+1. A bookie with a lost or stale directory, or that starts for the first time under its address, scans all
+   ledger metadata before it registers and serves. A new bookie is indistinguishable from a formatted one.
 2. A ledger is never assumed to be absent on a guess: one with corrupt metadata may have been stored here.
 3. The limbo flags are durable before the directories get their cookies. After an earlier crash, the next
    startup repeats all steps.
@@ -21,20 +21,21 @@ import asyncio
 import enum
 import logging
 import time
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import MetadataSerializationError
 from bkctl.formats.entry import master_key
+from bkctl.formats.small_files import LogMark
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.server.identity import CookieValidation, stamp_cookies
 from bkctl.server.integrity.unclean_shutdown import may_have_lost_unsynced
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
-from bkctl.storage.journal.files import delete_last_marks
+from bkctl.storage.journal.files import delete_last_marks, first_replayable, read_last_marks
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
@@ -161,8 +162,15 @@ class PreBootCheck:
     """
 
     def __init__(
-        self, settings: BookieSettings, bookie_id: BookieId, storage: LedgerStorage, store: MetadataStore
+        self,
+        settings: BookieSettings,
+        bookie_id: BookieId,
+        storage: LedgerStorage,
+        store: MetadataStore,
+        stale: Mapping[Path, str],
     ) -> None:
+        """`stale` gives the reason for each `current` directory that has gone back in time."""
+        self._stale = stale
         self._settings = settings
         self._bookie_id = bookie_id
         self._storage = storage
@@ -179,12 +187,49 @@ class PreBootCheck:
         if may_have_lost_unsynced(self._settings, currents):
             log.warning("the last shutdown was unclean: acknowledged entries may not be on disk")
             loss |= LostDirectories.of_journals(self._settings, range(loss.journal_count))
+        for reason in self._stale.values():
+            log.warning("%s: its ledgers are in limbo until other bookies have restored them", reason)
+        if stale := LostDirectories.of(self._settings, self._stale):
+            loss |= stale
+            await asyncio.get_running_loop().run_in_executor(None, self._distrust_stored_ledgers, stale)
         if loss:
             await self.run(loss)
         for number in lost.journals:
             delete_last_marks(fs, currents, number, lost.journal_count)
         if validation.empty:
             await stamp_cookies(validation, self._bookie_id, self._store, fs)
+
+    def _distrust_stored_ledgers(self, loss: LostDirectories) -> None:
+        """Put the affected local ledgers in limbo, because an undo may restore those that were deleted."""
+        if ledger_ids := [*filter(loss.concerns, self._storage.ledger_ids().tolist())]:
+            self._storage.set_needs_integrity_check(True)
+        for ledger_id in ledger_ids:
+            apply_loss_action(self._storage, ledger_id, LossAction.LIMBO)
+
+    def replay_start(self, fs: Fs, number: int) -> LogMark | None:
+        """Return where the replay of a journal starts, or None if there is nothing to replay. Blocks.
+
+        If the journal or its mark is stale, they may not fit together. Their ledgers are in limbo then.
+        """
+        journals, currents = self._settings.journal_directories, self._storage.online_directories
+        directory = Path(journals[number], "current")
+        mark = read_last_marks(fs, currents, number, len(journals))
+        if not self._stale:
+            return mark
+        trusted = [current for current in currents if current not in self._stale]
+        if directory not in self._stale and read_last_marks(fs, trusted, number, len(journals)) == mark:
+            return mark
+        return first_replayable(directory, fs, mark)
+
+    def last_used_journal_id(self, fs: Fs, number: int, now_ms: int) -> int:
+        """Return a bound on the file ids that a journal has lost by going back in time, or 0. Blocks.
+
+        A new file with such an id could lie before a log mark, and would then never be replayed.
+        """
+        if not self._stale:
+            return 0
+        count = len(self._settings.journal_directories)
+        return max(now_ms, read_last_marks(fs, self._storage.online_directories, number, count).journal_id)
 
     def journal_skipped(self, number: int) -> None:
         """Record that the replay skipped corrupt records of a journal. Any thread may call this."""

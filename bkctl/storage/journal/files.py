@@ -6,6 +6,7 @@ Source: upstream Journal.
 import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -81,6 +82,18 @@ def replay(
             skipped()
         read_bytes += _size(fs, path) - offset
         progress(read_bytes)
+
+
+def first_replayable(directory: Path, fs: Fs, mark: LogMark) -> LogMark | None:
+    """Return `mark` if the journal reaches it, or else the start of the next file, if any. Raises OSError."""
+    ids = [i for i in journal_ids(fs, directory) if i >= mark.journal_id]
+    if ids[:1] == [mark.journal_id]:
+        path = Path(directory, journal_format.file_name(ids.pop(0)))
+        with suppress(CorruptDataError):
+            _check_mark(fs, path, mark.offset)
+            if mark.offset <= _size(fs, path):
+                return mark
+    return LogMark(ids[0], 0) if ids else None
 
 
 def replay_bytes(directory: Path, fs: Fs, mark: LogMark) -> int:

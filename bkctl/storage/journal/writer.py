@@ -139,10 +139,11 @@ class Journal:
         """Return the position before which all records are durable, or ZERO_MARK if there is no file yet."""
         return LogMark(*self._mark)
 
-    def start(self, now_ms: int) -> None:
+    def start(self, now_ms: int, after_id: int = 0) -> None:
         """Open a new file and start the thread. The wall time `now_ms` names a directory's first file.
 
-        If the disk is too full for the file, the journal still starts, and waits for space.
+        The file's id is above `after_id`. If the disk is too full for the file, the journal still starts, and
+        waits for space.
 
         Raises:
             OSError: The file cannot be created for another reason.
@@ -150,7 +151,7 @@ class Journal:
         """
         assert self._thread is None, "started twice"
         ids = journal_ids(self._fs, self._settings.directory)
-        first_id = ids[-1] + 1 if ids else now_ms + 1
+        first_id = max(ids[-1] if ids else now_ms, after_id) + 1
         with suppress_no_space():
             self._open_file(first_id)
         name = f"journal {self._settings.directory}"

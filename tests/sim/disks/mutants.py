@@ -84,7 +84,7 @@ MUTANTS = [
     Mutant(
         "D8",
         "a start accepts the stale disk that a replacement has superseded",
-        lambda: patch.object(startup, "_is_stale", lambda *_: False),
+        lambda: patch.object(startup, "_predates_record", lambda *_: False),
         "stale disks",
         400,
         fast=True,

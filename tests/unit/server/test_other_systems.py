@@ -13,6 +13,7 @@ import pytest
 from bkctl import __main__ as program
 from bkctl.doctor.disk import sync_times
 from bkctl.formats.bookie_history import GENERATION_NAME
+from bkctl.formats.directory_label import LABEL_NAME
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.storage import fs as fs_module
 from bkctl.storage.fs import OsFs
@@ -56,7 +57,9 @@ async def test_a_bookie_syncs_the_drive_too(tmp_path: Path, synced: list[str]) -
         synced.clear()
         assert (await wire.ask(add(1, 0))).rc == 0
         # A new ledger also raises the generation, which is saved in the background.
-        assert {Path(each).suffix for each in synced if Path(each).name != GENERATION_NAME} == {".txn"}
+        assert {
+            Path(each).suffix for each in synced if Path(each).name not in (GENERATION_NAME, LABEL_NAME)
+        } == {".txn"}
         assert (await wire.ask(add(1, 1, large))).rc == 0
         await wire.close()
     assert {f"{tmp_path}/ledgers/current/{index}" for index in ("locations", "ledgers")} <= set(synced)

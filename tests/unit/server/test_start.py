@@ -15,7 +15,16 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.lifecycle import BookieServer
 from bkctl.types import BookieId
-from tests.support.embedded_bookie import Wire, add, entry, fence, metadata_store, read, running_bookie
+from tests.support.embedded_bookie import (
+    Wire,
+    add,
+    entry,
+    fence,
+    metadata_store,
+    read,
+    remove_labels,
+    running_bookie,
+)
 from tests.support.ports import free_port
 
 
@@ -112,6 +121,7 @@ def test_everything_acknowledged_is_there_after_a_crash(tmp_path: Path) -> None:
             shutil.copytree(home, left)
         shutil.rmtree(home)
         left.rename(home)
+        remove_labels(home, metadata)
         assert (home / "ledgers" / "current" / "DIRTY").exists()
         await check_some(home, metadata)
 
@@ -134,6 +144,7 @@ def test_a_bookie_that_is_killed_again_and_again_replays_each_record_once(
             shutil.copytree(home, left)
         shutil.rmtree(home)
         left.rename(home)
+        remove_labels(home, metadata)
         return next(m for m in caplog.messages if m.startswith("replayed"))
 
     async def scenario() -> None:

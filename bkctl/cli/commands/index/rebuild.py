@@ -244,6 +244,7 @@ def _directories(
 ) -> "BookieDirectories":
     """Return all directories of the bookie, and check that its indexes are in RocksDB."""
     from bkctl.offline.indexes import IdxIndex
+    from bkctl.offline.repair.index_volume import create_missing_currents
     from bkctl.offline.repair.preconditions import check_all_directories_given
 
     directories = bookie_directories(conf, journals, ledgers, indexes, only_looking=dry_run)
@@ -251,6 +252,8 @@ def _directories(
         raise BadInputError("no ledger directories named; give -c FILE, or -l DIR")
     if journals_needed and not directories.journals:
         raise BadInputError("no journal directories named; add -j DIR: journals have ledgers, too")
+    if not (dry_run or global_options().read_only):
+        directories = create_missing_currents(directories)
     check_all_directories_given(directories, journals=journals_needed)
     for directory in directories.indexes:
         if next(IdxIndex(directory, ()).ledgers(), None) is not None:
@@ -299,6 +302,7 @@ def _rebuilt(
 ) -> list[Row]:
     """Return a row for each directory. An error in one does not stop the others."""
     from bkctl.offline.repair.index_swap import timestamp
+    from bkctl.offline.repair.index_volume import admit_if_new
     from bkctl.offline.repair.preconditions import exclusive_access
 
     stamp = timestamp(datetime.now().astimezone())
@@ -333,6 +337,9 @@ def _rebuilt(
         raise RefusedError("--read-only: nothing was changed")
     with exclusive_access(directories, databases=True):
         confirm_change(plan)
+        for number in chosen:
+            if directories.indexes[number] != directories.ledgers[number]:
+                admit_if_new(directories.indexes[number])
         work()
     return rows
 

@@ -29,7 +29,17 @@ from bkctl.storage.fs import OsFs
 from bkctl.storage.index import open_ledgers_offline
 from bkctl.storage.journal import files as journal_files
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
-from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, metadata_store, read, running_bookie
+from tests.support.embedded_bookie import (
+    KEY,
+    Wire,
+    add,
+    entry,
+    fence,
+    metadata_store,
+    read,
+    remove_labels,
+    running_bookie,
+)
 
 ME, A, B, C = (BookieId(name) for name in ("bookie-1", "a:1", "b:1", "c:1"))
 OPEN, IN_RECOVERY, CLOSED = MetadataState.OPEN, MetadataState.IN_RECOVERY, MetadataState.CLOSED
@@ -493,6 +503,7 @@ async def _killed(home: Path, metadata: MemoryStore, **overrides: str) -> None:
         shutil.copytree(home, left)
     shutil.rmtree(home)
     left.rename(home)
+    remove_labels(home, metadata)
     await cluster(metadata, {2: ledger(OPEN, (ME, A, B))})
 
 

@@ -1,0 +1,215 @@
+"""Advances the generation in a bookie's directory labels, so that any earlier copy of a disk is recognized.
+
+    write generation G to every directory  ->  write "G is committed" to each  ->  publish that in the store
+
+A crash between any two writes leaves every directory at or above each committed generation, which is all that
+`verdict` requires. The store is needed only if all disks go back together, so its outage delays nothing.
+
+Invariants:
+
+1. A stale directory keeps its label until its ledgers are durably in limbo and the log marks are valid.
+2. A generation is committed before a start changes data, so a disk that was left out is stale afterwards.
+3. An offline directory is left out only once the directory record says so durably.
+"""
+
+import asyncio
+import errno
+import logging
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from bkctl.config.bookie import BookieSettings
+from bkctl.errors import BkctlError, NoNodeError
+from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLabels, describe_positions
+from bkctl.metadata.api import SessionState
+from bkctl.server.directories.probe import paths_of, positions_of
+from bkctl.server.directories.startup import StartPlan
+from bkctl.server.disk_monitor import DiskMonitor
+from bkctl.server.store_guard import StoreGuard
+from bkctl.storage.checkpoint import wait_for_disks
+from bkctl.storage.directory_label import UnexpectedLabelError, create_label, replace_label
+from bkctl.storage.fs import Fs
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S = 10.0  # a thousand busy bookies then write 100 small nodes a second
+_STORE_TIMEOUT_S = 5.0
+_POLL_S = 1.0
+_CLOSE_WAIT_S = 10.0
+
+
+@dataclass(slots=True)
+class _Member:
+    """A labelled directory. `label` is the last one that is known to be durable."""
+
+    path: str
+    positions: Positions
+    label: DirectoryLabel | None
+    write: asyncio.Future[OSError | None] | None = None
+
+    @property
+    def writing(self) -> bool:
+        return self.write is not None and not self.write.done()
+
+
+class LabelWriter:
+    """Keeps the labels of one running bookie, on the event loop. Call `open`, `update` and then `run`."""
+
+    def __init__(
+        self,
+        settings: BookieSettings,
+        fs: Fs,
+        plan: StartPlan,
+        guard: StoreGuard,
+        monitor: DiskMonitor,
+        offline_paths: Callable[[], Collection[str]],
+    ) -> None:
+        """`offline_paths` raises OSError while a change of the directories' states is not durable."""
+        self._settings = settings
+        self._fs = fs
+        self._guard = guard
+        self._monitor = monitor
+        self._offline_paths = offline_paths
+        self._members = {each.path: _Member(each.path, each.positions, each.label) for each in plan.observed}
+        self._stale = {each.path for each in plan.observed if each.current in plan.verdict.stale}
+        self._committed = plan.verdict.committed
+        self._generation = max(self._committed, *(each.generation for each in plan.observed))
+        self._joined = dict(plan.published.joined)
+        self._wanted = asyncio.Event()
+        self._behind = False  # the last update has failed
+
+    @property
+    def blocked(self) -> bool:
+        """Whether a thread may be waiting for a hung disk."""
+        return any(member.writing for member in self._members.values())
+
+    async def open(self, empty: Collection[Path]) -> None:
+        """Make the former disks of the `empty` and the stale directories stale.
+
+        Raises OSError, MetadataStoreError.
+        """
+        if empty or self._stale:
+            await self._advance()
+            for member in self._members.values():
+                if Path(member.path, "current") in empty:
+                    self._joined[describe_positions(member.positions)] = self._committed
+            await self._publish(create=True)
+
+    def note_checkpoint(self) -> None:
+        """Note that a checkpoint has succeeded, after which stale directories may get a current label."""
+        if self._stale:
+            self._stale.clear()
+            self.request_update()
+
+    def request_update(self) -> None:
+        """Update the labels without waiting for the interval."""
+        self._wanted.set()
+
+    async def admit(self, number: int) -> None:
+        """Label an offline ledger directory that is ready to come online. Raises OSError."""
+        generation = self._next_generation()
+        for path in paths_of(self._settings, number):
+            member = self._members[path] = _Member(path, positions_of(self._settings, path), None)
+            label = DirectoryLabel(member.positions, generation, self._committed)
+            if error := await asyncio.get_running_loop().run_in_executor(None, self._write, member, label):
+                raise error
+
+    async def run(self, count_writes: Callable[[], int]) -> None:
+        """Update the labels after each interval in which the result of `count_writes` has changed.
+
+        It ends only with UnexpectedLabelError, on which the bookie must stop.
+        """
+        covered = 0
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(INTERVAL_S):
+                    await self._wanted.wait()
+            if (writes := count_writes()) != covered or self._wanted.is_set() or self._behind:
+                covered = writes
+                await self.update()
+
+    async def update(self) -> None:
+        """Commit a new generation if the disks and the store allow it. Raises UnexpectedLabelError."""
+        self._wanted.clear()
+        was_behind, self._behind = self._behind, True
+        try:
+            await self._advance()
+            if self._guard.store.tree.session_state is SessionState.CONNECTED:
+                async with asyncio.timeout(_STORE_TIMEOUT_S):
+                    await self._publish_to_own_store()
+                self._behind = False
+        except UnexpectedLabelError:
+            raise
+        except (BkctlError, OSError) as error:
+            level = logging.DEBUG if was_behind else logging.WARNING
+            log.log(level, "cannot update the directory labels yet: %s", str(error) or "timed out")
+
+    async def close(self) -> None:
+        """Give the writes of an interrupted update a moment to finish."""
+        await wait_for_disks([each.write for each in self._members.values() if each.write], _CLOSE_WAIT_S)
+
+    async def _publish_to_own_store(self) -> None:
+        try:
+            await self._publish(create=False)
+        except NoNodeError:
+            await self._guard.verify()  # creating the parents must not revive a deleted cluster
+            await self._publish(create=True)
+
+    async def _publish(self, *, create: bool) -> None:
+        published = PublishedLabels(self._committed, self._joined)
+        await self._guard.generations.publish_labels(self._guard.bookie_id, published, create=create)
+
+    def _next_generation(self) -> int:
+        # The time keeps a new disk from repeating the generations that only its predecessor has seen.
+        self._generation = max(self._generation + 1, time.time_ns() // 1_000_000)
+        return self._generation
+
+    async def _advance(self) -> None:
+        members, generation = self._in_service(), self._next_generation()
+        await self._write_all(members, generation)
+        self._committed = generation
+        await self._write_all(members, generation)
+
+    def _in_service(self) -> list[_Member]:
+        excluded = self._stale.union(self._offline_paths())
+        return [member for path, member in self._members.items() if path not in excluded]
+
+    async def _write_all(self, members: Collection[_Member], generation: int) -> None:
+        loop = asyncio.get_running_loop()
+        await self._await_writes()  # those of a cancelled or failed update
+        for member in members:
+            label = DirectoryLabel(member.positions, generation, self._committed)
+            member.write = loop.run_in_executor(None, self._write, member, label)
+        await self._await_writes()
+        for member in self._in_service():
+            if member in members and member.write is not None and (error := member.write.result()):
+                raise type(error)(error.errno, error.strerror, member.path)
+
+    async def _await_writes(self) -> None:
+        """Wait for the writes to the directories that are still in service. Raises OSError."""
+        waited_s = 0.0
+        while pending := {
+            each.path: each.write for each in self._in_service() if each.write and each.writing
+        }:
+            if waited_s >= self._settings.directory_timeout_s:
+                raise TimeoutError(f"{next(iter(pending))} does not respond")
+            await wait_for_disks(pending.values(), _POLL_S)
+            waited_s += _POLL_S
+
+    def _write(self, member: _Member, label: DirectoryLabel) -> OSError | None:
+        """Write one label, and return the error, because the caller may have stopped waiting. Blocks."""
+        gone = OSError(errno.ENOENT, "it was unmounted or replaced", member.path)
+        if self._monitor.is_gone(member.path):
+            return gone
+        try:
+            if member.label is None:
+                create_label(self._fs, Path(member.path, "current"), label)
+            else:
+                replace_label(self._fs, Path(member.path, "current"), member.label, label)
+        except OSError as error:
+            return gone if self._monitor.is_gone(member.path) else error.with_traceback(None)
+        member.label = label
+        return None

@@ -1,0 +1,287 @@
+"""A bookie recognizes misplaced and stale disks, and raises no false alarm about current ones."""
+
+import shutil
+import subprocess
+import sys
+from contextlib import AsyncExitStack, suppress
+from itertools import combinations, count
+
+import pytest
+
+from bkctl.client.bookkeeper import client_over
+from bkctl.client.settings import ClientSettings
+from bkctl.doctor.ledger_storage import check_states
+from bkctl.errors import BookieStartError, RefusedError
+from bkctl.formats.directory_label import LABEL_NAME
+from bkctl.formats.result_code import ResultCode
+from bkctl.server.directories import labels
+from bkctl.storage.directory_label import UnexpectedLabelError
+from tests.support.embedded_bookie import (
+    OWN_DISK,
+    Wire,
+    add,
+    entry,
+    metadata_store,
+    read,
+    remove_labels,
+    settings_for,
+)
+from tests.support.polling import eventually_async
+from tests.unit.server.directories.helpers import ME, UNKNOWN, Site, create_ledger
+
+ACCEPT_EMPTY = {"dataIntegrityChecking": "true", "dataIntegrityStampMissingCookies": "true"}
+VOLUMES = ("journal-0", "journal-1", "disk-0", "disk-1", "index-0", "index-1")
+THREE = ("journal", "disk-0", "index-0")
+SUBSETS = [subset for size in (1, 2, 3) for subset in combinations(THREE, size)]
+
+
+def six_volumes(root):
+    journals, indexes = (f"{root}/{kind}-0,{root}/{kind}-1" for kind in ("journal", "index"))
+    return Site(root, journalDirectories=journals, indexDirectories=indexes)
+
+
+def three_volumes(root):
+    return Site(root, 1, indexDirectories=f"{root}/index-0", journalMaxBackups="0", **OWN_DISK)
+
+
+def swap(root, one, other):
+    (root / one).rename(root / "swapping")
+    (root / other).rename(root / one)
+    (root / "swapping").rename(root / other)
+
+
+def snapshot(root, names):
+    for name in names:
+        shutil.copytree(root / name, root / f"snapshot-{name}")
+
+
+def roll_back(root, names):
+    for name in names:
+        swap(root, name, f"snapshot-{name}")
+
+
+def files_below(root):
+    return {path: path.read_bytes() for path in root.rglob("*") if path.is_file()}
+
+
+async def write(site, *ledger_ids, **settings):
+    """Run the bookie, and add one entry to each of these new, open ledgers."""
+    async with site.bookie(**settings) as server:
+        for ledger_id in ledger_ids:
+            await create_ledger(server, ledger_id)
+            assert (await (await Wire.to(server)).ask(add(ledger_id, 0))).rc == 0
+
+
+async def assert_trusted(site, *ledger_ids):
+    async with site.bookie() as server:
+        wire = await Wire.to(server)
+        for ledger_id in ledger_ids:
+            assert (await wire.ask(read(ledger_id, 0))).entry == entry(ledger_id, 0)
+            assert (await wire.ask(read(ledger_id, 1))).rc == ResultCode.ENOENTRY.rc
+
+
+async def assert_denies_nothing(site, *ledger_ids, **settings):
+    async with site.bookie(**settings) as server:
+        for ledger_id in ledger_ids:
+            assert (await (await Wire.to(server)).ask(read(ledger_id, 1))).rc == UNKNOWN
+
+
+@pytest.mark.fault("F53")
+@pytest.mark.parametrize("labelled", [True, False])
+async def test_any_two_swapped_volumes_are_named_and_left_unchanged(tmp_path, labelled):
+    site = six_volumes(tmp_path)
+    await write(site, 2, 3)
+    if not labelled:
+        remove_labels(tmp_path, site.metadata)
+    before = files_below(tmp_path)
+    for one, other in combinations(VOLUMES, 2):
+        swap(tmp_path, one, other)
+        with pytest.raises(BookieStartError, match=f"{one} should be .*{other} should be .*the mounts"):
+            await write(site, **ACCEPT_EMPTY)
+        (problem,) = check_states(settings_for(tmp_path, **site.settings))[1]
+        assert f"{one} should be" in problem.detail
+        swap(tmp_path, one, other)
+    assert files_below(tmp_path) == before
+    await assert_trusted(site, 2, 3)
+
+
+@pytest.mark.fault("F53")
+async def test_the_disk_of_another_position_does_not_come_online(tmp_path):
+    async with Site(tmp_path, 3).bookie() as server:
+        for number in (1, 2):
+            await server.directories.take_offline(number, "test")
+        await eventually_async(lambda: all(status.released for status in server.directories.statuses))
+        swap(tmp_path, "disk-1", "disk-2")
+        with pytest.raises(RefusedError, match="should be ledger directory 1 but holds ledger directory 2"):
+            await server.directories.bring_online(1, keep_data=True, force=True)
+
+
+@pytest.mark.fault("F54")
+@pytest.mark.parametrize("names", SUBSETS, ids="+".join)
+async def test_the_entries_of_any_volumes_that_have_gone_back_are_restored(tmp_path, names):
+    site = three_volumes(tmp_path)
+    async with AsyncExitStack() as stack:
+        await site.start_others(stack, 1)
+        await write(site)
+        snapshot(tmp_path, names)
+        async with site.bookie():
+            client = client_over(await metadata_store(site.metadata), ClientSettings())
+            async with client:
+                ledger = await client.create_ledger(ensemble_size=2, write_quorum_size=2, ack_quorum_size=2)
+                await ledger.add(b"acknowledged")
+                await ledger.close()
+        await write(site)  # this deletes the journal file that has the entry
+        roll_back(tmp_path, names)
+        async with site.bookie(**{"bkctl.scrubEnabled": "false"}) as server:
+            await eventually_async(lambda: not server.storage.needs_integrity_check())
+            assert (await (await Wire.to(server)).ask(read(ledger.ledger_id, 0))).entry.endswith(b"acknowledged")
+
+
+@pytest.mark.fault("F54")
+@pytest.mark.parametrize("names", SUBSETS, ids="+".join)
+async def test_a_stale_bookie_denies_nothing_and_keeps_what_it_acknowledges_next(tmp_path, names):
+    site = three_volumes(tmp_path)
+    await write(site, 1)
+    snapshot(tmp_path, names)
+    await write(site, 2)
+    await write(site)
+    roll_back(tmp_path, names)
+    async with site.bookie() as server:
+        await create_ledger(server, 3)
+        assert (await (await Wire.to(server)).ask(add(3, 0))).rc == 0
+        server.failed.set_result(OSError("killed"))
+    await assert_denies_nothing(site, 1, 2)
+    await assert_trusted(site, 3)
+
+
+@pytest.mark.fault("F54")
+async def test_one_stale_volume_is_found_without_the_store_and_affects_only_its_ledgers(tmp_path):
+    site = Site(tmp_path)
+    await write(site)
+    snapshot(tmp_path, ["disk-0"])
+    await write(site, 2, 3)
+    roll_back(tmp_path, ["disk-0"])
+    remove_labels(tmp_path / "nowhere", site.metadata)
+    (warning,) = check_states(settings_for(tmp_path, **site.settings))[1]
+    assert "disk-0 has gone back in time" in warning.detail
+    await assert_denies_nothing(site, 2)
+    await assert_trusted(site, 3)
+
+
+@pytest.mark.fault("F54")
+async def test_a_snapshot_from_before_the_first_label_is_stale(tmp_path):
+    site = three_volumes(tmp_path)
+    await write(site)
+    remove_labels(tmp_path, site.metadata)
+    snapshot(tmp_path, THREE)
+    await write(site, 2)
+    roll_back(tmp_path, THREE)
+    await assert_denies_nothing(site, 2)
+
+
+@pytest.mark.fault("F54")
+async def test_adds_to_a_known_ledger_advance_the_published_generation(tmp_path, monkeypatch):
+    monkeypatch.setattr(labels, "INTERVAL_S", 0.01)
+    site = Site(tmp_path, 1)
+    await write(site, 2)
+    async with site.bookie() as server:
+        server.guard.on_raised = lambda: None
+        before = await server.guard.generations.published_labels(ME)
+        assert (await (await Wire.to(server)).ask(add(2, 1))).rc == 0
+
+        async def advanced():
+            return (await server.guard.generations.published_labels(ME)).committed > before.committed
+
+        await eventually_async(advanced)
+
+
+@pytest.mark.fault("F54")
+async def test_a_rollback_under_a_running_bookie_stops_it(tmp_path):
+    site = Site(tmp_path, 1)
+    await write(site, 2)
+    path = site.disks[0] / "current" / LABEL_NAME
+    old = path.read_bytes()
+    async with site.bookie() as server:
+        path.write_bytes(old)
+        server.labels.request_update()
+        assert isinstance(await server.failed, UnexpectedLabelError)
+    await assert_denies_nothing(site, 2)
+
+
+@pytest.mark.fault("F51")
+async def test_the_replaced_disks_of_a_bookie_with_one_directory_need_an_option(tmp_path):
+    site = three_volumes(tmp_path)
+    await write(site)
+    snapshot(tmp_path, THREE)
+    for name in THREE:
+        shutil.rmtree(tmp_path / name / "current")
+    await write(site, 2, **ACCEPT_EMPTY)
+    roll_back(tmp_path, THREE)
+    with pytest.raises(BookieStartError, match="disk-0 holds older data than the disk that replaced it"):
+        await write(site)
+    await assert_denies_nothing(site, 2, **ACCEPT_EMPTY)
+
+
+async def test_a_faithful_copy_is_trusted(tmp_path):
+    site = six_volumes(tmp_path)
+    await write(site, 2, 3)
+    snapshot(tmp_path, VOLUMES)
+    roll_back(tmp_path, VOLUMES)
+    await assert_trusted(site, 2, 3)
+
+
+async def test_a_directory_with_two_paths_has_one_label(tmp_path):
+    site = Site(tmp_path, 1)
+    site.disks[0].mkdir()
+    (tmp_path / "journal").symlink_to(site.disks[0])
+    await write(site, 2)
+    await assert_trusted(site, 2)
+
+
+@pytest.mark.fault("F55")
+@pytest.mark.parametrize("before", ["labelled", "unlabelled", "stale"])
+async def test_a_crash_at_any_step_does_not_change_the_verdict(tmp_path, before):
+    """After `steps` changes, no further one reaches a disk."""
+    for steps in count():
+        site = Site(tmp_path / str(steps), 1)
+        await write(site, 2)
+        if before == "unlabelled":
+            remove_labels(site.root, site.metadata)
+        elif before == "stale":
+            snapshot(site.root, ["journal"])
+            await write(site)
+            roll_back(site.root, ["journal"])
+        site.fs.steps_left = steps
+        with suppress(OSError, BookieStartError):
+            await write(site)
+        finished, site.fs.steps_left = site.fs.steps_left > 0, None
+        await (assert_denies_nothing if before == "stale" else assert_trusted)(site, 2)
+        if finished:
+            break
+    assert steps > 8
+
+
+def rebuild_index(site, name):
+    directories = ["-l", str(site.disks[0]), "-i", str(site.root / "index-0")]
+    journal = ["-j", str(site.root / "journal")] if name == "ledgers" else []
+    command = [sys.executable, "-m", "bkctl", "index", "rebuild", name, *directories, *journal, "--yes"]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+async def test_a_bookie_starts_after_its_index_was_rebuilt_on_a_new_volume(tmp_path):
+    site = three_volumes(tmp_path)
+    await write(site, 2)
+    shutil.rmtree(tmp_path / "index-0/current")
+    for name in ("ledgers", "locations"):
+        result = rebuild_index(site, name)
+        assert result.returncode == 0, result.stderr
+    async with site.bookie() as server:
+        assert (await (await Wire.to(server)).ask(read(2, 0))).entry == entry(2, 0)
+
+
+@pytest.mark.fault("F53")
+async def test_an_offline_repair_rejects_swapped_volumes(tmp_path):
+    site = three_volumes(tmp_path)
+    await write(site, 2)
+    swap(tmp_path, "disk-0", "index-0")
+    assert "should be ledger directory 0 but holds index directory 0" in rebuild_index(site, "ledgers").stderr
