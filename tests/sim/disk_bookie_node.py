@@ -320,6 +320,7 @@ class DiskBookieNode(BookieNode):
             directory,
             self.storage.threads[0],
             open_metadata=lambda: SimEntryLogMetadataIndex(self.disk, current / "metadata-cache"),  # type: ignore[arg-type,return-value]
+            is_cleared=lambda _: True,  # this index is always the directory's own
             limiter=CompactionRateLimiter(0, by_bytes=False, stopped=threading.Event()),
             log_bytes_max=_ENTRY_LOG_BYTES_MAX,
         )

@@ -224,6 +224,7 @@ class StorageNode:
                 open_metadata=lambda current=current: SimEntryLogMetadataIndex(  # type: ignore[misc]
                     self.disk, current / "metadata-cache"
                 ),
+                is_cleared=lambda _: True,  # this index is always the directory's own
                 limiter=CompactionRateLimiter(0, by_bytes=False, stopped=threading.Event()),
                 log_bytes_max=4096,
             )

@@ -41,6 +41,7 @@ class Disk:
             self.directory,
             self.thread,
             open_metadata=lambda: EntryLogMetadataIndex.open(self.current / "metadata-cache"),
+            is_cleared=lambda _: True,  # this index is always the directory's own
             limiter=CompactionRateLimiter(0, by_bytes=False, stopped=self.stopped),
             log_bytes_max=log_bytes,
         )

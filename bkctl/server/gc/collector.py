@@ -2,7 +2,8 @@
 
 Each run deletes the ledgers that the metadata store no longer places on this bookie, and takes a checkpoint.
 Then, for each ledger directory, it recovers interrupted compactions, updates the usage of the entry logs,
-deletes dead logs, and compacts sparse ones.
+deletes dead logs, and compacts sparse ones. Logs with records that the index cannot account for are collected
+only after `clearance` has examined their ledgers.
 
 A failed step is logged and retried in the next run; it never stops the bookie. Slow work runs on the GC
 thread, or in short batches on the storage thread.
@@ -31,6 +32,7 @@ from bkctl.config.bookie import MIB, BookieSettings
 from bkctl.errors import BkctlError, MetadataStoreError
 from bkctl.formats.pause_reasons import DISK_FULL
 from bkctl.server.bookie import Bookie
+from bkctl.server.gc.clearance import ClearedLedgers
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.directory_storage import DirectoryStorage
@@ -200,6 +202,7 @@ class GarbageCollector:
         )
         self._fs = fs
         self._open_metadata = open_metadata
+        self._cleared: dict[Path, ClearedLedgers] = {}
         self._directories = [*map(self._new_collector, range(len(bookie.storage.directories)))]
         self._replaced: list[DirectoryCollector] = []
         self._reserve = _reserve_files(settings, fs, bookie.storage.directories)
@@ -210,12 +213,14 @@ class GarbageCollector:
     def _new_collector(self, number: int) -> DirectoryCollector:
         settings, storage = self._settings, self._bookie.storage
         current = storage.current_directories[number]
+        cleared = self._cleared[current] = ClearedLedgers()
         return DirectoryCollector(
             current,
             self._fs,
             storage.directories[number],
             storage.threads[number],
             open_metadata=partial(self._open_metadata, current),
+            is_cleared=cleared.__contains__,
             limiter=self._limiter,
             log_bytes_max=settings.entry_log_bytes_max,
             reserve_bytes=RESERVE_BYTES
@@ -353,11 +358,13 @@ class GarbageCollector:
                         continue
                     if force and collector.usage is not None:
                         collector.usage.retry_corrupt()
+                        collector.unindexed.kept.clear()
                     work = partial(
                         self._collect_logs, collector, None if kind is None else kind.threshold, force=force
                     )
                     self._compaction = None if kind is None else kind.kind
                     await self._attempt(str(collector.directory), work)
+                    self._cleared[collector.directory].trim()
                 if kind is not None:
                     self._count_compaction(kind, now)
                 if self._error is None:
@@ -433,8 +440,10 @@ class GarbageCollector:
     async def _delete(self, ledger_id: int) -> None:
         if ledger_id not in self._bookie.pending_deletion or self._bookie.storage.ledger(ledger_id) is None:
             return
-        cached = ledger_id in self._bookie.storage.directory_for(ledger_id).active.last_entry
+        directory = self._bookie.storage.directory_for(ledger_id)
+        cached = ledger_id in directory.active.last_entry
         self._bookie.delete_ledger(ledger_id)
+        self._cleared[directory.directory].add(ledger_id)
         self._counters.deleted_ledgers += 1
         if self._counters.deleted_ledgers % _DELETIONS_MAX == 0:
             await self._checkpointer.checkpoint(self._bookie.resume_writers)
@@ -461,20 +470,59 @@ class GarbageCollector:
             return  # a flush has failed; the next checkpoint completes the index
         await self._in_thread(collector.refresh, closed)
         try:
-            self._phase = GcPhase.DELETING_LOGS
-            await self._in_thread(self._delete_dead, collector)
-            if collector.storage.corruption.rewritable_logs and not self._kinds[CompactionType.MINOR].paused:
-                self._phase, due = GcPhase.COMPACTING, self._compaction
-                self._compaction = due or CompactionType.MINOR  # so that a pause stops it
-                await self._in_thread(self._compact, collector.rewrite_repaired())
-                self._compaction = due
-            if threshold is not None:
-                self._phase = GcPhase.COMPACTING
-                await self._in_thread(self._compact, collector.compact(threshold))
+            # Dead logs go first, because the compaction may need their space.
+            await self._with_clearance(
+                collector,
+                partial(self._delete_logs, collector),
+                partial(self._compact_logs, collector, threshold),
+            )
         finally:
             assert collector.usage is not None, "refreshed above"
             if not collector.storage.offline:
                 self._closed_logs[collector.directory] = ClosedLogs.of(list(collector.usage.logs.values()))
+
+    async def _delete_logs(self, collector: DirectoryCollector) -> None:
+        self._phase = GcPhase.DELETING_LOGS
+        await self._in_thread(self._delete_dead, collector)
+
+    async def _compact_logs(
+        self, collector: DirectoryCollector, threshold: CompactionThreshold | None
+    ) -> None:
+        if collector.storage.corruption.rewritable_logs and not self._kinds[CompactionType.MINOR].paused:
+            self._phase, due = GcPhase.COMPACTING, self._compaction
+            self._compaction = due or CompactionType.MINOR  # so that a pause stops it
+            await self._in_thread(self._compact, collector.rewrite_repaired())
+            self._compaction = due
+        if threshold is not None:
+            self._phase = GcPhase.COMPACTING
+            await self._in_thread(self._compact, collector.compact(threshold))
+
+    async def _with_clearance(
+        self, collector: DirectoryCollector, *steps: Callable[[], Coroutine[None, None, None]]
+    ) -> None:
+        """Run the steps in order, and repeat each one if it kept logs for ledgers that can be cleared."""
+        cleared, unindexed = self._cleared[collector.directory], collector.unindexed
+        obstacle, examined = "", np.empty(0, np.int64)
+        for step in steps:
+            await step()
+            while unindexed.kept and not collector.storage.offline:
+                waiting = await self._in_thread(unindexed.ledger_ids)
+                new = await self._in_thread(np.setdiff1d, waiting, examined, assume_unique=True)
+                if not new.size:
+                    break
+                examined = np.append(examined, new)
+                garbage, reason = await self._garbage.clear(new)
+                obstacle = obstacle or reason
+                if garbage.size:
+                    cleared.update(garbage)
+                    await step()
+        if obstacle and collector.usage is not None:
+            log.warning(
+                "%s: %d entry logs are kept because the index does not account for all their entries (%s);"
+                " if this persists, check the mount of the index directory, or run 'bkctl index rebuild'",
+                collector.directory, len(unindexed.kept), obstacle,
+            )  # fmt: skip
+            await self._in_thread(collector.usage.drop_records, unindexed.kept)
 
     async def _in_thread(
         self, call: Callable[_Given, _Result], *given: _Given.args, **named: _Given.kwargs

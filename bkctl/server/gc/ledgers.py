@@ -38,6 +38,7 @@ from bkctl.errors import (
 from bkctl.formats.underreplication import lock_path
 from bkctl.metadata.flat_store import create_missing_parents
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.server.gc.clearance import ClearanceCheck
 from bkctl.server.gc.replica_check import ListingPeers, ReplicaCheck, held_entries
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.ledger_ids import ascending_ids
@@ -118,6 +119,7 @@ class GarbageLedgerFinder:
         self._pending_deletion = pending_deletion
         self._rate = rate
         self._reads = RateLimiter(rate.reads_per_second)
+        self._store_is_trusted = False  # by the last listing
 
     async def deleted(self, local: NDArray[np.int64]) -> AsyncGenerator[list[LedgerId], None]:
         """Yield, in groups, the ledgers of `local` that the metadata store does not have.
@@ -130,6 +132,7 @@ class GarbageLedgerFinder:
             CorruptDataError: The listing is unreliable.
             RefusedError: There is garbage, but the settings do not allow deletions with this store.
         """
+        self._store_is_trusted = False
         await self._guard.verify()
         await create_missing_parents(self._store.tree, self._store.root)
         handed_off = self._guard.history.handed_off  # their record is dropped once their metadata is deleted
@@ -139,7 +142,8 @@ class GarbageLedgerFinder:
             listed += len(ledger_ids)
             plan.add_range(ledger_ids)
         await self._guard.verify()
-        if local.size and not listed and self._guard.instance_id is None:
+        self._store_is_trusted = listed > 0 or self._guard.instance_id is not None
+        if local.size and not self._store_is_trusted:
             raise MetadataLostError(
                 "the metadata store lists no ledger and has no INSTANCEID: it may be the wrong one"
             )
@@ -159,6 +163,20 @@ class GarbageLedgerFinder:
             await self._guard.verify()
             yield group
         await self._guard.forget_handed_off(garbage)
+
+    async def clear(self, ledger_ids: NDArray[np.int64]) -> tuple[NDArray[np.int64], str]:
+        """Return the ledgers whose unindexed records are garbage, and why others are not; see `clearance`."""
+        if not self._store_is_trusted:
+            return ledger_ids[:0], "the metadata store could not be verified"
+        peers, bytes_per_s = self._peers, self._rate.replica_bytes_per_s
+        replicas = None if peers is None else ReplicaCheck(self._storage, peers, bytes_per_s)
+        check = ClearanceCheck(self._guard, self._storage, replicas, self._reads)
+        await self._guard.verify()
+        for group in self._groups(ledger_ids):
+            for ledger_id, exists in zip(group, await asyncio.gather(*map(self._exists, group)), strict=True):
+                await check.examine(ledger_id, exists=exists)
+            await self._guard.verify()
+        return await check.finish(), check.obstacle
 
     async def forget_returned(self, local: NDArray[np.int64]) -> None:
         """Drop the record of handed-off ledgers that have been moved back with all their entries.

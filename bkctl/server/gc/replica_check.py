@@ -30,10 +30,12 @@ from bkctl.formats.entry import Digester
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.integrity.check import Peers
+from bkctl.storage.directory_storage import NotLoadedError
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
 
 _BATCH_ENTRIES = 1_000
+_LOADED_BYTES_MAX = 1 << 20
 
 
 class ListingPeers(Peers, Protocol):
@@ -78,6 +80,41 @@ class ReplicaCheck:
             return str(error)
         return ""
 
+    async def missing_replica(self, ledger_id: LedgerId, metadata: LedgerMetadata, own_id: BookieId) -> str:
+        """Describe a missing replica that an unindexed record on this bookie might replace, or return ""."""
+        try:
+            for first in range(0, metadata.last_entry_id + 1, _BATCH_ENTRIES):
+                batch = np.arange(first, min(first + _BATCH_ENTRIES, metadata.last_entry_id + 1))
+                for _, bookie_id, entry_ids in [*_fragments(metadata, batch)]:
+                    if bookie_id == own_id:
+                        await self._read_locally(ledger_id, metadata, entry_ids.tolist())
+                        batch = np.setdiff1d(batch, entry_ids, assume_unique=True)
+                for index, bookie_id, entry_ids in _fragments(metadata, batch):
+                    await self._read(
+                        ledger_id, metadata, index, bookie_id, entry_ids.tolist(), all_needed=True
+                    )
+        except (BkctlError, OSError) as error:
+            return str(error)
+        return ""
+
+    async def _read_locally(
+        self, ledger_id: LedgerId, metadata: LedgerMetadata, entry_ids: list[EntryId]
+    ) -> None:
+        """Read entries through the index. Raises BkctlError or OSError unless all are flushed and intact."""
+        loop, load = asyncio.get_running_loop(), self._storage.directory_for(ledger_id).load_entries
+        digester, wanted = Digester.of(metadata), [(ledger_id, entry_id) for entry_id in entry_ids]
+        while wanted:
+            loaded = await loop.run_in_executor(self._storage.read_pool, load, wanted, _LOADED_BYTES_MAX)
+            results, wanted = zip(wanted, loaded, strict=True), []
+            for ids, entry in results:
+                if isinstance(entry, NotLoadedError):
+                    wanted.append(ids)
+                elif isinstance(entry, bytes):
+                    digester.open_entry(entry, *ids)
+                else:
+                    raise CorruptDataError(f"entry {ids[1]} belongs here, but the index does not lead to it")
+            await self._limiter.charge(sum(len(entry) for entry in loaded if isinstance(entry, bytes)))
+
     async def _list(self, bookie_id: BookieId, ledger_id: LedgerId) -> Availability | None:
         if bookie_id in self._without_lists or bookie_id in self._failed:
             return None
@@ -98,8 +135,13 @@ class ReplicaCheck:
         index: BookieIndex,
         bookie_id: BookieId,
         entry_ids: list[EntryId],
+        *,
+        all_needed: bool = False,
     ) -> None:
-        """Read the entries from one bookie. Raises BkctlError if it has no valid replica of an intact one."""
+        """Read the entries from one bookie. Raises BkctlError if it has no valid replica of a needed one.
+
+        By default, only the entries that are intact on this bookie are needed.
+        """
         digester, schedule = Digester.of(metadata), RoundRobinSchedule.of(metadata)
         while entry_ids:
             try:
@@ -107,7 +149,11 @@ class ReplicaCheck:
                     ledger_id, digester, schedule, {index: bookie_id}, entry_ids, self._failed
                 )
             except BkctlError:
-                if bookie_id in self._failed or await self._is_intact(ledger_id, entry_ids[0], metadata):
+                if (
+                    all_needed
+                    or bookie_id in self._failed
+                    or await self._is_intact(ledger_id, entry_ids[0], metadata)
+                ):
                     raise
                 entry_ids = entry_ids[1:]
             else:

@@ -20,6 +20,7 @@ Invariants:
 4. A log is deleted unread only if its ledgers map has a checksum and lists no stored ledger.
 5. A corrupt log is rewritten after the scrubber has repaired its entries. Its records cannot be trusted to
    lead to each other, so the index alone decides what is copied, and one corrupt entry keeps the log.
+6. In all these cases, a record that the index cannot account for keeps its log; see `unindexed`.
 
 Several sources are merged into one log, so that small files do not accumulate over the years. All ids in file
 names are hexadecimal. (Upstream's recovery parses one of them as decimal, and then misses its log.)
@@ -38,6 +39,7 @@ from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache, partial
+from itertools import filterfalse
 from pathlib import Path
 from typing import ParamSpec, Protocol, TypeVar
 
@@ -56,10 +58,12 @@ from bkctl.storage.gc.log_usage import (
     has_map_checksum,
     open_log,
     read_log,
+    read_metadata,
     scan_log,
     trusted_ledgers_map,
 )
 from bkctl.storage.gc.source_check import SourceCheck, accounts_for, detect_digest, find_stray_entry
+from bkctl.storage.gc.unindexed import UnindexedRecords
 from bkctl.storage.scrub.index_search import pages_of
 from bkctl.storage.scrub.uncached import UncachedEntryReader
 
@@ -109,7 +113,9 @@ class Compactor:
         storage_thread: Executor,
         usage: EntryLogUsage,
         throttle: CompactionThrottle,
+        unindexed: UnindexedRecords,
     ) -> None:
+        self._unindexed = unindexed
         self._directory = directory
         self._fs = fs
         self._storage = storage
@@ -146,10 +152,21 @@ class Compactor:
             OSError: A write failed. No data is lost, and `recover` cleans up.
             CorruptDataError: The index or the new log cannot be read.
         """
-        return self._replace(source_ids, self._copy_live_entries)
+        sources = [source for source in source_ids if not self._keep_for_unknown_ledgers(source)]
+        return self._replace(sources, self._copy_live_entries) if sources else CompactionResult()
+
+    def _keep_for_unknown_ledgers(self, log_id: int) -> bool:
+        """Check the log's map first, so that nothing is copied from a log that must be kept anyway."""
+        ledger_ids: Collection[int] = ()
+        with suppress(CorruptDataError, OSError):  # the copy reports it
+            ledger_ids = read_metadata(self._fs, self._directory / fmt.file_name(log_id), log_id).ledger_bytes
+        return self._unindexed.keep_for(log_id, filterfalse(self._storage.is_stored, ledger_ids))
 
     def rewrite(self, source: int) -> CompactionResult:
         """Replace a corrupt closed log by a log of its indexed entries. Raises as `compact`."""
+        found = self._unindexed.ledgers_in_corrupt_log(source, partial(self._throttle.spend, 0, 0))
+        if self._unindexed.keep_for(source, set(found)):
+            return CompactionResult()
         return self._replace([source], self._copy_indexed_entries)
 
     def _replace(
@@ -179,13 +196,13 @@ class Compactor:
         return done
 
     def delete_dead(self, log_id: int) -> int:
-        """Delete a log whose ledgers have all been deleted. Return its file size, or 0 if it is corrupt.
+        """Delete a log whose ledgers have all been deleted. Return its file size, or 0 if it is kept.
 
         Raises as `compact`.
         """
         if self._is_dead(log_id):
             return self._delete(log_id)
-        if log_id in self._usage.damaged:
+        if log_id in self._usage.damaged or log_id in self._unindexed.kept:
             return 0
         return self.compact([log_id]).reclaimed_bytes
 
@@ -193,7 +210,7 @@ class Compactor:
         """Return whether the log's map, confirmed by a checksum, a scan or the index, shows no live entry."""
         path, is_stored = self._directory / fmt.file_name(log_id), self._storage.is_stored
         mapped = trusted_ledgers_map(self._fs, path)
-        if mapped is None or any(map(is_stored, mapped)):
+        if mapped is None or any(map(is_stored, mapped)) or self._unindexed.keep_for(log_id, mapped):
             return False
         if has_map_checksum(self._fs, path):
             return True
@@ -203,9 +220,10 @@ class Compactor:
                 check()
                 for entry in entries:
                     scanned_bytes[entry.ledger_id] += fmt.SIZE_BYTES + len(entry.entry)
-        if accounts_for(scanned_bytes, mapped) and not any(map(is_stored, scanned_bytes)):
-            return True
-        return not find_stray_entry(self._storage, log_id, None, (), check)
+        confirmed = accounts_for(scanned_bytes, mapped) and not any(map(is_stored, scanned_bytes))
+        if not confirmed and find_stray_entry(self._storage, log_id, None, (), check):
+            return False
+        return not self._unindexed.keep_for(log_id, scanned_bytes)
 
     def _delete(self, log_id: int) -> int:
         with open_log(self._fs, self._directory / fmt.file_name(log_id)) as (_, size_bytes):
@@ -215,9 +233,10 @@ class Compactor:
         return size_bytes
 
     def _copy_live_entries(self, source: int, copy: "_OutputLog", done: CompactionResult) -> bool:
-        """Copy the live entries of a source. Return False if it is corrupt."""
+        """Copy the live entries of a source. Return False if it must be kept."""
         path = self._directory / fmt.file_name(source)
         entries, check = _slices_of(self._fs, path), SourceCheck(source)
+        unindexed: set[int] = set()
         while True:
             try:
                 entries_slice = next(entries, None)
@@ -228,13 +247,20 @@ class Compactor:
             keys = [entry.entry[: index_format.ENTRY_KEY_BYTES] for entry in entries_slice]
             if not self._storage.corruption.unrepaired.keys().isdisjoint(keys):
                 return self._mark_corrupt(source, "it has entries that must be repaired first", done)
-            alive = check.add(entries_slice, self._storage.locations(keys))
+            locations = self._storage.locations(keys)
+            alive = check.add(entries_slice, locations)
+            if len(alive) < len(keys):
+                unindexed |= self._unindexed.ledgers_among(source, entries_slice, locations)
+            if unindexed:  # the scan continues only to find the other ledgers
+                alive = []
             size_bytes = sum(len(entry.entry) for entry in alive)
             self._throttle.spend(len(alive), size_bytes)
             copy.append(alive)
         mapped = trusted_ledgers_map(self._fs, path)
         corruption = check.damage(self._storage, mapped, lambda: self._throttle.spend(0, 0))
-        return not corruption or self._mark_corrupt(source, corruption, done)
+        if corruption:
+            return self._mark_corrupt(source, corruption, done)
+        return not self._unindexed.keep_for(source, unindexed)
 
     def _copy_indexed_entries(self, source: int, copy: "_OutputLog", done: CompactionResult) -> bool:
         """Copy the entries that the index locates in a source. Return False if one of them is corrupt."""

@@ -21,6 +21,7 @@ from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc.compaction import CompactionResult, Compactor
 from bkctl.storage.gc.log_usage import EntryLogMetadataStore, EntryLogUsage, LogUsage
+from bkctl.storage.gc.unindexed import UnindexedRecords
 from bkctl.storage.scrub.uncached import file_size
 
 log = logging.getLogger(__name__)
@@ -90,6 +91,7 @@ class DirectoryCollector:
         storage_thread: Executor,
         *,
         open_metadata: Callable[[], EntryLogMetadataStore],
+        is_cleared: Callable[[int], bool],
         limiter: CompactionRateLimiter,
         log_bytes_max: int,
         reserve_bytes: int = RESERVE_BYTES,
@@ -97,6 +99,7 @@ class DirectoryCollector:
     ) -> None:
         """`open_metadata` is called on the GC thread, during the first `refresh`.
 
+        `is_cleared` returns whether the unindexed records of a ledger may be discarded; see `unindexed`.
         While the directory is full, a compaction requires more than `usable_bytes_min_when_full` free bytes.
         """
         self.directory = directory
@@ -104,6 +107,7 @@ class DirectoryCollector:
         self.storage_thread = storage_thread
         self.usage: EntryLogUsage | None = None
         self.current_log: int | None = None
+        self.unindexed = UnindexedRecords(storage, fs, is_cleared)
         self._fs = fs
         self._open_metadata = open_metadata
         self._metadata: EntryLogMetadataStore | None = None
@@ -122,8 +126,16 @@ class DirectoryCollector:
             self._metadata = self._open_metadata()
             self.usage = EntryLogUsage(self.directory, self._fs, self._metadata)
             self._compactor = Compactor(
-                self.directory, self._fs, self.storage, self.storage_thread, self.usage, self._limiter
+                self.directory,
+                self._fs,
+                self.storage,
+                self.storage_thread,
+                self.usage,
+                self._limiter,
+                self.unindexed,
             )
+        for log_id in self.unindexed.kept.keys() - closed_ids:
+            del self.unindexed.kept[log_id]
         known = set(self.usage.damaged)
         self._compactor.recover()
         deletions = self.storage.deletions  # read first, so that later deletions trigger the next refresh
@@ -139,7 +151,10 @@ class DirectoryCollector:
         """Delete the logs that have no live ledger, and yield the size of each. Raises as `compact`."""
         assert self.usage is not None
         for log_id in [log_id for log_id, usage in self.usage.logs.items() if not usage.live_bytes]:
-            yield self._compactor.delete_dead(log_id)
+            if not self.unindexed.is_kept(log_id):
+                size_bytes = self._compactor.delete_dead(log_id)
+                if log_id not in self.unindexed.kept:
+                    yield size_bytes
 
     def rewrite_repaired(self) -> Iterator[CompactionResult]:
         """Rewrite the closed corrupt logs whose entries the scrubber has repaired. Raises as `compact`."""
@@ -155,7 +170,8 @@ class DirectoryCollector:
                     done = self._compactor.rewrite(log_id)
                 finally:
                     self.current_log = None
-                rewritable.discard(log_id)  # if it was kept, its next repair adds it again
+                if log_id not in self.unindexed.kept:
+                    rewritable.discard(log_id)  # if it is still corrupt, its next repair adds it again
                 yield done
 
     def compact(self, threshold: CompactionThreshold) -> Iterator[CompactionResult]:
@@ -167,7 +183,11 @@ class DirectoryCollector:
         """
         assert self.usage is not None
         end = time.monotonic() + threshold.time_s_max
-        logs = {i: usage for i, usage in self.usage.logs.items() if i not in self.usage.damaged}
+        logs = {
+            i: usage
+            for i, usage in self.usage.logs.items()
+            if i not in self.usage.damaged and not self.unindexed.is_kept(i)
+        }
         for planned in plan_compactions(logs, threshold, self._log_bytes_max):
             while planned:
                 if threshold.time_s_max > 0 and time.monotonic() > end:

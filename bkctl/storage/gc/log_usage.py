@@ -136,6 +136,12 @@ class EntryLogUsage:
         if self._recorded is not None:
             self._recorded.discard(log_id)
 
+    def drop_records(self, log_ids: Collection[int]) -> None:
+        """Delete records that may omit live ledgers, so that no restart inherits them. Raises OSError."""
+        for log_id in log_ids:
+            self._store.delete(log_id)
+        self._store.sync()
+
     def retry_corrupt(self) -> None:
         """Read corrupt logs again at the next refresh."""
         self.damaged.clear()

@@ -1,0 +1,94 @@
+"""Keeps the entry logs that hold records for which the index cannot account.
+
+A record is *unindexed* if the index leads to no intact replica of its entry. Usually its ledger was deleted,
+but an index that is empty, stale or from another directory gives the same result. Such a record is therefore
+discarded only after its ledger has been *cleared*, which `server.gc.clearance` decides.
+
+Source: none. Upstream trusts the index.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import cache, partial
+
+import numpy as np
+from numpy.typing import NDArray
+
+from bkctl.formats import entry_log as fmt
+from bkctl.formats.entry_log import ScannedEntry
+from bkctl.formats.index import entry_key
+from bkctl.formats.record_scan import HAS_CRC, has_crc
+from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.fs import Fs
+from bkctl.storage.gc.log_usage import trusted_ledgers_map
+from bkctl.storage.gc.source_check import detect_digest
+from bkctl.storage.ledger_ids import ascending_ids
+from bkctl.storage.scrub.log_scan import LogScan
+
+_WINDOW_BYTES = 256 << 10
+
+
+class UnindexedRecords:
+    """Finds the unindexed records of one directory, on the GC thread.
+
+    `kept` maps each log that was kept because of such records to their ledgers. Methods that read raise
+    OSError or CorruptDataError.
+    """
+
+    def __init__(self, storage: DirectoryStorage, fs: Fs, is_cleared: Callable[[int], bool]) -> None:
+        self._storage = storage
+        self._fs = fs
+        self._is_cleared = is_cleared
+        self.kept: dict[int, NDArray[np.int64]] = {}
+
+    def keep_for(self, log_id: int, ledger_ids: Iterable[int]) -> bool:
+        """Keep the log, and return True, unless all of these ledgers are cleared."""
+        uncleared = np.fromiter((i for i in ledger_ids if not self._is_cleared(i)), np.int64)
+        if uncleared.size:
+            self.kept[log_id] = uncleared
+        else:
+            self.kept.pop(log_id, None)
+        return log_id in self.kept
+
+    def is_kept(self, log_id: int) -> bool:
+        """Return whether a log still waits for the ledgers for which it was kept."""
+        return self.keep_for(log_id, map(int, self.kept.get(log_id, ())))
+
+    def ledger_ids(self) -> NDArray[np.int64]:
+        """Return the ledgers for which logs are kept, ascending."""
+        return ascending_ids(np.empty(0, np.int64), *(self.kept[i] for i in [*self.kept] if self.is_kept(i)))
+
+    def ledgers_among(
+        self, log_id: int, records: Sequence[ScannedEntry], locations: Sequence[int | None]
+    ) -> set[int]:
+        """Return the uncleared ledgers with an unindexed record. `locations` are those in the index."""
+        found, superseded = set(), []
+        for record, location in zip(records, locations, strict=True):
+            if location is None:
+                found.add(record.ledger_id)
+            elif location != fmt.pack_location(log_id, record.position):
+                superseded.append(record)
+        if superseded:  # a stale index may point into a log that was compacted or repaired since
+            indexed = self._storage.load_entries([(each.ledger_id, each.entry_id) for each in superseded])
+            for record, entry in zip(superseded, indexed, strict=True):
+                if not isinstance(entry, bytes) or (not has_crc(entry) and has_crc(record.entry)):
+                    found.add(record.ledger_id)
+        return {ledger_id for ledger_id in found if not self._is_cleared(ledger_id)}
+
+    def ledgers_in_corrupt_log(self, log_id: int, check: Callable[[], None]) -> Iterator[int]:
+        """Yield the ledgers with an unindexed record that may be intact. `check` may raise to abort."""
+        storage, mapped = self._storage, None
+        with suppress(OSError):
+            mapped = trusted_ledgers_map(self._fs, storage.directory / fmt.file_name(log_id))
+        yield from (ledger_id for ledger_id in mapped or () if not storage.is_stored(ledger_id))
+        scan, digest_of = LogScan(storage, self._fs, log_id), cache(partial(detect_digest, storage))
+        while (window := scan.read(_WINDOW_BYTES)) is not None:
+            check()
+            rows = window.rows[["ledger_id", "entry_id", "offset", "size", "flags"]].tolist()
+            records = [
+                ScannedEntry(ledger_id, entry_id, window.position + at, bytes(window.data[at : at + size]))
+                for ledger_id, entry_id, at, size, flags in rows
+                if flags & HAS_CRC or ((mapped is None or ledger_id in mapped) and not digest_of(ledger_id))
+            ]
+            keys = [entry_key(record.ledger_id, record.entry_id) for record in records]
+            yield from self.ledgers_among(log_id, records, storage.locations(keys))

@@ -1,0 +1,132 @@
+"""An index that does not know a ledger or an entry is no reason to discard it.
+
+The tests change the index through the running bookie, so that no check at startup can notice it.
+"""
+
+from dataclasses import replace
+
+import pytest
+
+from bkctl.formats.entry_log import file_name, pack_location
+from bkctl.formats.index import entry_key
+from bkctl.storage.entry_log import log_ids
+from bkctl.storage.fs import OsFs
+from tests.unit.server.gc_world import ME, body, described, world
+
+
+def directory_of(w):
+    return w.server.storage.directories[0]
+
+
+def on_disk(w, ledger_id, entry_id=2):
+    return any(
+        body(ledger_id, entry_id) in log.read_bytes() for log in directory_of(w).directory.glob("*.log")
+    )
+
+
+async def drop_from_index(w, ledger_id):
+    """Remove a ledger without a record, as both a wrong index and Apache BookKeeper's deletion do."""
+    await w.restart()
+    directory_of(w).delete_ledger(ledger_id)
+    await w.restart()
+
+
+async def collect(w):
+    assert await w.server.collector.run_now(major=True)
+    assert w.server.collector.status().error is None
+
+
+async def beside_garbage(w, metadata):
+    """Return a ledger of three entries in a closed log that is otherwise garbage."""
+    ledger_id, garbage = await w.written(described([ME])), await w.written(described([ME]), 30)
+    await w.rewrite(ledger_id, metadata)
+    await w.store.ledgers.delete(garbage)
+    await w.restart()
+    return ledger_id, garbage
+
+
+@pytest.mark.parametrize("last", [None, 2])
+@pytest.mark.parametrize("with_live_ledger", [False, True])
+async def test_a_ledger_that_the_index_lacks_is_kept_until_it_is_deleted(
+    tmp_path, caplog, last, with_live_ledger
+):
+    async with world(tmp_path) as w:
+        if with_live_ledger:
+            await w.written(described([ME]))
+        ledger_id, _ = await beside_garbage(w, described([ME], last=last))
+        await drop_from_index(w, ledger_id)
+        await collect(w)
+        assert on_disk(w, ledger_id)
+        assert w.server.collector.status().counters.deleted_logs == 0
+        assert f"(ledger {ledger_id}: " in caplog.text
+        await w.store.ledgers.delete(ledger_id)
+        await collect(w)
+        assert not on_disk(w, ledger_id)
+        assert w.server.guard.history.deleted(ledger_id)
+
+
+@pytest.mark.parametrize("rewrite", [False, True])
+@pytest.mark.parametrize("dangling", [False, True])
+async def test_an_entry_that_a_stale_index_misses_is_kept_until_it_is_stored_again(
+    tmp_path, dangling, rewrite
+):
+    async with world(tmp_path) as w:
+        ledger_id, garbage = await beside_garbage(w, described([ME], last=2))
+        directory = directory_of(w)
+        (log_id,) = log_ids(directory.directory, OsFs())
+        if dangling:
+            directory._locations.put([entry_key(ledger_id, 2)], [pack_location(99, 1028)])
+        else:
+            directory._locations.delete_ledgers([ledger_id])
+        if rewrite:
+            directory.corruption.rewritable_logs.add(log_id)
+        await collect(w)
+        assert (directory.directory / file_name(log_id)).exists()
+        await w.add(ledger_id, range(3))
+        await w.server.checkpointer.checkpoint()
+        await collect(w)
+        assert not on_disk(w, garbage)
+        assert await w.read(ledger_id, 2) == "EOK"
+
+
+async def test_an_earlier_deletion_does_not_cover_a_ledger_that_reuses_the_id(tmp_path):
+    async with world(tmp_path) as w:
+        ledger_id = await w.written(described([ME]))
+        await w.store.ledgers.delete(ledger_id)
+        await collect(w)
+        await w.written(described([ME]), ledger_id=ledger_id)
+        await drop_from_index(w, ledger_id)
+        await collect(w)
+        assert on_disk(w, ledger_id)
+
+
+async def test_an_unrecorded_hand_off_is_collected_once_the_other_replicas_are_verified(tmp_path):
+    async with world(tmp_path) as w:
+        ledger_id, _ = await beside_garbage(w, described(["other"], last=2))
+        await drop_from_index(w, ledger_id)
+        w.others.corrupt.add(("other", 1))
+        await collect(w)
+        assert on_disk(w, ledger_id)
+        w.others.corrupt.clear()
+        await collect(w)
+        assert not on_disk(w, ledger_id)
+
+
+async def test_unindexed_entries_after_the_end_of_a_ledger_are_collected(tmp_path):
+    async with world(tmp_path) as w:
+        ledger_id, _ = await beside_garbage(w, described([ME], last=1))
+        await drop_from_index(w, ledger_id)
+        await w.add(ledger_id, range(2))
+        await collect(w)
+        assert not on_disk(w, ledger_id, 2)
+        assert await w.read(ledger_id, 1) == "EOK"
+
+
+async def test_a_ledger_that_both_the_index_and_a_restored_store_lack_is_kept(tmp_path):
+    async with world(tmp_path) as w:
+        ledger_id, _ = await beside_garbage(w, described([ME]))
+        await drop_from_index(w, ledger_id)
+        await w.store.ledgers.delete(ledger_id)
+        w.server.guard._record = replace(w.server.guard._record, restore_ids=(1,))
+        await collect(w)
+        assert on_disk(w, ledger_id)
