@@ -67,23 +67,15 @@ ENTRY_LOG_METADATA_NAME = "metadata-cache"  # a directory below `current` of the
 class LocationsIndex:
     """Maps 16-byte entry keys to the locations of entries."""
 
-    def __init__(self, path: Path, database: Rdict, reopen: Callable[[], Rdict] | None = None) -> None:
-        """`reopen` is given if `database` is read-only, and opens it for writing."""
+    def __init__(self, path: Path, database: Rdict) -> None:
         self._path = path
         self._database = database
-        self._reopen = reopen
         self._deleted = 0  # ledgers deleted since the last explicit memtable flush
 
     @classmethod
     def open(cls, path: Path, block_cache: Cache) -> "LocationsIndex":
         """Open the index. Raises BookieStartError if it is locked, corrupt or unreadable."""
-        return cls(path, *open_with_read_only_fallback(path, locations_options(block_cache)))
-
-    def _writable(self) -> Rdict:
-        """Return the database, reopened for writing if necessary. Only the writing thread may call this."""
-        if self._reopen is not None:
-            self._database, self._reopen = self._reopen(), None  # the old handle closes after its last read
-        return self._database
+        return cls(path, open_with_read_only_fallback(path, locations_options(block_cache)))
 
     def get(self, keys: Sequence[bytes]) -> list[int | None]:
         """Return the location of each key, or None if it has none. Raises OSError, CorruptDataError."""
@@ -112,7 +104,7 @@ class LocationsIndex:
             batch = WriteBatch(raw_mode=True)
             deque(map(batch.put, keys[first:end], values[first:end].tolist()), maxlen=0)
             with translate_errors(self._path):
-                self._writable().write(batch)
+                self._database.write(batch)
 
     def delete_ledgers(self, ledger_ids: Collection[int]) -> None:
         """Delete every entry of these ledgers. Durable only after `sync`. Raises OSError."""
@@ -122,17 +114,17 @@ class LocationsIndex:
             for ledger_id in part:
                 batch.delete_range(*fmt.entry_key_range(ledger_id))
             with translate_errors(self._path):
-                self._writable().write(batch)
+                self._database.write(batch)
         self._deleted += len(ledger_ids)
         if self._deleted >= _DELETED_MAX:
             with translate_errors(self._path):
-                self._writable().flush(False)  # does not wait
+                self._database.flush(False)  # does not wait
             self._deleted = 0
 
     def sync(self) -> None:
         """Make all changes durable. Raises OSError, after which none may be treated as durable."""
         with translate_errors(self._path):
-            sync_database(self._path, self._writable())
+            sync_database(self._path, self._database)
 
     def last_entry_id(self, ledger_id: int) -> int:
         """Return the ledger's highest entry id, or -1 if it has none. Raises OSError, CorruptDataError."""
@@ -254,23 +246,15 @@ class LocationsIndex:
 class LedgersIndex:
     """Stores each ledger's master key, fence, explicit LAC and limbo flag. A bookie loads it at startup."""
 
-    def __init__(self, path: Path, database: Rdict, reopen: Callable[[], Rdict] | None = None) -> None:
-        """`reopen` is given if `database` is read-only, and opens it for writing."""
+    def __init__(self, path: Path, database: Rdict) -> None:
         self._path = path
         self._database = database
-        self._reopen = reopen
         self._rebuilt: set[int] = set()  # ledgers with a 16-byte key; see formats.index
 
     @classmethod
     def open(cls, path: Path) -> "LedgersIndex":
         """Open the index. Raises BookieStartError if it is locked, corrupt or unreadable."""
-        return cls(path, *open_with_read_only_fallback(path, ledgers_options()))
-
-    def _writable(self) -> Rdict:
-        """Return the database, reopened for writing if necessary. Only the writing thread may call this."""
-        if self._reopen is not None:
-            self._database, self._reopen = self._reopen(), None
-        return self._database
+        return cls(path, open_with_read_only_fallback(path, ledgers_options()))
 
     def load(self) -> dict[int, fmt.LedgerData]:
         """Return the state of every ledger, omitting reserved negative ids.
@@ -331,19 +315,19 @@ class LedgersIndex:
                 else:
                     batch.delete(fmt.ledger_key(ledger_id))
             with translate_errors(self._path):
-                self._writable().write(batch)
+                self._database.write(batch)
             self._rebuilt.difference_update(renewed)
         for part in _parts(old_tombstones):
             batch = WriteBatch(raw_mode=True)
             for ledger_id in part:
                 batch.delete(fmt.tombstone_key(ledger_id))
             with translate_errors(self._path):
-                self._writable().write(batch)
+                self._database.write(batch)
 
     def sync(self) -> None:
         """Make all changes durable. Raises OSError, after which none may be treated as durable."""
         with translate_errors(self._path):
-            sync_database(self._path, self._writable())
+            sync_database(self._path, self._database)
 
     def flags(self) -> int:
         """Return the storage flags, or 0 if they were never set. Raises OSError, CorruptDataError."""
@@ -354,7 +338,7 @@ class LedgersIndex:
     def set_flags(self, flags: int) -> None:
         """Store the storage flags durably. Raises OSError."""
         with translate_errors(self._path):
-            self._writable().put(fmt.STORAGE_FLAGS_KEY, fmt.pack_storage_flags(flags))
+            self._database.put(fmt.STORAGE_FLAGS_KEY, fmt.pack_storage_flags(flags))
         self.sync()
 
     def close(self) -> None:

@@ -11,6 +11,7 @@ Only this package uses rocksdict. It relies on the following behaviour of versio
 - Opening writes a few KiB, plus new files for the records in the write-ahead log. If the disk is too full for
   that, the database is opened read-only, and each write first tries to reopen it for writing. If the disk
   fills up later, an open database rejects writes until a few seconds after space is freed.
+- After an exceeded quota, it rejects writes until it is reopened (facebook/rocksdb issue 10134).
 
 Source: upstream KeyValueStorageRocksDB.
 """
@@ -20,13 +21,14 @@ import logging
 import os
 import re
 import tempfile
+import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import partialmethod
 from itertools import islice
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 from rocksdict import (
     AccessType,
@@ -49,6 +51,7 @@ _FORMAT_VERSION = 5  # the newest table format that RocksDB 6.6 and upstream 4.1
 BATCH_OPERATIONS = 4096  # one write holds the GIL for 0.5 ms
 _MIB = 1 << 20
 _NOT_LINKED = ("LOCK", "LOG", "rocksdict-config.json")  # every open writes these, even through a link
+_LOCKED_HERE = "lock hold by current process"  # RocksDB's message while an earlier handle is open
 _OPEN_ATTEMPTS = 3  # a running bookie may replace files during an attempt
 _OPEN_PAUSE_S = 0.1
 _NO_SPACE_MESSAGES = {
@@ -68,7 +71,7 @@ def new_block_cache(size_bytes: int) -> Cache:
 def open_database(path: Path, options: Options) -> Rdict:
     """Open a database. Raises BookieStartError if it is locked, corrupt or unreadable."""
     try:
-        return Rdict(str(path), options, {"default": options})
+        return _resuming(path, options, Rdict(str(path), options, {"default": options}))
     except Exception as exc:  # rocksdict raises no narrower class
         raise BookieStartError(f"cannot open the index {path}: {exc}") from exc
 
@@ -89,16 +92,84 @@ def sync_database(path: Path, database: Rdict) -> None:
     record_synced(path, sequence)
 
 
-def open_with_read_only_fallback(path: Path, options: Options) -> tuple[Rdict, Callable[[], Rdict] | None]:
-    """Open a database. If the disk is full, open it read-only and also return a function to reopen it."""
-    reopen: Callable[[], Rdict] | None
+class _ResumingDatabase:
+    """A proxy for an `Rdict` that reopens it before a write, if a lack of space has left it unwritable.
+
+    Reads continue on a read-only handle meanwhile. A replaced handle closes after its last read, so no
+    variable may refer to a writable one: the traceback of a stored error would keep the database locked.
+    """
+
+    def __init__(self, path: Path, options: Options, handle: Rdict, read_only_errno: int) -> None:
+        self._path = path
+        self._options = options
+        self._lock = threading.Lock()
+        self._errno = read_only_errno  # why the handle cannot be written, or 0
+        self._read_only = bool(read_only_errno)
+        self._sequence = handle.latest_sequence_number()  # of the last successful write
+        self._use(handle)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._handle, name)
+
+    def _use(self, handle: Rdict) -> None:
+        # A compaction relies on its unsynced writes even if a flush has failed since.
+        if handle.latest_sequence_number() < self._sequence:
+            handle.close()
+            raise CorruptDataError(f"index {self._path}: changes were lost while its disk was full")
+        self._handle = handle
+        self.key_may_exist = handle.key_may_exist  # `__getattr__` is too slow for each read
+
+    def _change(self, method: str, *arguments: object) -> None:
+        with self._lock:
+            if self._errno:
+                self._reopen()
+            try:
+                getattr(self._handle, method)(*arguments)
+            except Exception as exc:  # rocksdict raises no narrower class
+                if _errno_of(exc) == errno.EDQUOT:
+                    self._errno = errno.EDQUOT
+                raise
+            self._sequence = self._handle.latest_sequence_number()
+
+    write = partialmethod(_change, "write")
+    put = partialmethod(_change, "put")
+    delete = partialmethod(_change, "delete")
+    flush = partialmethod(_change, "flush")
+    flush_wal = partialmethod(_change, "flush_wal")
+
+    def _reopen(self) -> None:
+        if not self._read_only:
+            self._use(_open_read_only(self._path, self._options))
+            self._read_only = True
+        try:
+            self._use(Rdict(str(self._path), self._options, {"default": self._options}))
+        except Exception as exc:
+            if _LOCKED_HERE not in str(exc):
+                raise
+            # Any other errno would count as a failure of the disk.
+            message = f"index {self._path}: {os.strerror(self._errno)}; it resumes after the reads in flight"
+            raise OSError(self._errno, message) from exc
+        self._errno, self._read_only = 0, False
+
+
+def _resuming(path: Path, options: Options, handle: Rdict, read_only_errno: int = 0) -> Rdict:
+    """Wrap a handle so that writes resume when space is freed. The caller must not keep `handle`."""
+    return cast(Rdict, _ResumingDatabase(path, options, handle, read_only_errno))
+
+
+def _open_read_only(path: Path, options: Options) -> Rdict:
+    return Rdict(str(path), options, {"default": options}, AccessType.read_only(False))
+
+
+def open_with_read_only_fallback(path: Path, options: Options) -> Rdict:
+    """Open a database. If the disk is full, it is read-only until a write finds enough space."""
     try:
         database = open_database(path, options)
     except BookieStartError as error:
         if _errno_of(error) not in NO_SPACE:
             raise
         try:
-            database = Rdict(str(path), options, {"default": options}, AccessType.read_only(False))
+            database = _resuming(path, options, _open_read_only(path, options), _errno_of(error))
         except Exception:
             raise BookieStartError(
                 f"{error}; free a few MiB on the file system of {path}, then start again"
@@ -106,15 +177,12 @@ def open_with_read_only_fallback(path: Path, options: Options) -> tuple[Rdict, C
         log.warning(
             "not enough space to open the index %s for writing; it is read-only until space is freed", path
         )
-        reopen = partial(Rdict, str(path), options, {"default": options})
-    else:
-        reopen = None
     try:
         check_synced(path, database.latest_sequence_number())
     except BookieStartError:
         database.close()
         raise
-    return database, reopen
+    return database
 
 
 @contextmanager
@@ -140,7 +208,7 @@ def _open_links(path: Path, links: Path, options: Options) -> Rdict:
     for file in path.iterdir():
         if not file.name.startswith(_NOT_LINKED):
             (links / file.name).symlink_to(file.resolve())
-    return Rdict(str(links), options, {"default": options}, AccessType.read_only(False))
+    return _open_read_only(links, options)
 
 
 @contextmanager
