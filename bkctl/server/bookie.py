@@ -255,6 +255,7 @@ class Bookie:
         if not directory.has_capacity(record_bytes):
             self._wait_for_capacity(peer, descriptor, record_bytes)
             return position
+        cache.enlarge_for(record_bytes)
         start = cache.used
         try:
             stop, cache.used, count, responses, raised = take_add_run(
@@ -341,7 +342,7 @@ class Bookie:
         queued_bytes = self._journal_of(ledger_id).queued_bytes
         record_bytes = _SIZE_BYTES + len(entry)
         if queued_bytes > self._queued_bytes_max or not descriptor.directory.has_capacity(record_bytes):
-            self._check_fits(descriptor, record_bytes)
+            _check_record_size(record_bytes)
             self._request_checkpoint()
             return False
         cache = descriptor.directory.active
@@ -406,12 +407,8 @@ class Bookie:
 
     # -- backpressure ----------------------------------------------------------------------------
 
-    def _check_fits(self, descriptor: LedgerDescriptor, record_bytes: int) -> None:
-        if record_bytes > descriptor.directory.active.capacity:
-            raise IncorrectParameterError(f"a record of {record_bytes} bytes does not fit the write cache")
-
     def _wait_for_capacity(self, peer: Peer, descriptor: LedgerDescriptor, record_bytes: int) -> None:
-        self._check_fits(descriptor, record_bytes)
+        _check_record_size(record_bytes)
         self._paused.add(peer)
         peer.pause(_NO_CAPACITY)
         # Otherwise the running flush will raise the limit.
@@ -570,6 +567,13 @@ class Bookie:
 
 def _nothing() -> None:
     """A no-op token, whose completion wakes the event loop."""
+
+
+def _check_record_size(record_bytes: int) -> None:
+    if record_bytes > journal_format.RECORD_BYTES_MAX:  # a replay would reject it as corrupt
+        raise IncorrectParameterError(
+            f"a record of {record_bytes} bytes exceeds the limit of {journal_format.RECORD_BYTES_MAX}"
+        )
 
 
 def _check_ledger_id(ledger_id: int) -> None:

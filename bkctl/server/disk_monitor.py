@@ -30,6 +30,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bkctl.config.bookie import MIB, BookieSettings
+from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
 from bkctl.storage.fs import Fs, read_file
 
@@ -234,6 +235,8 @@ class DiskMonitor:
         ledgers = settings.entry_log_room_bytes
         if ledgers < 0:
             share = settings.write_cache_mib * MIB // len(settings.ledger_directories)
+            if settings.frame_bytes_max > share // 2:  # each half may grow by one entry
+                share += 2 * min(settings.frame_bytes_max, RECORD_BYTES_MAX)
             ledgers = share + _INDEX_RESERVE_BYTES
         journal = settings.journal_preallocate_mib * MIB + settings.queued_add_bytes_max
         of = {

@@ -34,6 +34,7 @@ from numpy.typing import NDArray
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as entry_log_format
 from bkctl.formats import index as fmt
+from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.record_scan import has_crc
 from bkctl.storage.corruption_reports import CorruptionReports
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
@@ -366,7 +367,11 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
     def has_capacity(self, record_bytes: int) -> bool:
         """Return whether a record of this size may be added now (event loop)."""
         cache, share = self.active, self.fill_limit
-        return (share == 1.0 or cache.fill_ratio <= share) and cache.has_capacity(record_bytes)
+        return (
+            record_bytes <= RECORD_BYTES_MAX
+            and (share == 1.0 or cache.fill_ratio <= share)
+            and cache.has_capacity(record_bytes)
+        )
 
     @property
     def can_resume_adds(self) -> bool:

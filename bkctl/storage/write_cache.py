@@ -5,6 +5,9 @@ as in the journal and the entry log. The bookie copies a run of records to `view
 indexes each record by the first 16 bytes of its entry (see `formats.index`). If an entry is added again,
 readers get the new record, and the old one occupies its space until the flush.
 
+A record that is larger than the whole arena enlarges it until the next flush. The cache is then full, so it
+holds at most one such record.
+
 All changes happen on the event loop. A flush reads an arena that no longer changes.
 
 Source: upstream WriteCache.
@@ -43,15 +46,20 @@ class WriteCache:
             end) are contiguous at that offset of that journal file.
     """
 
-    __slots__ = ("capacity", "entries_max", "index", "last_entry", "placements", "used", "view")
+    __slots__ = (
+        "_normal_capacity",
+        "capacity",
+        "entries_max",
+        "index",
+        "last_entry",
+        "placements",
+        "used",
+        "view",
+    )
 
     def __init__(self, capacity: int) -> None:
-        arena = mmap.mmap(-1, capacity, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-        # Faulting in memory costs 2.3 ms per MiB with 4 KiB pages, and a tenth of that with huge pages.
-        with suppress(AttributeError, OSError):  # macOS, or Linux built without huge pages
-            arena.madvise(mmap.MADV_HUGEPAGE)
-        self.view = memoryview(arena)
-        self.capacity = capacity
+        self.view = _new_arena(capacity)
+        self.capacity = self._normal_capacity = capacity
         self.entries_max = min(capacity // _BYTES_PER_ENTRY_MIN, _ENTRIES_MAX)
         self.used = 0
         self.index: dict[bytes, int] = {}
@@ -59,8 +67,20 @@ class WriteCache:
         self.placements = array("q")
 
     def has_capacity(self, size_bytes: int) -> bool:
-        """Return whether records of `size_bytes` in total fit into the cache."""
-        return self.used + size_bytes <= self.capacity and len(self.index) < self.entries_max
+        """Return whether a record of this size can be added, after `enlarge_for`."""
+        fits = self.used + size_bytes <= self.capacity or size_bytes > self.capacity == self._normal_capacity
+        return fits and len(self.index) < self.entries_max
+
+    def enlarge_for(self, size_bytes: int) -> None:
+        """Enlarge the arena if it is smaller than a record that `has_capacity` has admitted."""
+        if size_bytes > self.capacity:
+            self._resize(self.used + size_bytes)
+
+    def _resize(self, capacity: int) -> None:
+        """Copy the records to a new arena. Slices of the old one stay valid."""
+        view = _new_arena(capacity)
+        view[: self.used] = self.view[: self.used]
+        self.view, self.capacity = view, capacity
 
     @property
     def fill_ratio(self) -> float:
@@ -78,6 +98,7 @@ class WriteCache:
         end = position + _SIZE_BYTES + len(entry)
         if not self.has_capacity(end - position):
             return False
+        self.enlarge_for(end - position)
         _SIZE.pack_into(self.view, position, len(entry))
         self.view[position + _SIZE_BYTES : end] = entry
         self.used = end
@@ -136,12 +157,13 @@ class WriteCache:
         self.index = {}
         self.last_entry = {}
         self.placements = array("q")
+        if self.capacity != self._normal_capacity:
+            self._resize(self._normal_capacity)
 
     def grow(self) -> None:
-        """Double the capacity. No slice of the arena may be in use."""
-        larger = WriteCache(2 * self.capacity)
-        larger.view[: self.used] = self.view[: self.used]
-        self.view, self.capacity = larger.view, larger.capacity
+        """Double the capacity permanently."""
+        self._resize(2 * self.capacity)
+        self._normal_capacity = self.capacity
         self.entries_max *= 2
 
     def sorted_records(self) -> tuple[list[bytes], NDArray[np.int64], NDArray[np.int64]]:
@@ -151,6 +173,14 @@ class WriteCache:
         """
         keys, positions, sizes = order_records(self.index, self.view)
         return keys, np.frombuffer(positions, np.int64), np.frombuffer(sizes, np.int64)
+
+
+def _new_arena(size_bytes: int) -> memoryview:
+    arena = mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+    # Faulting in memory costs 2.3 ms per MiB with 4 KiB pages, and a tenth of that with huge pages.
+    with suppress(AttributeError, OSError):  # macOS, or Linux built without huge pages
+        arena.madvise(mmap.MADV_HUGEPAGE)
+    return memoryview(arena)
 
 
 @loop

@@ -696,8 +696,9 @@ def test_replay_flushes_when_the_cache_is_full(storage: LedgerStorage, directory
     storage.flush_all()
     assert list(directory.load_entry_ids(1)) == list(range(count))
     huge = JournalRecord(RecordKind.ENTRY, 1, 0, entry_of(1, 0, bytes(200 * KIB)), 0)
-    with pytest.raises(BadInputError, match="dbStorage_writeCacheMaxSizeMb"):
-        storage.replay([huge])
+    storage.replay([huge] * 3)
+    storage.flush_all()
+    assert directory.load_entries([(1, 0)]) == [huge.body]
 
 
 def test_the_read_cache_holds_a_bounded_number_of_small_entries() -> None:
