@@ -17,6 +17,7 @@ from bkctl.errors import CorruptDataError
 
 LAST_ID_NAME = "lastId"
 BOOKIE_STATUS_NAME = "BOOKIE_STATUS"
+LOST_AND_FOUND = "lost+found"  # at the root of an ext4 volume; only root can read it
 SMALL_FILE_BYTES_MAX = 4096  # more than any of them ever holds
 
 _MARK = struct.Struct(">qq")

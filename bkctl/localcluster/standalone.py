@@ -15,6 +15,7 @@ from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, MetadataStoreError
+from bkctl.formats.small_files import LOST_AND_FOUND
 from bkctl.runtime.files import write_private
 
 _SYNTAX = re.compile(r"[,?#%\\\x00-\x1f]|\$\{")  # these have a meaning in a configuration file or in a URI
@@ -88,5 +89,8 @@ def used_directories(settings: BookieSettings) -> list[str]:
 
 def _is_used(directory: str) -> bool:
     errors: list[OSError] = []
-    has_files = any(files for _, _, files in os.walk(directory, onerror=errors.append))
-    return has_files or any(not isinstance(error, FileNotFoundError) for error in errors)
+    for _, children, files in os.walk(directory, onerror=errors.append):
+        if files:
+            return True
+        children[:] = [name for name in children if name != LOST_AND_FOUND]
+    return any(not isinstance(error, FileNotFoundError) for error in errors)

@@ -103,6 +103,8 @@ def _files_below(directory: Path) -> Iterator[Path]:
     except FileNotFoundError:
         return
     for entry in entries:
+        if entry.name == small_files.LOST_AND_FOUND:
+            continue
         if entry.is_dir(follow_symlinks=False):
             yield from _files_below(Path(entry.path))
         else:

@@ -200,10 +200,11 @@ def init(
 
 def check_new(loaded: "BookieSettings") -> Row:
     """Raise ConflictError if the bookie is not new."""
+    from bkctl.offline.erase import has_content
     from bkctl.operations.bookies.control import resolve_own_bookie_id
 
     identity = resolve_own_bookie_id(loaded)
-    used = [directory for directory in _directories(loaded) if _has_content(directory)]
+    used = [directory for directory in _directories(loaded) if has_content(Path(directory))]
     if used:
         raise ConflictError(f"directories hold data: {', '.join(used)}; empty them or choose others")
     run(_check_unknown(loaded.metadata_uri, identity))
@@ -255,6 +256,7 @@ def erase_bookie(
 
     `confirm_format` receives the plan and the bookie id, and raises RefusedError unless the user agrees.
     """
+    from bkctl.offline.erase import check_erasable, erase
     from bkctl.offline.repair.preconditions import locked
     from bkctl.operations.bookies.control import resolve_own_bookie_id
 
@@ -263,12 +265,13 @@ def erase_bookie(
     if global_options().read_only:
         raise RefusedError("--read-only: nothing was changed")
     run(check_stopped(loaded.metadata_uri, identity, loaded.zk_timeout_ms))
+    paths = [*map(Path, directories)]
+    check_erasable(paths)
     currents = [current for directory in directories if (current := Path(directory, "current")).is_dir()]
     with locked(currents, databases=currents):
         where = ", ".join(directories) or "no directory"
         confirm_format(f"deletes all entries of bookie {identity} in {where}", identity)
-        for directory in directories:
-            _empty(Path(directory))
+        erase(paths)
     if delete_cookie:
         run(forget_cookie(loaded.metadata_uri, identity))
     else:
@@ -341,25 +344,6 @@ def show(bookie_id: Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie
 
 def _directories(settings: "BookieSettings") -> list[str]:
     return [*settings.journal_directories, *settings.ledger_directories, *settings.index_directories]
-
-
-def _has_content(directory: str) -> bool:
-    """Return whether the directory contains any file. An empty `current` directory does not count."""
-    path = Path(directory)
-    return path.exists() and any(
-        any(child.iterdir()) if child.name == "current" and child.is_dir() else True
-        for child in path.iterdir()
-    )
-
-
-def _empty(directory: Path) -> None:
-    import shutil
-
-    for child in directory.iterdir():
-        if child.is_dir() and not child.is_symlink():
-            shutil.rmtree(child)
-        else:
-            child.unlink()
 
 
 def _take_pid_file(path: Path) -> None:
