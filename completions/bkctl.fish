@@ -869,7 +869,7 @@ complete -c bkctl -n '__bkctl_at gc run' -s c -l conf -r -F -d 'Configuration fi
 complete -c bkctl -n '__bkctl_at gc run' -l all -d 'All registered bookies.'
 complete -c bkctl -n '__bkctl_at gc run' -l minor -d 'Apply to minor compactions.'
 complete -c bkctl -n '__bkctl_at gc run' -l major -d 'Apply to major compactions.'
-complete -c bkctl -n '__bkctl_at gc run' -l force -d 'Compact now, even if no compaction is due. Paused kinds stay paused.'
+complete -c bkctl -n '__bkctl_at gc run' -l force -d 'Compact now, even if no compaction is due. \'gc pause\' still applies.'
 complete -c bkctl -n '__bkctl_at gc run' -l wait -d 'Wait until the garbage collection has finished.'
 complete -c bkctl -n '__bkctl_at gc run' -l dry-run -d 'Describe the change without making it.'
 complete -c bkctl -n '__bkctl_at gc run' -l no-headers -d 'Omit the header of a table or of CSV.'

@@ -142,7 +142,7 @@ def _paused_compaction(problem: Problem, snapshot: Snapshot) -> str | None:
     bookie = snapshot.bookie(problem.subject)
     reasons = () if bookie is None or bookie.statistics.value is None else bookie.statistics.value.gc.paused
     by_disk = reasons and all(reason.endswith(DISK_FULL) for reason in reasons)
-    return f"bkctl gc run {problem.subject}" if by_disk else None
+    return f"bkctl gc run {problem.subject} --major" if by_disk else None
 
 
 def _partial_scan(problem: Problem, _snapshot: Snapshot) -> str | None:

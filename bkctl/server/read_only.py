@@ -62,9 +62,12 @@ class ReadOnlyPolicy:
         return [report for report in self.reports if report.state is not DirectoryState.OFFLINE]
 
     @property
-    def usage(self) -> float:
-        """The usage of the fullest ledger or index directory, from 0 to 1."""
-        return max((r.usage for r in self._measured if r.role is not DirectoryRole.JOURNAL), default=0.0)
+    def usage(self) -> list[float]:
+        """The usage of each ledger directory or of its index directory, whichever is fuller, from 0 to 1."""
+        by_path = {report.path: report.usage for report in self._measured}
+        ledgers = self._settings.ledger_directories
+        pairs = zip(ledgers, self._settings.index_directories or ledgers, strict=True)
+        return [max(by_path.get(path, 0.0) for path in pair) for pair in pairs]
 
     @property
     def next_check_s(self) -> float:

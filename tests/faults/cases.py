@@ -95,7 +95,7 @@ SECTIONS = {
             "Acknowledged entries remain, and the files stay readable.",
         ),
         "F25": (
-            "A disk fills up and is freed later",
+            "A disk or a quota fills up and is freed later",
             "The bookie becomes read-only, serves all entries, and becomes writable again automatically.",
         ),
         "F26": ("Syncs take seconds", "Writers wait, within bounds. No add is rejected."),
@@ -143,6 +143,10 @@ SECTIONS = {
         "F15": (
             "An index file is missing, truncated or empty",
             "The bookie does not start, or no data is missing. `bkctl index rebuild` recreates the index.",
+        ),
+        "F58": (
+            "A garbage collection runs with an index that lacks ledgers or entries",
+            "Their entry logs are kept, and the bookie logs a warning.",
         ),
         "F16": (
             "The log mark is missing, zeroed or ahead of the journal, or its journal file is missing",

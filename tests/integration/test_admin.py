@@ -41,6 +41,7 @@ GC_STATUS = {
     "reclaimed_bytes": 0,
     "damaged_logs": {},
     "retained_ledgers": 0,
+    "skipped": None,
     "error": None,
 }
 
@@ -86,7 +87,9 @@ def test_a_collection_is_watched_begun_paused_and_resumed(tmp_path: Path) -> Non
         (paused,) = items(uri, "gc", "pause", "bookie-1", "--major")
         assert (paused["paused"], paused["major_paused_by"]) == (["major"], ["asked to"])
         assert [row["paused"] for row in items(uri, "gc", "status")] == [["major"], []]
-        (ran,) = items(uri, "gc", "run", "bookie-1", "--major", "--wait")
+        skipped = bkctl("gc", "run", "bookie-1", "--major", "--wait", "-u", uri)
+        assert (skipped.returncode, b"major compactions are paused" in skipped.stderr) == (9, True)
+        (ran,) = items(uri, "gc", "status", "bookie-1")
         assert (ran["runs"], ran["major_compactions"]) == (2, 1)  # the run counts, but did not compact
         (resumed,) = items(uri, "gc", "resume", "bookie-1")
         assert resumed["paused"] == []

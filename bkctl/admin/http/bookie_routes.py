@@ -25,7 +25,7 @@ class BookieRoutes:
     def __init__(self, server: BookieServer, commands: CommandRunner) -> None:
         self._server = server
         self._commands = commands
-        self._forced: asyncio.Task[bool] | None = None
+        self._forced: asyncio.Task[None] | None = None
         self.handlers: dict[str, Handler] = {
             "/api/v1/bookie/is_ready": self._is_ready,
             "/api/v1/bookie/sanity": self._sanity,
@@ -115,7 +115,7 @@ class BookieRoutes:
         force = not flags
         minor, major = flags.get("forceMinor", True), flags.get("forceMajor", True)
         if not self._forcing():
-            work = collector.run_now(minor=minor and not force, major=major and not force, force=force)
+            work = collector.run_next(minor=minor and not force, major=major and not force, force=force)
             self._forced = asyncio.get_running_loop().create_task(work)
         return json_response(f"Triggered GC on BookieServer: {self._server.bookie_id}")
 

@@ -226,6 +226,7 @@ def gc_message(status: GcStatus) -> pb.GcStatus:
         major_paused_by=status.paused.get(CompactionType.MAJOR, ()),
         damaged_logs=dict(corrupt[:_CORRUPT_LOGS_MAX]),
         error=status.error or "",
+        skipped=status.skipped or "",
         runs_total=counters.runs,
         minor_compactions_total=counters.minor_compactions,
         major_compactions_total=counters.major_compactions,

@@ -414,7 +414,7 @@ class ResumeGcRequest(_message.Message):
     def __init__(self, minor: _Optional[bool] = ..., major: _Optional[bool] = ...) -> None: ...
 
 class GcStatus(_message.Message):
-    __slots__ = ("phase", "compaction", "current_log", "last_run_ago_s", "last_minor_ago_s", "last_major_ago_s", "minor_paused_by", "major_paused_by", "damaged_logs", "error", "runs_total", "minor_compactions_total", "major_compactions_total", "deleted_ledgers_total", "deleted_logs_total", "compacted_logs_total", "copied_entries_total", "copied_bytes_total", "reclaimed_bytes_total", "closed_logs", "closed_log_bytes", "live_bytes", "retained_ledgers", "usage_histogram")
+    __slots__ = ("phase", "compaction", "current_log", "last_run_ago_s", "last_minor_ago_s", "last_major_ago_s", "minor_paused_by", "major_paused_by", "damaged_logs", "error", "runs_total", "minor_compactions_total", "major_compactions_total", "deleted_ledgers_total", "deleted_logs_total", "compacted_logs_total", "copied_entries_total", "copied_bytes_total", "reclaimed_bytes_total", "closed_logs", "closed_log_bytes", "live_bytes", "retained_ledgers", "usage_histogram", "skipped")
     class DamagedLogsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -446,6 +446,7 @@ class GcStatus(_message.Message):
     LIVE_BYTES_FIELD_NUMBER: _ClassVar[int]
     RETAINED_LEDGERS_FIELD_NUMBER: _ClassVar[int]
     USAGE_HISTOGRAM_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_FIELD_NUMBER: _ClassVar[int]
     phase: str
     compaction: str
     current_log: str
@@ -470,7 +471,8 @@ class GcStatus(_message.Message):
     live_bytes: int
     retained_ledgers: int
     usage_histogram: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, phase: _Optional[str] = ..., compaction: _Optional[str] = ..., current_log: _Optional[str] = ..., last_run_ago_s: _Optional[float] = ..., last_minor_ago_s: _Optional[float] = ..., last_major_ago_s: _Optional[float] = ..., minor_paused_by: _Optional[_Iterable[str]] = ..., major_paused_by: _Optional[_Iterable[str]] = ..., damaged_logs: _Optional[_Mapping[str, str]] = ..., error: _Optional[str] = ..., runs_total: _Optional[int] = ..., minor_compactions_total: _Optional[int] = ..., major_compactions_total: _Optional[int] = ..., deleted_ledgers_total: _Optional[int] = ..., deleted_logs_total: _Optional[int] = ..., compacted_logs_total: _Optional[int] = ..., copied_entries_total: _Optional[int] = ..., copied_bytes_total: _Optional[int] = ..., reclaimed_bytes_total: _Optional[int] = ..., closed_logs: _Optional[int] = ..., closed_log_bytes: _Optional[int] = ..., live_bytes: _Optional[int] = ..., retained_ledgers: _Optional[int] = ..., usage_histogram: _Optional[_Iterable[int]] = ...) -> None: ...
+    skipped: str
+    def __init__(self, phase: _Optional[str] = ..., compaction: _Optional[str] = ..., current_log: _Optional[str] = ..., last_run_ago_s: _Optional[float] = ..., last_minor_ago_s: _Optional[float] = ..., last_major_ago_s: _Optional[float] = ..., minor_paused_by: _Optional[_Iterable[str]] = ..., major_paused_by: _Optional[_Iterable[str]] = ..., damaged_logs: _Optional[_Mapping[str, str]] = ..., error: _Optional[str] = ..., runs_total: _Optional[int] = ..., minor_compactions_total: _Optional[int] = ..., major_compactions_total: _Optional[int] = ..., deleted_ledgers_total: _Optional[int] = ..., deleted_logs_total: _Optional[int] = ..., compacted_logs_total: _Optional[int] = ..., copied_entries_total: _Optional[int] = ..., copied_bytes_total: _Optional[int] = ..., reclaimed_bytes_total: _Optional[int] = ..., closed_logs: _Optional[int] = ..., closed_log_bytes: _Optional[int] = ..., live_bytes: _Optional[int] = ..., retained_ledgers: _Optional[int] = ..., usage_histogram: _Optional[_Iterable[int]] = ..., skipped: _Optional[str] = ...) -> None: ...
 
 class GetScrubStatusRequest(_message.Message):
     __slots__ = ()

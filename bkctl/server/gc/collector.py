@@ -119,10 +119,11 @@ class GcStatus:
     """A snapshot of the garbage collector's state. Times are seconds ago, or None for never.
 
     Attributes:
-        paused: The reasons for which each kind of compaction is paused.
+        paused: The reasons for which each kind of compaction is paused in at least one directory.
         damaged: The corrupt entry logs, which are left untouched, with the reason for each.
         logs: One summary per ledger directory, in the configured order.
         error: The error of the last run, or None.
+        skipped: Why the last requested compaction was skipped in whole or in part, or None.
     """
 
     phase: GcPhase
@@ -137,6 +138,7 @@ class GcStatus:
     logs: list[ClosedLogs]
     error: str | None
     retained_ledgers: int = 0  # see server.store_guard
+    skipped: str | None = None
 
 
 @dataclass(slots=True)
@@ -146,13 +148,18 @@ class _CompactionSchedule:
     kind: CompactionType
     threshold: CompactionThreshold
     interval_s: float
-    last: float
+    last: list[float]  # for each directory
     ran: float | None = None
     paused: set[str] = field(default_factory=set)
+    full: set[int] = field(default_factory=set)  # the directories in which it runs only on request
 
     @property
     def periodic(self) -> bool:
         return self.interval_s > 0 and self.threshold.ratio > 0
+
+    @property
+    def pause_reasons(self) -> list[str]:
+        return sorted(self.paused | {DISK_FULL} if self.full else self.paused)
 
 
 class GarbageCollector:
@@ -187,6 +194,9 @@ class GarbageCollector:
         self._compaction: CompactionType | None = None
         self._counters = GcCounters()
         self._error: str | None = None
+        self._requested: Sequence[CompactionType] = ()  # for the current run
+        self._skipped: str | None = None
+        self._number = 0  # of the directory that is being collected
         self._retry_soon = asyncio.Event()  # set by a failure in the last run
         self._retry_s = _RETRY_S
         now = self._now()
@@ -259,18 +269,15 @@ class GarbageCollector:
                     await self._retry_soon.wait()
                     await asyncio.sleep(self._retry_s)
             self._retry_s = min(self._retry_s * 2, wait_s)
-            await self._run_once(force=False, minor=False, major=False)
+            await self.run_next()
             if not self._retry_soon.is_set():
                 self._retry_s = _RETRY_S
 
     async def run_now(self, *, minor: bool = False, major: bool = False, force: bool = False) -> bool:
-        """Run a collection now. Return False without starting one if another is in progress.
-
-        With `force`, it also runs a compaction that is not paused, preferring major to minor.
-        """
+        """Run a collection as `run_next` does, or return False if another is in progress."""
         if self._lock.locked():
             return False
-        await self._run_once(force=force, minor=minor, major=major)
+        await self.run_next(force=force, minor=minor, major=major)
         return True
 
     def pause(self, *, minor: bool = True, major: bool = True, reason: str = "asked to") -> None:
@@ -285,20 +292,22 @@ class GarbageCollector:
         for kind in self._chosen(minor, major):
             self._kinds[kind].paused.discard(reason)
 
-    def update_disk_usage(self, usage: float) -> None:
-        """React to the usage of the fullest disk (0 to 1). By default a full disk pauses compactions.
+    def update_disk_usage(self, usage: Sequence[float]) -> None:
+        """React to the usage of each directory (0 to 1). A full one pauses its own periodic compactions.
 
         Compactions need free space. With isForceGCAllowWhenNoSpace, a collection is forced instead.
         """
         settings = self._settings
-        full, almost_full = usage > settings.disk_usage_max, usage > settings.disk_usage_warn
         if not settings.gc_forced_when_full:
-            for kind, now_full in ((CompactionType.MINOR, full), (CompactionType.MAJOR, almost_full)):
-                change = self.pause if now_full else self.resume
-                change(
-                    minor=kind is CompactionType.MINOR, major=kind is CompactionType.MAJOR, reason=DISK_FULL
-                )
-        elif almost_full and self._now() - self._forced_at >= _FORCED_PAUSE_S:
+            limits = {
+                CompactionType.MINOR: settings.disk_usage_max,
+                CompactionType.MAJOR: settings.disk_usage_warn,
+            }
+            for kind, limit in limits.items():
+                self._kinds[kind].full = {number for number, used in enumerate(usage) if used > limit}
+            if self._compaction is not None and self._is_paused(self._compaction):
+                self._stop.set()
+        elif max(usage) > settings.disk_usage_warn and self._now() - self._forced_at >= _FORCED_PAUSE_S:
             self._forced_at = self._now()
             self._forced_run = asyncio.get_running_loop().create_task(self.run_now(force=True))
 
@@ -317,7 +326,7 @@ class GarbageCollector:
             last_run_s=None if self._last_run is None else now - self._last_run,
             last_minor_s=None if minor.ran is None else now - minor.ran,
             last_major_s=None if major.ran is None else now - major.ran,
-            paused={kind: sorted(state.paused) for kind, state in self._kinds.items() if state.paused},
+            paused={kind: state.pause_reasons for kind, state in self._kinds.items() if state.pause_reasons},
             damaged={
                 collector.directory / f"{log_id:x}.log": reason
                 for collector in self._directories
@@ -326,6 +335,7 @@ class GarbageCollector:
             },
             logs=list(self._closed_logs.values()),
             error=self._error,
+            skipped=self._skipped,
             retained_ledgers=sum(len(each.retained) for each in self._bookie.storage.directories),
         )
 
@@ -342,8 +352,18 @@ class GarbageCollector:
 
     # -- one run -----------------------------------------------------------------------------------
 
-    async def _run_once(self, *, force: bool, minor: bool, major: bool) -> None:
+    async def run_next(self, *, minor: bool = False, major: bool = False, force: bool = False) -> None:
+        """Run a collection after the one in progress, if any.
+
+        `force` requests both kinds of compaction, of which major is preferred. A requested compaction also
+        runs on a full disk, as far as its output fits, but not after `pause`.
+        """
         async with self._lock:
+            self._requested = self._chosen(minor or force, major or force)
+            if self._requested:
+                self._skipped = None
+                if all(obstacles := [*map(self._obstacle, self._requested)]):
+                    self._note_skipped(obstacles[-1])
             self._error = None
             self._retry_soon.clear()
             try:
@@ -351,22 +371,7 @@ class GarbageCollector:
                 deleted_before, self._may_use_reserve = self._counters.deleted_ledgers, True
                 await self._attempt("ledgers", self._delete_ledgers)
                 self._may_use_reserve = force or self._counters.deleted_ledgers > deleted_before
-                now = self._now()
-                kind = self._due(now, force=force, minor=minor, major=major)
-                for collector in self._directories:
-                    if collector.storage.offline:
-                        continue
-                    if force and collector.usage is not None:
-                        collector.usage.retry_corrupt()
-                        collector.unindexed.kept.clear()
-                    work = partial(
-                        self._collect_logs, collector, None if kind is None else kind.threshold, force=force
-                    )
-                    self._compaction = None if kind is None else kind.kind
-                    await self._attempt(str(collector.directory), work)
-                    self._cleared[collector.directory].trim()
-                if kind is not None:
-                    self._count_compaction(kind, now)
+                await self._collect_directories(force=force)
                 if self._error is None:
                     await self._in_thread(self._replenish_reserve)
             finally:
@@ -376,16 +381,53 @@ class GarbageCollector:
             self._counters.runs += 1
             self._last_run = self._now()
 
-    async def _attempt(self, what: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
+    async def _collect_directories(self, *, force: bool) -> None:
+        now, ran = self._now(), set[CompactionType]()
+        for number, collector in enumerate(self._directories):
+            if collector.storage.offline:
+                continue
+            if not (self._closing or self._replaced):
+                self._stop.clear()  # another directory's pause does not concern this one
+            if force and collector.usage is not None:
+                collector.usage.retry_corrupt()
+                collector.unindexed.kept.clear()
+            self._number = number
+            kind = self._due(now)
+            self._compaction = None if kind is None else kind.kind
+            if self._requested and kind is None:
+                self._note_skipped(self._obstacle(self._requested[0]))
+            work = partial(
+                self._collect_logs, collector, None if kind is None else kind.threshold, force=force
+            )
+            if failure := await self._attempt(str(collector.directory), work):
+                self._note_skipped(failure)
+            elif collector.too_large:
+                self._note_skipped(
+                    f"{collector.directory} has too little free space to compact {len(collector.too_large)}"
+                    " entry logs; delete ledgers, remove foreign files, or grow the disk"
+                )
+            self._cleared[collector.directory].trim()
+            if kind is not None:
+                # A major compaction does a minor one's work, too.
+                kind.ran = kind.last[number] = self._kinds[CompactionType.MINOR].last[number] = now
+                ran.add(kind.kind)
+        self._counters.major_compactions += CompactionType.MAJOR in ran
+        self._counters.minor_compactions += CompactionType.MINOR in ran
+
+    async def _attempt(self, what: str, work: Callable[[], Coroutine[None, None, None]]) -> str | None:
+        """Do `work`, and return why it did not finish, or None."""
         try:
             await self._with_reserve(work)
         except CompactionStoppedError:
             log.info("the garbage collection of %s was stopped; the next run continues it", what)
+            return f"the garbage collection of {what} was stopped"
         except (BkctlError, OSError) as error:
             self._error = f"{what}: {error}"
             if isinstance(error, MetadataStoreError) or _is_disk_full(error):
                 self._retry_soon.set()
             log.error("garbage collection of %s failed, the next run retries: %s", what, error)
+            return self._error
+        return None
 
     async def _with_reserve(self, work: Callable[[], Coroutine[None, None, None]]) -> None:
         """Do `work`. If the disk is too full for it, release the reserve files and do it again."""
@@ -467,7 +509,8 @@ class GarbageCollector:
             collector.storage_thread, partial(collector.storage.closed_log_ids, end_newest=end_newest)
         )
         if closed is None:
-            return  # a flush has failed; the next checkpoint completes the index
+            self._note_skipped(f"{collector.directory} cannot be flushed; see 'bkctl bookie why-readonly'")
+            return  # the next checkpoint completes the index
         await self._in_thread(collector.refresh, closed)
         try:
             # Dead logs go first, because the compaction may need their space.
@@ -488,7 +531,7 @@ class GarbageCollector:
     async def _compact_logs(
         self, collector: DirectoryCollector, threshold: CompactionThreshold | None
     ) -> None:
-        if collector.storage.corruption.rewritable_logs and not self._kinds[CompactionType.MINOR].paused:
+        if collector.storage.corruption.rewritable_logs and not self._is_paused(CompactionType.MINOR):
             self._phase, due = GcPhase.COMPACTING, self._compaction
             self._compaction = due or CompactionType.MINOR  # so that a pause stops it
             await self._in_thread(self._compact, collector.rewrite_repaired())
@@ -511,17 +554,20 @@ class GarbageCollector:
                 if not new.size:
                     break
                 examined = np.append(examined, new)
+                self._may_use_reserve = True  # deletions may have to be recorded
                 garbage, reason = await self._garbage.clear(new)
                 obstacle = obstacle or reason
                 if garbage.size:
                     cleared.update(garbage)
                     await step()
         if obstacle and collector.usage is not None:
-            log.warning(
-                "%s: %d entry logs are kept because the index does not account for all their entries (%s);"
-                " if this persists, check the mount of the index directory, or run 'bkctl index rebuild'",
-                collector.directory, len(unindexed.kept), obstacle,
-            )  # fmt: skip
+            message = (
+                f"{collector.directory}: {len(unindexed.kept)} entry logs are kept because the index does not"
+                f" account for all their entries ({obstacle}); if this persists, check the mount of the index"
+                " directory, or run 'bkctl index rebuild'"
+            )
+            log.warning("%s", message)
+            self._note_skipped(message)
             await self._in_thread(collector.usage.drop_records, unindexed.kept)
 
     async def _in_thread(
@@ -548,25 +594,39 @@ class GarbageCollector:
 
     # -- compactions -------------------------------------------------------------------------------
 
-    def _due(self, now: float, *, force: bool, minor: bool, major: bool) -> _CompactionSchedule | None:
-        """Return the compaction that is due, preferring major to minor."""
-        requested = {CompactionType.MAJOR: force or major, CompactionType.MINOR: force or minor}
-        for name, wanted in requested.items():
+    def _due(self, now: float) -> _CompactionSchedule | None:
+        """Return the compaction that is due in the current directory, preferring major to minor."""
+        for name in (CompactionType.MAJOR, CompactionType.MINOR):
             kind = self._kinds[name]
-            allowed = kind.periodic or (
-                wanted and self._settings.compaction_forced_allowed and 0 < kind.threshold.ratio < 1
-            )
-            if allowed and not kind.paused and (wanted or now - kind.last >= kind.interval_s):
+            if name in self._requested:
+                if not self._obstacle(name):
+                    return kind
+            elif (
+                kind.periodic
+                and not self._is_paused(name)
+                and now - kind.last[self._number] >= kind.interval_s
+            ):
                 return kind
         return None
 
-    def _count_compaction(self, kind: _CompactionSchedule, now: float) -> None:
-        kind.last = kind.ran = now
-        if kind.kind is CompactionType.MAJOR:
-            self._kinds[CompactionType.MINOR].last = now  # a major compaction does a minor one's work, too
-            self._counters.major_compactions += 1
-        else:
-            self._counters.minor_compactions += 1
+    def _is_paused(self, name: CompactionType) -> bool:
+        """Return whether this kind of compaction is paused in the current directory."""
+        kind = self._kinds[name]
+        return bool(kind.paused) or (self._number in kind.full and name not in self._requested)
+
+    def _obstacle(self, name: CompactionType) -> str:
+        """Return why a request for this kind of compaction cannot be met, or ""."""
+        kind = self._kinds[name]
+        if kind.paused:
+            return f"{name} compactions are paused; run 'bkctl gc resume'"
+        if kind.periodic or (self._settings.compaction_forced_allowed and 0 < kind.threshold.ratio < 1):
+            return ""
+        return f"{name} compactions are disabled; check {name}CompactionThreshold and forceAllowCompaction"
+
+    def _note_skipped(self, reason: str) -> None:
+        if self._requested and self._skipped is None:
+            self._skipped = reason
+            log.warning("a requested compaction is skipped: %s", reason)
 
     @staticmethod
     def _chosen(minor: bool, major: bool) -> Sequence[CompactionType]:
@@ -601,7 +661,7 @@ def _kinds(settings: BookieSettings, now: float) -> dict[CompactionType, _Compac
                 settings.minor_compaction_ratio, settings.minor_compaction_ms_max / 1000, small
             ),
             settings.minor_compaction_interval_s,
-            now,
+            [now] * len(settings.ledger_directories),
         ),
         CompactionType.MAJOR: _CompactionSchedule(
             CompactionType.MAJOR,
@@ -609,6 +669,6 @@ def _kinds(settings: BookieSettings, now: float) -> dict[CompactionType, _Compac
                 settings.major_compaction_ratio, settings.major_compaction_ms_max / 1000, small
             ),
             settings.major_compaction_interval_s,
-            now,
+            [now] * len(settings.ledger_directories),
         ),
     }

@@ -81,7 +81,11 @@ class CompactionThreshold:
 
 
 class DirectoryCollector:
-    """Collects the garbage of one ledger directory. `current_log` is the log being compacted, if any."""
+    """Collects the garbage of one ledger directory.
+
+    `current_log` is the log being compacted, if any. `too_large` collects the logs that were not compacted
+    for lack of space, until the next `refresh`.
+    """
 
     def __init__(
         self,
@@ -107,6 +111,7 @@ class DirectoryCollector:
         self.storage_thread = storage_thread
         self.usage: EntryLogUsage | None = None
         self.current_log: int | None = None
+        self.too_large: set[int] = set()
         self.unindexed = UnindexedRecords(storage, fs, is_cleared)
         self._fs = fs
         self._open_metadata = open_metadata
@@ -136,6 +141,7 @@ class DirectoryCollector:
             )
         for log_id in self.unindexed.kept.keys() - closed_ids:
             del self.unindexed.kept[log_id]
+        self.too_large.clear()
         known = set(self.usage.damaged)
         self._compactor.recover()
         deletions = self.storage.deletions  # read first, so that later deletions trigger the next refresh
@@ -193,9 +199,9 @@ class DirectoryCollector:
                 if threshold.time_s_max > 0 and time.monotonic() > end:
                     return
                 sources = self._fitting(planned, logs)
+                planned = planned[len(sources) or 1 :]
                 if not sources:
-                    return
-                planned = planned[len(sources) :]
+                    continue  # a smaller log may still fit
                 self.current_log = sources[0]
                 try:
                     yield self._compactor.compact(sources)
@@ -209,7 +215,7 @@ class DirectoryCollector:
         if self.storage.accepts_adds or usable > self._usable_bytes_min_when_full:
             for live_bytes in accumulate(logs[source].live_bytes for source in planned):
                 count += live_bytes + min(self._reserve_bytes, max(live_bytes, _RESERVE_BYTES_MIN)) <= usable
-        if not count:
+        if not count and not self.too_large:
             live_bytes = logs[planned[0]].live_bytes
             log.warning(
                 "%s: too little free space to compact: %d bytes to copy, %d free",
@@ -217,6 +223,9 @@ class DirectoryCollector:
                 live_bytes,
                 usable,
             )
+        if not count:
+            self.too_large.add(planned[0])
+        self.too_large.difference_update(planned[:count])
         return planned[:count]
 
     def close(self) -> None:

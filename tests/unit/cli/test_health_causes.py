@@ -187,13 +187,17 @@ def test_incomplete_data_names_the_ledger_that_fails(bkctl: Bkctl, cluster: Fake
 
 
 @pytest.mark.parametrize(
-    ("paused", "verb"), [(("major: disk full",), "run"), (("minor: asked to", "major: disk full"), "resume")]
+    ("paused", "verb"),
+    [
+        (("major: disk full",), f"run {ONE} --major"),
+        (("minor: asked to", "major: disk full"), f"resume {ONE}"),
+    ],
 )
 def test_gc_resume_is_advised_only_for_an_operators_pause(
     bkctl: Bkctl, cluster: FakeMonitoredCluster, paused: tuple[str, ...], verb: str
 ) -> None:
     report(cluster, gc=GcStatistics(paused=paused))
-    assert by_code(bkctl, 11)["GC_PAUSED"]["next"] == f"bkctl gc {verb} {ONE}"
+    assert by_code(bkctl, 11)["GC_PAUSED"]["next"] == f"bkctl gc {verb}"
 
 
 def test_why_readonly_is_advised_only_for_read_only_bookies(

@@ -95,6 +95,8 @@ def explain(
     With LOG, the command lists the ledgers in that log, largest first. The log is kept because of its live
     ledgers, which are those in the bookie's index. If such a ledger has been deleted from the metadata store,
     the next garbage collection deletes it here. `owner` comes from the ledger's metadata.
+
+    The prediction assumes a complete index. The bookie also keeps the logs of ledgers that the index lost.
     """
     from bkctl.cli.known_ledgers import known_ledgers
 

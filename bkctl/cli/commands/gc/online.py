@@ -10,6 +10,7 @@ from bkctl.cli.bookie_options import ConfFile
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run as run_coroutine
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, emit
 from bkctl.runtime.text import format_bytes
@@ -24,6 +25,7 @@ Minor = Annotated[bool, typer.Option("--minor", help="Apply to minor compactions
 Major = Annotated[bool, typer.Option("--major", help="Apply to major compactions.")]
 
 _POLL_S = 0.3
+_BUSY = "another garbage collection is running; use --wait to compact after it"
 _PAUSED_IN_JAVA = "suspended"
 
 _COLUMNS = [
@@ -52,6 +54,7 @@ _COLUMNS = [
     Column("major_paused_by", wide=True),
     Column("damaged_logs", wide=True),
     Column("retained_ledgers", wide=True),
+    Column("skipped", wide=True),
 ]
 _RUN_COLUMNS = [Column("bookie_id"), Column("started"), *(c for c in _COLUMNS if c.key != "bookie_id")]
 
@@ -80,7 +83,7 @@ def run(
     major: Major = False,
     force: Annotated[
         bool,
-        typer.Option("--force", help="Compact now, even if no compaction is due. Paused kinds stay paused."),
+        typer.Option("--force", help="Compact now, even if no compaction is due. 'gc pause' still applies."),
     ] = False,
     wait: Annotated[
         bool, typer.Option("--wait", help="Wait until the garbage collection has finished.")
@@ -92,29 +95,43 @@ def run(
     `bkctl gc run --all --major --wait`
 
     The bookie deletes ledgers that are no longer in the metadata store and entry logs without live entries,
-    and compacts if a compaction is due. --minor, --major and --force compact immediately. If a garbage
-    collection is already running, no second one starts.
+    and compacts if a compaction is due. --minor, --major and --force compact immediately, even on a full
+    disk, as far as the copied entries fit. If a garbage collection is already running, no second one starts,
+    but with --wait a requested compaction follows it.
+
+    The exit code is 9 if a requested compaction is skipped in whole or in part. Only --wait can report a lack
+    of space.
     """
+    compacts = minor or major or force
 
     async def ask(admin: "AdminClient") -> dict[str, Any]:
-        before = (await admin.gc_status()).runs_total
-        started = await admin.trigger_gc(minor=minor, major=major, force=force)
-        state = await _wait_for_run(admin, before) if wait else await admin.gc_status()
-        return {"started": started} | _gc_row(state)
+        while True:
+            before = (await admin.gc_status()).runs_total
+            started = await admin.trigger_gc(minor=minor, major=major, force=force)
+            state = await _wait_for_run(admin, before) if wait else await admin.gc_status()
+            if started or not (wait and compacts):
+                break
+        skipped = (state.skipped or None) if started else _BUSY
+        return {"started": started} | _gc_row(state) | {"skipped": skipped if compacts else None}
 
     async def ask_java(java: "HttpAdminClient") -> dict[str, Any]:
         await java.trigger_gc(minor=minor or force, major=major or force)
         return {"started": True} | await _java_status(java)
 
     uri = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False)
-    change = f"starts garbage collection{' with compaction' * (minor or major or force)} on"
+    change = f"starts garbage collection{' with compaction' * compacts} on"
     answers = run_coroutine(
         query_bookies(uri, bookies, conf, ask, ask_java, everyone=all_bookies, change=change)
     )
     emit("GcRunList", answers.rows, _RUN_COLUMNS)
     if not wait:
         note("to follow it: bkctl gc status")
+    skipped = [row for row in answers.rows if row.get("skipped")]
+    for row in skipped:
+        note(f"{row['bookie_id']} skipped a compaction: {row['skipped']}")
     answers.finish()
+    if skipped:
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def pause(
@@ -146,7 +163,7 @@ def resume(
 
     `bkctl gc resume b1:3181`
 
-    A full disk may still prevent compactions.
+    A directory on a full disk is still compacted only on request; see `gc run`.
     """
     _change(bookies, conf, all_bookies, minor, major, paused=False)
 
@@ -219,6 +236,7 @@ def _gc_row(state: "pb.GcStatus") -> dict[str, Any]:
         "reclaimed_bytes": state.reclaimed_bytes_total,
         "damaged_logs": dict(state.damaged_logs),
         "retained_ledgers": state.retained_ledgers,
+        "skipped": state.skipped or None,
         "error": state.error or None,
     }
 

@@ -45,6 +45,7 @@ async def beside_garbage(w, metadata):
     return ledger_id, garbage
 
 
+@pytest.mark.fault("F58")
 @pytest.mark.parametrize("last", [None, 2])
 @pytest.mark.parametrize("with_live_ledger", [False, True])
 async def test_a_ledger_that_the_index_lacks_is_kept_until_it_is_deleted(
@@ -65,6 +66,7 @@ async def test_a_ledger_that_the_index_lacks_is_kept_until_it_is_deleted(
         assert w.server.guard.history.deleted(ledger_id)
 
 
+@pytest.mark.fault("F58")
 @pytest.mark.parametrize("rewrite", [False, True])
 @pytest.mark.parametrize("dangling", [False, True])
 async def test_an_entry_that_a_stale_index_misses_is_kept_until_it_is_stored_again(

@@ -361,24 +361,53 @@ async def test_what_was_verified_before_a_failure_is_deleted_durably(tmp_path: P
         assert not w.server.storage.directories[0]._deleted
 
 
-async def test_compactions_wait_while_disks_are_full_or_they_are_paused(tmp_path: Path) -> None:
+async def test_a_request_overrides_a_full_disk_but_not_an_operators_pause(tmp_path: Path) -> None:
     async with world(tmp_path, diskUsageWarnThreshold="0.8", diskUsageThreshold="0.9") as w:
-        gc = w.collector
-        w.server._disk_usage = 0.0
-        gc.update_disk_usage(0.85)
+        gc, counters = w.collector, w.collector.status().counters
+        gc.update_disk_usage([0.85])
         assert gc.status().paused == {CompactionType.MAJOR: ["disk full"]}
+        gc.pause()
         await gc.run_now(force=True)
-        assert (gc.status().counters.major_compactions, gc.status().counters.minor_compactions) == (0, 1)
-        gc.update_disk_usage(0.95)
-        gc.pause(major=False)
-        await gc.run_now(force=True)
-        assert gc.status().counters.minor_compactions == 1
-        gc.update_disk_usage(0.5)
-        assert gc.status().paused == {CompactionType.MINOR: ["asked to"]}
+        assert (counters.major_compactions, counters.minor_compactions) == (0, 0)
+        assert "gc resume" in gc.status().skipped
         gc.resume()
-        assert gc.status().paused == {}
+        gc.update_disk_usage([0.95])
         await gc.run_now(force=True)
-        assert gc.status().counters.major_compactions == 1
+        assert (counters.major_compactions, gc.status().skipped) == (1, None)
+        gc.update_disk_usage([0.5])
+        assert gc.status().paused == {}
+
+
+async def leave_sparse_logs(w: World, directories: int) -> None:
+    """Leave one closed log in each directory, of which a third is live."""
+    for number in range(directories):
+        await w.write(number, count=1)
+        await w.write(directories + number, count=2, listed=False)
+    await w.flush()
+    w.collector.pause()
+    await w.collector.run_now(force=True)
+    w.collector.resume()
+
+
+async def test_a_full_directory_postpones_only_its_own_compaction(tmp_path, monkeypatch) -> None:
+    async with world(tmp_path, ledgerDirectories=f"{tmp_path}/a,{tmp_path}/b") as w:
+        gc, update = w.collector, w.collector.update_disk_usage
+        monkeypatch.setattr(gc, "update_disk_usage", lambda _usage: None)
+        await leave_sparse_logs(w, 2)
+        gc._kinds[CompactionType.MAJOR].last = [-float("inf")] * 2
+        for usage, compacted in (([1.0, 0.1], 1), ([0.1, 1.0], 2)):
+            update(usage)
+            await gc.run_now()
+            assert gc.status().counters.compacted_logs == compacted
+
+
+async def test_a_requested_compaction_that_does_not_fit_is_reported(tmp_path, monkeypatch) -> None:
+    async with world(tmp_path) as w:
+        await leave_sparse_logs(w, 1)
+        monkeypatch.setattr(OsFs, "usable_bytes", lambda *_: 1000)
+        await w.collector.run_now(major=True)
+        await w.collector.run_now()
+        assert "too little free space to compact 1 entry logs" in w.collector.status().skipped
 
 
 async def test_a_pause_ends_a_compaction_that_runs_and_loses_nothing(tmp_path: Path) -> None:
@@ -406,7 +435,7 @@ async def test_a_pause_ends_a_compaction_that_runs_and_loses_nothing(tmp_path: P
 async def test_full_disks_force_a_run_if_the_settings_say_so(tmp_path: Path) -> None:
     async with world(tmp_path, isForceGCAllowWhenNoSpace="true") as w:
         await w.write(1, listed=False)
-        w.collector.update_disk_usage(0.9999)
+        w.collector.update_disk_usage([0.9999])
         assert w.collector.status().paused == {}
         async with asyncio.timeout(60):
             while w.held():
