@@ -1,12 +1,12 @@
 """Decides whether the records of a ledger that the index cannot account for may be discarded.
 
-The garbage collector *clears* each ledger that it deletes. An entry log may also hold records of ledgers that
-were deleted before the last start, possibly by Apache BookKeeper, or that the index has lost (see
-`storage.gc.unindexed`). Such a ledger is cleared in these cases only:
+The garbage collector *clears* a ledger when it finds it deleted from the metadata store. An entry log may
+also hold records of ledgers that were handed off, that were deleted before the last start, possibly by Apache
+BookKeeper, or that the index has lost (see `storage.gc.unindexed`). These are cleared in three cases:
 
 1. The metadata store does not have it, and it is not retained. If the store was ever restored, the store
    history must also show its removal, because the bookie would have retained it had the index known it.
-2. The bookie has handed it off, and its metadata does not name the bookie.
+2. The bookie has handed it off, its metadata does not name the bookie, and other bookies list all entries.
 3. It is closed, this bookie can read all entries that belong here, and other bookies have all the others.
 
 Clearances are not stored, because a ledger id can be reused, and the next start may find another index.
@@ -116,12 +116,13 @@ class ClearanceCheck:
         except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError) as error:
             return str(error)
         named = any(guard.bookie_id in segment.ensemble for segment in metadata.segments)
-        if not named and guard.history.was_handed_off(ledger_id):
-            return ""
-        if not metadata.closed:
-            return "it is not closed"
-        if guard.predates_a_restore(metadata):
+        handed_off = not named and guard.history.was_handed_off(ledger_id)
+        if not metadata.closed:  # after a hand-off, this is another ledger with the same id
+            return "" if handed_off else "it is not closed"
+        if guard.predates_a_restore(metadata) and not handed_off:
             return "it was restored, so it may have acknowledged entries after its end"
         if self._replicas is None:
             return "its replicas cannot be verified"
+        if handed_off:
+            return await self._replicas.unlisted_entry(ledger_id, metadata)
         return await self._replicas.missing_replica(ledger_id, metadata, guard.bookie_id)

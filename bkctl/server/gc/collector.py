@@ -473,19 +473,20 @@ class GarbageCollector:
         if wait_s > 0 and self._now() - self._last_over_replicated >= wait_s:
             async with aclosing(self._garbage.over_replicated(await self._local_ledgers())) as ledger_ids:
                 async for ledger_id in ledger_ids:
-                    await self._delete(ledger_id)
+                    await self._delete(ledger_id, handed_off=True)
             self._last_over_replicated = self._now()
 
     async def _local_ledgers(self) -> NDArray[np.int64]:
         return await self._in_thread(self._bookie.storage.ledger_ids)
 
-    async def _delete(self, ledger_id: int) -> None:
+    async def _delete(self, ledger_id: int, *, handed_off: bool = False) -> None:
         if ledger_id not in self._bookie.pending_deletion or self._bookie.storage.ledger(ledger_id) is None:
             return
         directory = self._bookie.storage.directory_for(ledger_id)
         cached = ledger_id in directory.active.last_entry
         self._bookie.delete_ledger(ledger_id)
-        self._cleared[directory.directory].add(ledger_id)
+        if not handed_off:  # a hand-off has verified only the entries that the index knows
+            self._cleared[directory.directory].add(ledger_id)
         self._counters.deleted_ledgers += 1
         if self._counters.deleted_ledgers % _DELETIONS_MAX == 0:
             await self._checkpointer.checkpoint(self._bookie.resume_writers)

@@ -27,6 +27,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import Digester
+from bkctl.formats.loss_record import LossRecord
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.integrity.check import Peers
@@ -83,8 +84,7 @@ class ReplicaCheck:
     async def missing_replica(self, ledger_id: LedgerId, metadata: LedgerMetadata, own_id: BookieId) -> str:
         """Describe a missing replica that an unindexed record on this bookie might replace, or return ""."""
         try:
-            for first in range(0, metadata.last_entry_id + 1, _BATCH_ENTRIES):
-                batch = np.arange(first, min(first + _BATCH_ENTRIES, metadata.last_entry_id + 1))
+            for batch in _all_entries(metadata):
                 for _, bookie_id, entry_ids in [*_fragments(metadata, batch)]:
                     if bookie_id == own_id:
                         await self._read_locally(ledger_id, metadata, entry_ids.tolist())
@@ -94,6 +94,27 @@ class ReplicaCheck:
                         ledger_id, metadata, index, bookie_id, entry_ids.tolist(), all_needed=True
                     )
         except (BkctlError, OSError) as error:
+            return str(error)
+        return ""
+
+    async def unlisted_entry(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> str:
+        """Describe an entry that no bookie lists and that cannot be read, or return ""."""
+        lists: dict[BookieId, Availability | None] = {}
+        given_up = LossRecord.of(metadata).entries
+        try:
+            for batch in _all_entries(metadata):
+                unlisted = {entry_id for entry_id in batch.tolist() if entry_id not in given_up}
+                for _, bookie_id, entry_ids in _fragments(metadata, batch):
+                    if bookie_id not in lists:
+                        lists[bookie_id] = await self._list(bookie_id, ledger_id)
+                    if (listed := lists[bookie_id]) is not None:
+                        unlisted -= {i for i in unlisted.intersection(entry_ids.tolist()) if i in listed}
+                for index, bookie_id, entry_ids in _fragments(metadata, np.array(sorted(unlisted), np.int64)):
+                    await self._read(
+                        ledger_id, metadata, index, bookie_id, entry_ids.tolist(), all_needed=True
+                    )
+                await asyncio.sleep(0)
+        except BkctlError as error:
             return str(error)
         return ""
 
@@ -194,6 +215,12 @@ def _fragments(
             entry_ids = inside[(index - inside) % metadata.ensemble_size < metadata.write_quorum_size]
             if entry_ids.size:
                 yield BookieIndex(index), bookie_id, entry_ids
+
+
+def _all_entries(metadata: LedgerMetadata) -> Iterator[NDArray[np.int64]]:
+    count = metadata.last_entry_id + 1
+    for first in range(0, count, _BATCH_ENTRIES):
+        yield np.arange(first, min(first + _BATCH_ENTRIES, count))
 
 
 def _batches(entry_ids: NDArray[np.int64]) -> Iterator[list[EntryId]]:

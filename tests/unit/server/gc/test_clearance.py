@@ -114,6 +114,21 @@ async def test_an_unrecorded_hand_off_is_collected_once_the_other_replicas_are_v
         assert not on_disk(w, ledger_id)
 
 
+@pytest.mark.parametrize("have_lists", [False, True])
+async def test_a_hand_off_under_a_stale_index_keeps_the_last_replica_of_an_entry(tmp_path, have_lists):
+    async with world(tmp_path) as w:
+        ledger_id, _ = await beside_garbage(w, described(["other"], last=2))
+        directory_of(w)._locations.delete_ledgers([ledger_id])
+        await w.add(ledger_id, range(2))
+        w.others.have_lists, w.others.missing = have_lists, {("other", 2)}
+        assert await w.collect() is None
+        assert w.server.guard.history.was_handed_off(ledger_id)
+        assert on_disk(w, ledger_id)
+        w.others.missing.clear()
+        await collect(w)
+        assert not on_disk(w, ledger_id)
+
+
 async def test_unindexed_entries_after_the_end_of_a_ledger_are_collected(tmp_path):
     async with world(tmp_path) as w:
         ledger_id, _ = await beside_garbage(w, described([ME], last=1))
