@@ -25,17 +25,11 @@ from bkctl.runtime.connection_errors import reason
 from bkctl.server.advertised_address import detect_host, ip_of, listening_ip
 from bkctl.storage.fs import Fs, write_file
 from bkctl.storage.storage_class import CHANGING_NAME
+from bkctl.storage.unchecked import UNCHECKED
 from bkctl.types import Address, BookieId
 
 _VERSION = "VERSION"
 _OLD_LAYOUT = (_VERSION, ".txn", ".idx", ".log")
-
-UNCHECKED = "UNCHECKED"
-"""A marker file in a directory that joined empty, present until its VERSION file is written.
-
-No data in such a directory has been acknowledged, and the possible loss of its old content has not yet been
-recorded. Only bkctl writes this file.
-"""
 
 
 def bookie_address(settings: BookieSettings, port: int) -> Address:
@@ -268,12 +262,6 @@ async def check_cookies(
 def is_bare(current: Path) -> bool:
     """Return whether a directory has a cookie, but no data. Raises OSError."""
     return set(os.listdir(current)) - {LABEL_NAME} == {_VERSION}
-
-
-def mark_unchecked(fs: Fs, empty: Sequence[Path]) -> None:
-    """Record that these directories join empty, before anything else is written to them. Raises OSError."""
-    for current in empty:
-        write_file(fs, current / UNCHECKED, b"", sync=True)
 
 
 def is_stamped(current: Path, master: Cookie) -> bool:

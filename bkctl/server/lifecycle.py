@@ -56,7 +56,6 @@ from bkctl.server.identity import (
     check_cookies,
     current_directories,
     lock_directories,
-    mark_unchecked,
 )
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.integrity.preboot_check import PreBootCheck
@@ -83,6 +82,7 @@ from bkctl.storage.journal.files import read_last_marks
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.store_history import StoreHistory
+from bkctl.storage.unchecked import mark_unchecked
 from bkctl.types import Address, BookieId
 
 log = logging.getLogger(__name__)

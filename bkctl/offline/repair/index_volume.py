@@ -4,17 +4,22 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
+from bkctl.formats.small_files import LOST_AND_FOUND
 from bkctl.offline.cookies import VERSION_NAME
 from bkctl.offline.directories import CURRENT, BookieDirectories
-from bkctl.server.identity import mark_unchecked
 from bkctl.storage.fs import OsFs
+from bkctl.storage.unchecked import mark_unchecked
 
 
 def create_missing_currents(directories: BookieDirectories) -> BookieDirectories:
     """Create `current` in each separate index directory that is empty. Raises OSError."""
     indexes = list(directories.indexes)
     for number, path in enumerate(indexes):
-        if path.name != CURRENT and path not in directories.ledgers and {*os.listdir(path)} <= {"lost+found"}:
+        if (
+            path.name != CURRENT
+            and path not in directories.ledgers
+            and {*os.listdir(path)} <= {LOST_AND_FOUND}
+        ):
             indexes[number] = path / CURRENT
             indexes[number].mkdir(0o700)
     return replace(directories, indexes=tuple(indexes))

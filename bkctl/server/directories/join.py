@@ -17,7 +17,7 @@ from bkctl.errors import RefusedError
 from bkctl.formats.cookie import Cookie
 from bkctl.formats.directory_record import DirectoryEntry
 from bkctl.server.directories.probe import mount_point, paths_of
-from bkctl.server.identity import UNCHECKED, is_stamped
+from bkctl.server.identity import is_stamped
 from bkctl.server.integrity.preboot_check import (
     LossAction,
     loss_action_for,
@@ -30,6 +30,7 @@ from bkctl.storage.directory_record import read_copy
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.ledger_ids import ascending_ids
+from bkctl.storage.unchecked import UNCHECKED
 from bkctl.types import LedgerId, LedgerMetadata, MetadataState
 
 _LEDGERS_AT_ONCE = 1024  # before yielding to the event loop

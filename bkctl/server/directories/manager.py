@@ -42,7 +42,7 @@ from bkctl.server.directories.probe import (
 )
 from bkctl.server.directories.startup import check_position, offline_paths, without_offline
 from bkctl.server.disk_monitor import DiskMonitor
-from bkctl.server.identity import UNCHECKED, DirectoryLocks, check_separate_disks, current_directories
+from bkctl.server.identity import DirectoryLocks, check_separate_disks, current_directories
 from bkctl.server.integrity.unclean_shutdown import mark_dirty
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.checkpoint import wait_for_disks
@@ -53,6 +53,7 @@ from bkctl.storage.journal.files import read_last_marks, write_last_mark
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage, flush_now
 from bkctl.storage.offline_directory import OfflineDirectory
+from bkctl.storage.unchecked import UNCHECKED
 
 log = logging.getLogger(__name__)
 

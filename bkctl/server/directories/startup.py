@@ -22,10 +22,11 @@ from bkctl.server.directories.probe import (
     probe,
 )
 from bkctl.server.directories.verdict import Observation, Verdict, judge
-from bkctl.server.identity import UNCHECKED, is_bare
+from bkctl.server.identity import is_bare
 from bkctl.storage.directory_label import read_label
 from bkctl.storage.directory_record import load_record, read_copy
 from bkctl.storage.fs import Fs
+from bkctl.storage.unchecked import UNCHECKED
 
 
 @dataclass(frozen=True, slots=True)

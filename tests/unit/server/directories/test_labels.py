@@ -134,7 +134,9 @@ async def test_the_entries_of_any_volumes_that_have_gone_back_are_restored(tmp_p
         roll_back(tmp_path, names)
         async with site.bookie(**{"bkctl.scrubEnabled": "false"}) as server:
             await eventually_async(lambda: not server.storage.needs_integrity_check())
-            assert (await (await Wire.to(server)).ask(read(ledger.ledger_id, 0))).entry.endswith(b"acknowledged")
+            assert (await (await Wire.to(server)).ask(read(ledger.ledger_id, 0))).entry.endswith(
+                b"acknowledged"
+            )
 
 
 @pytest.mark.fault("F54")
