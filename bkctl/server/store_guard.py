@@ -153,7 +153,7 @@ class StoreGuard:
             generation = await self.generations.generation(self.bookie_id)
         else:
             generation = await self._verified_generation()
-            await self._retain(np.intersect1d(self.history.retained, local, assume_unique=True))
+            await self._retain(await self._still_retained(local))
             await self._retain_unconfirmed()
             if self._missed_a_restore:
                 known = [ledger_id async for ledger_id, _ in read_all_ledgers(self.store.ledgers)]
@@ -162,6 +162,15 @@ class StoreGuard:
         # Last, because a crash before the new generation must find the store's old incarnation again.
         await self._publish_incarnation()
         await self.generations.clear_refusal(self.bookie_id)
+
+    async def _still_retained(self, local: LedgerIdArray) -> LedgerIdArray:
+        """Return the retained ledgers, except those that are not stored and whose id is in use again.
+
+        The index alone does not end a retention, because it may be stale, or be rebuilt later.
+        """
+        unindexed = np.setdiff1d(self.history.retained, local, assume_unique=True).tolist()
+        reused = [ledger_id for ledger_id in unindexed if await self.store.ledgers.exists(ledger_id)]
+        return np.setdiff1d(self.history.retained, reused, assume_unique=True)
 
     async def _is_restored(self) -> bool:
         return await self.generations.restore_id() not in (None, *self._record.restore_ids)

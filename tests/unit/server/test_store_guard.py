@@ -400,3 +400,18 @@ async def test_a_bookie_that_lost_the_directory_with_its_record_still_retains_le
         shutil.rmtree(tmp_path / "first")
         await w.start(**two, dataIntegrityChecking="true", dataIntegrityStampMissingCookies="true")
         assert w.retained() == {1}
+
+
+async def test_a_start_with_an_index_that_lacks_a_retained_ledger_does_not_release_it(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        older = await backup(w)
+        ledger_id = await w.written(OPEN_HERE)
+        await restore(w, older)
+        await w.start()
+        await w.stop()
+        with patch("bkctl.storage.index.LedgersIndex.records", return_value=[]):
+            await w.start()
+        assert (w.held(), w.server.storage.directories[0].retained) == (set(), {})
+        await w.stop()
+        await w.start()
+        assert w.retained() == {ledger_id}
