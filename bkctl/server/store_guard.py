@@ -231,7 +231,10 @@ class StoreGuard:
             await self.generations.skip_ledger_ids(unknown[-1] + 1)
 
     async def _retain(self, ledger_ids: LedgerIdArray) -> None:
-        """Make `ledger_ids` the retained ledgers."""
+        """Make `ledger_ids` the retained ledgers of the directories that are in service."""
+        before = self.history.retained
+        offline = [self._storage.directory_for(ledger_id).offline for ledger_id in before.tolist()]
+        ledger_ids = ascending_ids(ledger_ids, before[np.array(offline, np.bool_)])
         if not np.array_equal(ledger_ids, self.history.retained):
             await self._in_thread(self.history.save_retained, ledger_ids)
         if not ledger_ids.size:
@@ -421,6 +424,11 @@ class StoreGuard:
                 await self._in_thread(history.save_retained, retained)
         for ledger_id in unknown.tolist():
             directory.retain_ledger(ledger_id)
+
+    @property
+    def raised_ms(self) -> int:
+        """When the generation was last raised, on the store's clock."""
+        return self._record.raised_ms
 
     async def save_pending(self) -> None:
         """Record the generation if a failed directory has prevented that."""
