@@ -7,7 +7,8 @@ Invariants:
 1. The log marks are taken before the rotation, in the same event loop iteration. Every record before a mark
    was applied to a write cache or to a ledger's state before it was appended, so the flush includes it.
 2. A mark is persisted only after every directory has flushed since it was taken. If an earlier flush failed,
-   its directory is flushed before new marks are taken. A directory that is durably offline is exempt.
+   its directory is flushed before new marks are taken. For a directory that is durably offline, the journal
+   files after the last persisted mark are retained instead.
 3. A write cache is flushed and reused only after the journals have written all records that they hold from
    it.
 4. A crash between any two steps lengthens the replay but loses no data, because each step only duplicates
@@ -18,15 +19,16 @@ Source: upstream SyncThread, CheckpointSourceList.
 
 import asyncio
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
 from bkctl.formats.small_files import LogMark
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
-from bkctl.storage.journal.files import write_last_mark
+from bkctl.storage.journal.files import read_last_marks, write_last_mark
 from bkctl.storage.ledger_storage import LedgerStorage
+from bkctl.storage.offline_directory import OfflineDirectory
 
 _JOURNAL_POLL_SECONDS = 0.001
 
@@ -75,10 +77,20 @@ class Checkpointer:
         fs: Fs,
         check_directories: Callable[[], None] = lambda: None,
         timeout_s: float = math.inf,
+        *,
+        retain: Callable[[int, Sequence[LogMark]], Awaitable[None]] | None = None,
     ) -> None:
         """`check_directories` must raise OSError if a directory has been replaced since startup, or if one is
         offline and that is not durable yet. A flush that takes longer than `timeout_s` counts as failed.
+
+        `retain` is required if a directory can go offline. It must keep the journal records of the directory
+        at the given position from the given marks on. With it, the constructor reads the marks, and blocks.
         """
+        self._retain = retain
+        self._persisted = [
+            read_last_marks(fs, storage.online_directories, number, len(journals))
+            for number in range(len(journals) if retain else 0)
+        ]
         self._timeout_s = timeout_s
         self._storage = storage
         self.check_directories = check_directories
@@ -108,9 +120,24 @@ class Checkpointer:
                 assert frozen, "rotated only when clean"
             await self._flush(resume_writers)
             if len(self._storage.directories) > 1:
+                await self._retain_unflushed()
                 await self._write_marks(marks)
             loop = asyncio.get_running_loop()
             await loop.run_in_executor(self._storage.threads[0], self._persist, marks)
+            self._persisted = marks
+
+    async def _retain_unflushed(self) -> None:
+        """Retain the journal records of the directories that have gone offline."""
+        self.check_directories()  # a directory that goes offline after this has flushed to the right disk
+        for number, directory in enumerate(self._storage.directories):
+            if isinstance(directory, OfflineDirectory) and not directory.records_retained:
+                assert self._retain is not None
+                self._appended = [journal.appended for journal in self._journals]
+                await self._await_journals()  # a queued record may go to a file that does not exist yet
+                await self._retain(number, self._persisted)
+                directory.records_retained = True
+                for journal in self._journals:
+                    journal.end_file()  # so that the retained files do not grow
 
     async def end_journal_logs(self, resume_writers: Callable[[], None] = lambda: None) -> None:
         """Turn journal files that double as entry logs into ordinary entry logs. Raises as `checkpoint`."""

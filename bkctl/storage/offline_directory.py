@@ -35,6 +35,7 @@ class OfflineDirectory(DirectoryStorage):
 
     A ledger that is absent here may still have been stored, so callers must check `offline` before they deny
     anything. `replayed_fences` holds the ledgers whose fences a journal replay could not apply.
+    `records_retained` is set once a log mark may pass its journal records; see `retained_journals`.
     """
 
     offline = True
@@ -53,6 +54,7 @@ class OfflineDirectory(DirectoryStorage):
         self.write_cache_hits = self.memory_reads = 0
         self.fill_limit = 1.0
         self.replayed_fences: set[int] = set()
+        self.records_retained = False
 
     def create_ledger(self, ledger_id: int, master_key: bytes) -> NoReturn:
         raise OSError(errno.ENODEV, "the directory is offline", str(self.directory))

@@ -5,8 +5,11 @@ lost. It stays offline until the directory record says otherwise, so a crash at 
 """
 
 import asyncio
+import logging
 import os
 from array import array
+from collections.abc import Mapping
+from concurrent.futures import Executor
 from pathlib import Path
 
 import numpy as np
@@ -16,7 +19,10 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import RefusedError
 from bkctl.formats.cookie import Cookie
 from bkctl.formats.directory_record import DirectoryEntry
+from bkctl.formats.entry import Digester
 from bkctl.server.directories.probe import mount_point, paths_of
+from bkctl.server.directories.retention import JournalRetention
+from bkctl.server.directories.reused_ids import StoreClock
 from bkctl.server.identity import is_stamped
 from bkctl.server.integrity.preboot_check import (
     LossAction,
@@ -32,6 +38,8 @@ from bkctl.storage.fs import Fs
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.unchecked import UNCHECKED
 from bkctl.types import LedgerId, LedgerMetadata, MetadataState
+
+log = logging.getLogger(__name__)
 
 _LEDGERS_AT_ONCE = 1024  # before yielding to the event loop
 
@@ -97,25 +105,55 @@ def check_same_disks(settings: BookieSettings, number: int, fs: Fs) -> None:
 
 
 async def reconcile(
-    directory: DirectoryStorage, number: int, count: int, entry: DirectoryEntry, guard: StoreGuard
+    directory: DirectoryStorage,
+    number: int,
+    count: int,
+    entry: DirectoryEntry,
+    guard: StoreGuard,
+    *,
+    retention: JournalRetention,
+    thread: Executor,
+    keep_data: bool,
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-    """Put the ledgers that directory `number` of `count` may have held in limbo, and restore its fences.
+    """Put the ledgers that directory `number` of `count` may have held in limbo, and restore what is known.
+
+    That is its fences and its retained journal records. `thread` is its storage thread.
 
     Returns:
         The lost ledgers that it no longer needs to hold, and the ledgers in its old files that the metadata
-        store does not know.
+        store does not know, or whose ids it has reused.
 
     Raises:
-        MetadataStoreError, CorruptDataError: The metadata store is unusable.
+        MetadataStoreError, CorruptDataError, OSError: The metadata store or the directory is unusable.
     """
-    kept = await asyncio.get_running_loop().run_in_executor(None, directory.ledger_ids)
-    known = array("q")
-    await guard.verify()
+    loop = asyncio.get_running_loop()
+    keys = await loop.run_in_executor(thread, retention.master_keys, number)
+    kept = await loop.run_in_executor(thread, _kept_ledgers, directory, entry, keys if keep_data else {})
+    clock, retained = await StoreClock.measure(guard), set(guard.history.retained.tolist())
+    known, journaled = array("q"), dict[int, LedgerMetadata]()
+
+    async def holds_another_ledger(ledger_id: LedgerId, metadata: LedgerMetadata) -> bool:
+        since_ms = entry.since_ms
+        if ledger_id in retained and clock.restored_ms < (metadata.created_ms or 0):
+            since_ms = 0  # as at a restart, only a restore of the store ends a retention
+        if ledger_id not in directory.ledgers or not clock.created_after(metadata, since_ms):
+            return False
+        # An interrupted attempt leaves the states of new ledgers, without entries.
+        return (keep_data and ledger_id in keys) or await loop.run_in_executor(
+            thread, directory.load_last_entry_id, ledger_id
+        ) >= 0
+
     async for ledger_id, metadata in read_all_ledgers(guard.store.ledgers):
-        if ledger_id % count == number:
-            known.append(ledger_id)
-            key = b"" if metadata is None else master_key_of(metadata)
-            put_in_limbo(directory, ledger_id, _loss_action(ledger_id, metadata, entry, guard), key)
+        if ledger_id % count != number:
+            continue
+        if metadata is not None and await holds_another_ledger(ledger_id, metadata):
+            log.warning("the id of ledger %d was reused: its old entries are retained, not served", ledger_id)
+            continue
+        known.append(ledger_id)
+        key = b"" if metadata is None else master_key_of(metadata)
+        put_in_limbo(directory, ledger_id, _loss_action(ledger_id, metadata, entry, guard), key)
+        if metadata is not None and ledger_id in keys:
+            journaled[ledger_id] = metadata
     await guard.verify()
     for position, ledger_id in enumerate(kept.tolist(), 1):
         directory.set_limbo(directory.ledgers[ledger_id])
@@ -123,11 +161,26 @@ async def reconcile(
             await asyncio.sleep(0)
     await _restore_fences(directory, entry)
 
-    def compare() -> tuple[NDArray[np.int64], NDArray[np.int64]]:
+    def is_obsolete(ledger_id: int, offline_ms: int) -> bool:
+        return ledger_id in journaled and clock.created_after(journaled[ledger_id], offline_ms)
+
+    def complete() -> tuple[NDArray[np.int64], NDArray[np.int64]]:
+        digesters = {i: Digester.of(each) for i, each in journaled.items() if each.password is not None}
+        retention.apply(number, directory, digesters, is_obsolete)
         gone = np.setdiff1d(entry.stored, directory.ledger_ids(), assume_unique=True)
         return gone, np.setdiff1d(kept, ascending_ids(known), assume_unique=True)
 
-    return await asyncio.get_running_loop().run_in_executor(None, compare)
+    return await loop.run_in_executor(thread, complete)
+
+
+def _kept_ledgers(
+    directory: DirectoryStorage, entry: DirectoryEntry, keys: Mapping[int, bytes]
+) -> NDArray[np.int64]:
+    """Create the ledgers that only the journal has, given with their master keys, and return all ids."""
+    for ledger_id, key in keys.items():
+        if ledger_id not in directory.ledgers and entry.may_have_stored(ledger_id):
+            directory.create_ledger(ledger_id, key)
+    return directory.ledger_ids()
 
 
 def _loss_action(

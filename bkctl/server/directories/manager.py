@@ -8,6 +8,7 @@ A ledger directory and its index directory change state together. Invariants:
    written, until the directory record says so durably. After an earlier crash the journal still completes it.
 3. The record keeps the directory's fences and tombstones, and the next disk receives them.
 4. Files of a directory that was offline are served only if an operator asks for it, and only in limbo.
+5. Its unflushed journal records are retained before a log mark passes them; see `retention`.
 
 Source: none. Upstream becomes read-only or shuts down.
 """
@@ -40,6 +41,7 @@ from bkctl.server.directories.probe import (
     paths_of,
     probe,
 )
+from bkctl.server.directories.retention import JournalRetention
 from bkctl.server.directories.startup import check_position, offline_paths, without_offline
 from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.identity import DirectoryLocks, check_separate_disks, current_directories
@@ -118,6 +120,7 @@ class DirectoryManager:
         """`record` is the result of `plan_start`, and `spawn` runs a task until the bookie stops."""
         self.record = record
         self.failures = 0
+        self.retention = JournalRetention(fs, settings.journal_directories, lambda: self.record)
         self._host = host
         self._settings = settings
         self._fs = fs
@@ -210,6 +213,8 @@ class DirectoryManager:
         guard = self._host.guard
         self._markers = ReplicaMarkers(guard.store, guard.bookie_id, lambda: self.record)
         self._restart_tasks()
+        if self._has_several:
+            self._spawn(self.retention.run(guard))
         if self._settings.integrity_checking and self._settings.accept_empty:
             for number in self.record.numbers(ServiceState.OFFLINE):
                 try:
@@ -476,12 +481,21 @@ class DirectoryManager:
 
     async def _join(self, number: int, entry: DirectoryEntry, keep_data: bool) -> None:
         guard, loop = self._host.guard, asyncio.get_running_loop()
-        await self._host.flush()  # so that no replay applies records from before the failure
+        await self._host.flush()  # retains the records from before the failure, and no replay applies them
         thread, directory = self._storage.threads[number], None
         try:
             await loop.run_in_executor(thread, self._prepare_files, number, keep_data)
             directory = await loop.run_in_executor(thread, self._storage.open_directory, number)
-            gone, unknown = await join.reconcile(directory, number, len(self.record.entries), entry, guard)
+            gone, unknown = await join.reconcile(
+                directory,
+                number,
+                len(self.record.entries),
+                entry,
+                guard,
+                retention=self.retention,
+                thread=thread,
+                keep_data=keep_data,
+            )
             await loop.run_in_executor(thread, self._complete_files, number, directory)
             await guard.adopt_directory(directory, number, gone, unknown)
             async with self._lock:
@@ -573,6 +587,7 @@ class DirectoryManager:
             self.record = replace(self.record, epoch=record.epoch + 1)  # in case only some copies are written
             await self._write(record)
             self.record = record
+        self.retention.request_release()
         for number in numbers:
             log.info("%s has been restored", self._settings.ledger_directories[number])
         return True

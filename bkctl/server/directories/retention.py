@@ -1,0 +1,195 @@
+"""Retains, applies and releases the journal records that an offline directory has not flushed.
+
+Every disk that comes online receives them. They are released only when it has been restored, because an
+operator may still exchange an empty replacement for the old disk. A file is released earlier if no ledger in
+it needs this bookie any more. An offline directory accepts nothing, so its records do not grow.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from bkctl.errors import (
+    BkctlError,
+    CorruptDataError,
+    DigestMatchError,
+    MetadataSerializationError,
+    NoSuchLedgerOnMetadataServerError,
+)
+from bkctl.formats.directory_record import DirectoryRecord, ServiceState
+from bkctl.formats.entry import Digester
+from bkctl.formats.index import entry_key
+from bkctl.formats.journal import JournalRecord, RecordKind
+from bkctl.formats.small_files import LogMark
+from bkctl.server.store_guard import StoreGuard
+from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
+from bkctl.storage.fs import Fs
+from bkctl.storage.ledger_storage import flush_now
+from bkctl.storage.retained_journals import RetainedJournal, list_retained, read_retained, retain_files
+from bkctl.types import LedgerId
+
+log = logging.getLogger(__name__)
+
+_CHECK_S_MIN, _CHECK_S_MAX = 5.0, 300.0  # between attempts to release files; the interval doubles
+_LAC = slice(8, 16)  # in an explicit LAC packet
+
+
+class JournalRetention:
+    """Manages one bookie's retained journal files. `record` returns the current states of its directories."""
+
+    def __init__(self, fs: Fs, journals: Sequence[str], record: Callable[[], DirectoryRecord]) -> None:
+        self._fs = fs
+        self._journals = [Path(path, "current") for path in journals]
+        self._record = record
+        self._ledgers: dict[RetainedJournal, set[int]] = {}
+        self._wake = asyncio.Event()
+
+    async def retain(self, number: int, marks: Sequence[LogMark]) -> None:
+        """Durably retain an offline directory's records after these log marks. Raises OSError."""
+        loop, offline_ms = asyncio.get_running_loop(), self._record().entries[number].since_ms
+        for journal, mark in zip(self._journals, marks, strict=True):
+            await loop.run_in_executor(None, retain_files, self._fs, journal, mark, number, offline_ms)
+        self.request_release()
+
+    # -- applying ----------------------------------------------------------------------------------
+
+    def master_keys(self, number: int) -> dict[int, bytes]:
+        """Return the ledgers with retained records, each with its key or b"". Blocks. Raises OSError."""
+        keys: dict[int, bytes] = {}
+        for _, record in self._records(number):
+            if record.kind is RecordKind.LEDGER_KEY:
+                keys[record.ledger_id] = record.value
+            else:
+                keys.setdefault(record.ledger_id, b"")
+        return keys
+
+    def apply(
+        self,
+        number: int,
+        directory: DirectoryStorage,
+        digesters: Mapping[int, Digester],
+        is_obsolete: Callable[[int, int], bool],
+    ) -> None:
+        """Store the records of the ledgers that a joining directory has in limbo. Blocks.
+
+        `is_obsolete` receives a ledger id and the time at which its record was retained. Fences come from the
+        directory record. The caller must flush the directory. Raises OSError, CorruptDataError.
+        """
+        for file, record in self._records(number):
+            descriptor = directory.ledgers.get(record.ledger_id)
+            if descriptor is not None and not is_obsolete(record.ledger_id, file.offline_ms):
+                with suppress(DigestMatchError):  # torn or corrupt; a ledger in limbo does not deny it
+                    _store(descriptor, record, digesters.get(record.ledger_id))
+
+    def _records(self, number: int) -> Iterator[tuple[RetainedJournal, JournalRecord]]:
+        for file in list_retained(self._fs, self._journals):
+            if file.number == number:
+                try:
+                    for record in read_retained(self._fs, file, len(self._record().entries)):
+                        yield file, record
+                except FileNotFoundError:
+                    continue  # it has just been released
+                except (OSError, CorruptDataError) as error:
+                    log.error("other bookies must provide the rest of %s: %s", file.path, error)
+
+    # -- releasing ---------------------------------------------------------------------------------
+
+    def request_release(self) -> None:
+        """Check soon which files are still needed."""
+        self._wake.set()
+
+    async def run(self, guard: StoreGuard) -> None:
+        """Release files on request, and at growing intervals while any remain, until cancelled."""
+        interval_s = _CHECK_S_MIN
+        while True:
+            self._wake.clear()
+            remaining = True
+            try:
+                remaining = await self.release(guard)
+            except (BkctlError, OSError) as error:
+                log.warning("cannot release the retained journal files, retrying: %s", error)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(interval_s if remaining else None):
+                    await self._wake.wait()
+            interval_s = _CHECK_S_MIN if self._wake.is_set() else min(2 * interval_s, _CHECK_S_MAX)
+
+    async def release(self, guard: StoreGuard) -> bool:
+        """Delete the files that are not needed, and return whether any remain. Raises BkctlError, OSError."""
+        loop, remaining = asyncio.get_running_loop(), False
+        for file in await loop.run_in_executor(None, list_retained, self._fs, self._journals):
+            if await self._is_needed(file, guard):
+                remaining = True
+            else:
+                with suppress(FileNotFoundError):
+                    await loop.run_in_executor(None, self._fs.discard, file.path)
+                self._ledgers.pop(file, None)
+        return remaining
+
+    async def _is_needed(self, file: RetainedJournal, guard: StoreGuard) -> bool:
+        if file.number in self._record().numbers(ServiceState.ONLINE):
+            return False
+        if (ledger_ids := self._ledgers.get(file)) is None:
+            try:
+                ledger_ids = await asyncio.get_running_loop().run_in_executor(None, self._ledger_ids, file)
+            except (OSError, CorruptDataError) as error:
+                log.debug("%s is kept, because it cannot be read: %s", file.path, error)
+                return True
+            self._ledgers[file] = ledger_ids
+        if not ledger_ids:
+            return False
+        if not guard.may_delete:
+            return True
+        await guard.verify()
+        for ledger_id in ledger_ids:
+            if await _needs_replica(LedgerId(ledger_id), guard):
+                return True
+        await guard.advance()  # as before every deletion, so that an older store is detected
+        return False
+
+    def _ledger_ids(self, file: RetainedJournal) -> set[int]:
+        return {record.ledger_id for record in read_retained(self._fs, file, len(self._record().entries))}
+
+
+async def _needs_replica(ledger_id: LedgerId, guard: StoreGuard) -> bool:
+    """Return whether a ledger may depend on this bookie. A restored store does not prove the contrary."""
+    try:
+        # A worker names the bookie that it has copied to only afterwards, and then removes the marker.
+        marker = await guard.store.underreplication.read_marker(ledger_id)
+        metadata = (await guard.store.ledgers.read(ledger_id)).value
+    except NoSuchLedgerOnMetadataServerError:
+        return guard.history.record is None or bool(guard.history.record.restore_ids)
+    except (CorruptDataError, MetadataSerializationError):
+        return True
+    return (
+        marker is not None
+        or not metadata.closed
+        or any(guard.bookie_id in segment.ensemble for segment in metadata.segments)
+        or guard.predates_a_restore(metadata)
+    )
+
+
+def _store(descriptor: LedgerDescriptor, record: JournalRecord, digester: Digester | None) -> None:
+    """Store an entry or an explicit LAC. Raises DigestMatchError, OSError, CorruptDataError."""
+    directory, ledger_id, entry_id = descriptor.directory, record.ledger_id, record.entry_id
+    if record.kind is RecordKind.ENTRY:
+        key = entry_key(ledger_id, entry_id)
+        if digester is not None:
+            digester.open_entry(record.body, ledger_id, entry_id)
+        elif directory.is_unflushed(key) or directory.locations([key]) != [None]:
+            return  # an unverified record replaces nothing
+        while not directory.active.put(ledger_id, entry_id, record.body):
+            if directory.active.used:
+                flush_now(directory)
+            else:  # the cache was larger when the entry was added
+                directory.active.grow()
+    elif record.kind is RecordKind.EXPLICIT_LAC:
+        if digester is not None:
+            digester.open_lac(record.value, ledger_id)
+        if not descriptor.explicit_lac or _lac_of(descriptor.explicit_lac) < _lac_of(record.value):
+            directory.set_explicit_lac(descriptor, record.value)
+
+
+def _lac_of(packet: bytes) -> int:
+    return int.from_bytes(packet[_LAC], signed=True)
