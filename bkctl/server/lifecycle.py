@@ -347,6 +347,7 @@ class BookieServer:
             self._fs,
             check_directories=self.directories.check_writable,
             timeout_s=self.settings.directory_timeout_s if len(self.storage.directories) > 1 else math.inf,
+            retain=self.directories.retention.retain,
         )
         return journals
 
