@@ -22,7 +22,7 @@ from bkctl.formats.directory_record import DirectoryEntry
 from bkctl.formats.entry import Digester
 from bkctl.server.directories.probe import mount_point, paths_of
 from bkctl.server.directories.retention import JournalRetention
-from bkctl.server.directories.reused_ids import StoreClock
+from bkctl.server.directories.reused_ids import StoreClock, last_in_service_ms
 from bkctl.server.identity import is_stamped
 from bkctl.server.integrity.preboot_check import (
     LossAction,
@@ -111,6 +111,7 @@ async def reconcile(
     entry: DirectoryEntry,
     guard: StoreGuard,
     *,
+    fs: Fs,
     retention: JournalRetention,
     thread: Executor,
     keep_data: bool,
@@ -131,12 +132,18 @@ async def reconcile(
     kept = await loop.run_in_executor(thread, _kept_ledgers, directory, entry, keys if keep_data else {})
     clock, retained = await StoreClock.measure(guard), set(guard.history.retained.tolist())
     known, journaled = array("q"), dict[int, LedgerMetadata]()
+    in_service_ms = await loop.run_in_executor(thread, last_in_service_ms, fs, directory.directory)
+
+    def is_younger(metadata: LedgerMetadata, offline_ms: int) -> bool:
+        if keep_data and offline_ms == entry.since_ms and (metadata.created_ms or 0) <= in_service_ms:
+            return False  # even if the bookie's clock has jumped since
+        return clock.created_after(metadata, offline_ms)
 
     async def holds_another_ledger(ledger_id: LedgerId, metadata: LedgerMetadata) -> bool:
         since_ms = entry.since_ms
         if ledger_id in retained and clock.restored_ms < (metadata.created_ms or 0):
             since_ms = 0  # as at a restart, only a restore of the store ends a retention
-        if ledger_id not in directory.ledgers or not clock.created_after(metadata, since_ms):
+        if ledger_id not in directory.ledgers or not is_younger(metadata, since_ms):
             return False
         # An interrupted attempt leaves the states of new ledgers, without entries.
         return (keep_data and ledger_id in keys) or await loop.run_in_executor(
@@ -162,7 +169,7 @@ async def reconcile(
     await _restore_fences(directory, entry)
 
     def is_obsolete(ledger_id: int, offline_ms: int) -> bool:
-        return ledger_id in journaled and clock.created_after(journaled[ledger_id], offline_ms)
+        return ledger_id in journaled and is_younger(journaled[ledger_id], offline_ms)
 
     def complete() -> tuple[NDArray[np.int64], NDArray[np.int64]]:
         digesters = {i: Digester.of(each) for i, each in journaled.items() if each.password is not None}

@@ -492,6 +492,7 @@ class DirectoryManager:
                 len(self.record.entries),
                 entry,
                 guard,
+                fs=self._fs,
                 retention=self.retention,
                 thread=thread,
                 keep_data=keep_data,

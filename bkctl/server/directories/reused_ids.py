@@ -2,9 +2,22 @@
 
 import time
 from dataclasses import dataclass
+from pathlib import Path
 
+from bkctl.errors import BookieStartError
 from bkctl.server.store_guard import StoreGuard
+from bkctl.storage.fs import Fs
+from bkctl.storage.store_history import StoreHistory
 from bkctl.types import LedgerMetadata
+
+
+def last_in_service_ms(fs: Fs, current: Path) -> int:
+    """Return the last time on the store's clock at which a disk was certainly in service, or 0. Blocks."""
+    try:
+        record = StoreHistory(fs, [current]).record
+    except BookieStartError:
+        return 0
+    return 0 if record is None else record.raised_ms
 
 
 @dataclass(frozen=True, slots=True)
