@@ -571,7 +571,7 @@ complete -c bkctl -n '__bkctl_at ledger diagnose' -l no-headers -d 'Omit the hea
 complete -c bkctl -n '__bkctl_at ledger diagnose' -l query -x -d 'Print the result of this expression on the JSON output, such as \'items[].state\'.'
 complete -c bkctl -n '__bkctl_at ledger diagnose' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at ledger diagnose' -k -a '(__bkctl_values ledgers)'
-complete -c bkctl -n '__bkctl_at ledger accept-loss' -l lost-bookie -x -k -a '(__bkctl_values bookies)' -d 'Treat this bookie, which is down, as permanently lost. Repeatable.'
+complete -c bkctl -n '__bkctl_at ledger accept-loss' -l lost-bookie -x -k -a '(__bkctl_values bookies)' -d 'Treat this bookie, which is down or has an offline directory, as lost. Repeatable.'
 complete -c bkctl -n '__bkctl_at ledger accept-loss' -l dry-run -d 'Show what is lost; change nothing and fence no writer.'
 complete -c bkctl -n '__bkctl_at ledger accept-loss' -l confirm -x -k -a '(__bkctl_values ledgers)' -d 'Skip the confirmation prompt. The value must be the ledger id.'
 complete -c bkctl -n '__bkctl_at ledger accept-loss' -l no-headers -d 'Omit the header of a table or of CSV.'

@@ -4,12 +4,15 @@ A bookie's list of entries cannot show this, because it includes corrupt entries
 """
 
 from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.errors import DataUnknownError, ReadError, WriteOnReadOnlyBookieError
 from bkctl.formats.entry_set import EntrySet
 from bkctl.metadata.store import MetadataStore
+from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.fragments import segments_with_ends
 from bkctl.replicas.sources import SegmentReader
@@ -81,6 +84,29 @@ async def bookies_that_may_return(
     """Return the bookies that are not registered but have a cookie, and so may return with their data."""
     absent = sorted(set(bookie_ids).difference(registered))
     return [bookie_id for bookie_id in absent if await store.cookies.read_bytes(bookie_id) is not None]
+
+
+async def bookies_with_offline_directory(
+    client: BookKeeper, ledger_id: LedgerId, bookie_ids: Collection[BookieId]
+) -> list[BookieId]:
+    """Return those of the registered `bookie_ids` whose directory for this ledger is offline.
+
+    Raises BookKeeperError if one does not respond.
+    """
+    offline = []
+    for bookie_id in sorted(bookie_ids):
+        channel = client.pool.channel(bookie_id)
+        try:
+            with suppress(DataUnknownError):
+                await channel.read_lac(ledger_id)
+                continue
+            # Only this request tells it from limbo. Some Apache BookKeeper bookies never respond to it.
+            await channel.list_entries(ledger_id)
+        except WriteOnReadOnlyBookieError:
+            offline.append(bookie_id)
+        except (*NEGATIVE, DataUnknownError, ReadError):
+            continue
+    return offline
 
 
 def entries_placed_on(

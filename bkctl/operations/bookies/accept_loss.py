@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies, now_ms
 from bkctl.autorecovery.components import ReplicationComponents, replication_components
@@ -18,12 +19,21 @@ from bkctl.errors import BadInputError, BkctlError, ConflictError, DataUnknownEr
 from bkctl.formats.entry_set import EntrySet, step_of
 from bkctl.formats.ledger_metadata import is_same_ledger
 from bkctl.formats.loss_record import LossRecord
+from bkctl.operations.bookies.control import call_own_bookie
 from bkctl.operations.bookies.evacuation import closed_fragments_on
 from bkctl.operations.bookies.lost_ends import LedgerEnd, LedgerEndFinder
 from bkctl.operations.bookies.replicate import OnDemandReplicator
 from bkctl.operations.progress import ProgressCallback, notify, report_step
-from bkctl.replicas.lost_entries import bookies_holding, bookies_that_may_return, find_unreadable
+from bkctl.replicas.lost_entries import (
+    bookies_holding,
+    bookies_that_may_return,
+    bookies_with_offline_directory,
+    find_unreadable,
+)
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
+
+if TYPE_CHECKING:
+    from bkctl.config.security import AccessSettings
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +61,7 @@ class LossPlan:
     Attributes:
         ledger_id: The ledger.
         loss: The entries and the unknown end that would be given up.
-        lost_bookies: The unregistered bookies that the operator has declared permanently lost.
+        lost_bookies: The bookies whose replicas the operator has declared permanently lost.
     """
 
     ledger_id: LedgerId
@@ -63,7 +73,7 @@ class LossAcceptance:
     """Accepts the loss of one ledger.
 
     A bookie that is merely down may return with its data, so its replicas count as lost only if it is among
-    `lost_bookies` or has no cookie.
+    `lost_bookies` or has no cookie. The same holds for a directory that is offline.
     """
 
     def __init__(
@@ -73,7 +83,9 @@ class LossAcceptance:
         *,
         holder: str,
         lost_bookies: Collection[BookieId] = (),
+        access: "AccessSettings | None" = None,
     ) -> None:
+        self._access = access
         self._client = parts.client
         self._store = parts.client.metadata
         self._bookie_check = parts.bookie_check
@@ -86,7 +98,8 @@ class LossAcceptance:
         """Read the whole ledger and return its loss.
 
         Raises:
-            RefusedError: A bookie that is down may have the entries, or a normal recovery must come first.
+            RefusedError: A bookie that is down or an offline directory may have the entries, or a normal
+                recovery must come first.
             BookKeeperError: A registered bookie does not respond.
         """
         metadata = (await self._store.ledgers.read(self._ledger_id)).value
@@ -198,6 +211,24 @@ class LossAcceptance:
                 f"the missing entries of ledger {self._ledger_id} may be on a bookie that is down:"
                 f" {', '.join(down)}; start it, or add {options} if its data is permanently lost"
             )
+        running = registered.intersection(holders) - self._lost_bookies
+        if offline := await bookies_with_offline_directory(self._client, self._ledger_id, running):
+            names = [await self._name_directory(bookie_id) for bookie_id in offline]
+            options = " ".join(f"--lost-bookie {bookie_id}" for bookie_id in offline)
+            raise RefusedError(
+                f"the missing entries of ledger {self._ledger_id} may be in a directory that is offline:"
+                f" {', '.join(names)}; run 'bkctl disk online' with --keep-data or with a new disk, or add"
+                f" {options} if its data is permanently lost"
+            )
+
+    async def _name_directory(self, bookie_id: BookieId) -> str:
+        try:
+            found = await call_own_bookie(
+                self._store, bookie_id, lambda admin: admin.ledger_directories(), self._access
+            )
+        except BkctlError:
+            return f"one on {bookie_id} (see 'bkctl disk list')"
+        return f"{found[self._ledger_id % len(found)].path} on {bookie_id}"
 
 
 async def plan_loss_acceptance(
@@ -205,6 +236,7 @@ async def plan_loss_acceptance(
     ledger_id: LedgerId,
     lost_bookies: frozenset[BookieId],
     progress: ProgressCallback | None,
+    access: "AccessSettings | None" = None,
 ) -> LossPlan:
     """Read the whole ledger and find its loss. Raises as `LossAcceptance.plan`."""
     async with replication_components(client, ReplicationThrottle(0)) as parts:
@@ -217,7 +249,7 @@ async def plan_loss_acceptance(
                 update(total, f"{total:,} entries")
 
             acceptance = LossAcceptance(
-                parts, ledger_id, holder=socket.gethostname(), lost_bookies=lost_bookies
+                parts, ledger_id, holder=socket.gethostname(), lost_bookies=lost_bookies, access=access
             )
             return LossPlan(ledger_id, await acceptance.plan(on_read), lost_bookies)
 

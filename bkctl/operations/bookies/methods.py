@@ -304,21 +304,24 @@ class BookieOperations(AdminBase):
 
         Args:
             ledger_id: The ledger.
-            lost_bookies: Bookies that are down and will not return with their data.
+            lost_bookies: Bookies that are down or whose directory is offline, and whose data will not return.
             progress: Receives progress events.
 
         Returns:
             The plan for `accept_loss`. Its `loss` is false if there is nothing to give up.
 
         Raises:
-            RefusedError: Another bookie that is down may have the entries, or a normal recovery is possible.
+            RefusedError: Another bookie that is down or an offline directory may have the entries, or a
+                normal recovery is possible.
             BadInputError: The ledger has no replica on one of `lost_bookies`.
             BookKeeperError: The ledger does not exist, or a registered bookie does not respond.
         """
         from bkctl.operations.bookies.accept_loss import plan_loss_acceptance
 
         parsed = valid_ledger_id(ledger_id)
-        return await plan_loss_acceptance(self._client, parsed, parse_bookie_ids(lost_bookies), progress)
+        return await plan_loss_acceptance(
+            self._client, parsed, parse_bookie_ids(lost_bookies), progress, self._admin_access
+        )
 
     @undoable
     async def accept_loss(

@@ -37,7 +37,7 @@ def accept_loss(
         typer.Option(
             "--lost-bookie",
             metavar="BOOKIE",
-            help="Treat this bookie, which is down, as permanently lost. Repeatable.",
+            help="Treat this bookie, which is down or has an offline directory, as lost. Repeatable.",
         ),
     ] = None,
     dry_run: Annotated[
@@ -67,7 +67,8 @@ def accept_loss(
     The remaining entries are re-replicated. The loss is permanent, so you must type the ledger id; --yes is
     not enough.
 
-    Exit code 4: a bookie that is down may still have the entries; 6: a registered bookie does not respond.
+    Exit code 4: a bookie that is down or an offline directory may still have the entries; 6: a registered
+    bookie does not respond.
     """
     ledger_id, lost_bookies = parse_ledger_id(ledger), parse_bookie_ids(lost_bookie or ())
     uri = metadata_uri() if dry_run else metadata_uri_to_change()
