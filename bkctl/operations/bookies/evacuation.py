@@ -46,6 +46,7 @@ from bkctl.replicas.lost_entries import (
     LostRange,
     bookies_holding,
     bookies_that_may_return,
+    bookies_with_offline_directory,
     entries_placed_on,
     find_unreadable,
     lost_ranges,
@@ -91,7 +92,7 @@ class PlannedLoss(NamedTuple):
     Attributes:
         entries: The entries without an intact replica.
         end: Where the ledger would be closed, if its true end is unknown.
-        down: Bookies that are down and may return with some of it.
+        down: Bookies that are down or whose directory is offline, and that may return with some of it.
     """
 
     entries: EntrySet
@@ -306,7 +307,7 @@ class Evacuation:
         entries = await self._lost_entries(ledger_id, metadata, self._named(ledger_id, metadata))
         holders |= bookies_holding(metadata, entries)
         return PlannedLoss(
-            entries, lost_end, await self._down(holders, await self._bookie_check.registered())
+            entries, lost_end, await self._down(ledger_id, holders, await self._bookie_check.registered())
         )
 
     def _named(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> EntrySet:
@@ -324,11 +325,15 @@ class Evacuation:
         wanted = (EntrySet(among.step, fragments) & among) - LossRecord.of(metadata).entries
         registered = await self._ends.registered(bookies_holding(metadata, wanted))
         found = await find_unreadable(self._client, ledger_id, metadata, registered, wanted)
-        down = await self._down(bookies_holding(metadata, found.corrupt), registered)
+        down = await self._down(ledger_id, bookies_holding(metadata, found.corrupt), registered)
         return found.entries - entries_placed_on(metadata, found.corrupt, down)
 
-    async def _down(self, bookie_ids: Iterable[BookieId], registered: frozenset[BookieId]) -> list[BookieId]:
-        return await bookies_that_may_return(self._store, set(bookie_ids) - self._evacuating, registered)
+    async def _down(
+        self, ledger_id: LedgerId, bookie_ids: Iterable[BookieId], registered: frozenset[BookieId]
+    ) -> list[BookieId]:
+        staying = set(bookie_ids) - self._evacuating
+        offline = await bookies_with_offline_directory(self._client, ledger_id, staying & registered)
+        return sorted([*await bookies_that_may_return(self._store, staying, registered), *offline])
 
     async def _identify_lost_entries(self, ledger_id: LedgerId, error: BkctlError) -> None:
         """Put the lost entries of a ledger that failed with `error` into `lost`."""
@@ -356,7 +361,7 @@ class Evacuation:
         ensemble = metadata.last_segment.ensemble
         registered = await self._ends.registered(ensemble)
         end = await self._ends.examine(ledger_id, metadata, registered)
-        may_return = not registered.isdisjoint(ensemble) and await self._down(ensemble, registered)
+        may_return = not registered.isdisjoint(ensemble) and await self._down(ledger_id, ensemble, registered)
         return end, end.unknown and bool(registered) and not may_return  # an empty registry may be wrong
 
     async def _close_if_idle(self, ledger_id: LedgerId, at_end: list[LedgerFragment]) -> float:
