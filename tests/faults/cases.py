@@ -128,6 +128,10 @@ SECTIONS = {
             "A bookie is killed while it updates its directory labels",
             "A current directory is still trusted, and a stale one is still recognized.",
         ),
+        "F56": (
+            "A directory goes offline with unflushed entries, even on all their bookies",
+            "Their journal files are retained, and the old disk or its replacement receives the entries.",
+        ),
         "F41": ("The clock jumps", "Timeouts are unaffected, and journal files keep their order."),
     },
     "Corrupt files": {

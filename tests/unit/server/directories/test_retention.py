@@ -1,0 +1,224 @@
+"""The unflushed entries of an offline directory survive, and return only to their own ledger."""
+
+import errno
+import os
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from bkctl.client.bookkeeper import client_over
+from bkctl.client.settings import ClientSettings
+from bkctl.errors import RefusedError
+from bkctl.operations.bookies.accept_loss import plan_loss_acceptance
+from bkctl.server.directories import reused_ids
+from bkctl.storage.retained_journals import list_retained
+from bkctl.types import DigestType, LedgerMetadata, Segment
+from tests.support.embedded_bookie import Wire, add, entry, metadata_store, read
+from tests.support.polling import eventually_async
+from tests.unit.server.directories.helpers import ME, OFFLINE, ONLINE, UNKNOWN, Site, states
+
+pytestmark = pytest.mark.fault("F56")
+
+PATIENT = ClientSettings(add_timeout_ms=600_000, read_timeout_ms=600_000, connect_timeout_ms=600_000)
+OPEN = LedgerMetadata(1, 1, 1, (Segment(0, (ME,)),), digest_type=DigestType.DUMMY)
+CLOSED = OPEN.with_closed(1, 14)
+ENTRIES = [entry(7, 0), entry(7, 1)]
+
+
+@pytest.fixture
+def site(tmp_path):
+    return Site(tmp_path, 3, flushInterval="3600000", journalMaxBackups="0")
+
+
+def retained(site):
+    return list_retained(site.fs, [site.root / "journal/current"])
+
+
+async def write(server, metadata=CLOSED, *, flush_first=False):
+    await server.store.ledgers.create(metadata, 7, creator_token=1)
+    wire = await Wire.to(server)
+    assert (await wire.ask(add(7, 0))).rc == 0
+    if flush_first:
+        await server.flush()
+    assert (await wire.ask(add(7, 1))).rc == 0
+
+
+async def stored(server):
+    wire = await Wire.to(server)
+    responses = [await wire.ask(read(7, entry_id)) for entry_id in range(2)]
+    return [response.rc or response.entry for response in responses]
+
+
+async def fail(site, server, number=1):
+    site.fs.dead.add(f"disk-{number}")
+    await server.directories.isolate_failures()
+    await eventually_async(lambda: server.directories.statuses[number].released)
+    site.fs.dead.clear()
+
+
+def reject_links(monkeypatch, site, number):
+    def link(_old, _new):
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(site.fs, "link", link)
+
+
+@pytest.mark.parametrize("keep_data", [True, False])
+@pytest.mark.parametrize("cause", ["failure", "command", "crash", "start", "no links"])
+async def test_the_next_disk_receives_the_entries(site, monkeypatch, cause, keep_data):
+    if cause == "no links":
+        reject_links(monkeypatch, site, errno.EPERM)
+    async with site.bookie() as server:
+        await write(server)
+        if cause == "command":
+            site.fs.unwritable.add("disk-1")
+            await server.directories.take_offline(1, "test")
+        elif cause != "start":
+            await fail(site, server)
+        if cause in ("crash", "start"):
+            server._fail(OSError("killed"))
+    site.fs.unwritable.clear()
+    site.fs.dead.add("disk-1")
+    async with site.bookie() as server:
+        await fail(site, server, 0)
+    async with site.bookie() as server:
+        assert states(server) == [OFFLINE, OFFLINE, ONLINE]
+        await eventually_async(lambda: len(retained(site)) == 1)  # restarts add nothing
+        if not keep_data:
+            site.replace_disk(1)
+        await server.directories.bring_online(1, keep_data=keep_data)
+        assert await stored(server) == ENTRIES
+        await eventually_async(lambda: not retained(site))
+
+
+async def test_the_entries_of_a_hung_flush_are_retained(site):
+    async with site.bookie() as server:
+        await write(server)
+        site.fs.hung.add("disk-1/current/0.log")
+        server.checkpointer._timeout_s = 2
+        try:
+            await server.flush()
+        finally:
+            site.fs.resumed.set()
+        await eventually_async(lambda: server.directories.statuses[1].released)
+        site.replace_disk(1)
+        await server.directories.bring_online(1)
+        assert await stored(server) == ENTRIES
+
+
+async def test_full_disks_release_nothing(site, monkeypatch):
+    async with site.bookie() as server:
+        await write(server)
+        reject_links(monkeypatch, site, errno.ENOSPC)
+        await fail(site, server)
+        with pytest.raises(OSError, match="No space"):
+            await server.flush()
+    monkeypatch.undo()
+    async with site.bookie() as server:
+        site.fs.number, site.fs.unwritable = errno.ENOSPC, {".log"}
+        with pytest.raises(RefusedError, match="No space"):
+            await server.directories.bring_online(1, keep_data=True)
+        site.fs.unwritable.clear()
+        await server.directories.bring_online(1, keep_data=True)
+        assert await stored(server) == ENTRIES
+
+
+async def test_the_old_disk_is_completed_after_an_empty_one_was_tried(site):
+    async with site.bookie() as server:
+        await write(server, flush_first=True)
+        await fail(site, server)
+        old = site.replace_disk(1)
+        await server.directories.bring_online(1)
+        assert await stored(server) == [UNKNOWN, ENTRIES[1]]
+        assert await server.directories.retention.release(server.guard)
+        await fail(site, server)
+        site.disks[1].rename(site.root / "spare")
+        old.rename(site.disks[1])
+        await server.directories.bring_online(1, keep_data=True)
+        assert await stored(server) == ENTRIES
+
+
+async def test_a_record_with_a_wrong_digest_is_neither_stored_nor_denied(site):
+    async with site.bookie() as server:
+        await write(server, replace(CLOSED, digest_type=DigestType.CRC32C))
+        await fail(site, server)
+        await server.directories.bring_online(1, keep_data=True)
+        assert await stored(server) == [UNKNOWN, UNKNOWN]
+
+
+@pytest.mark.parametrize("moved", [True, False])
+async def test_files_are_released_when_no_ledger_needs_them(site, moved):
+    async with site.bookie() as server:
+        store, retention = server.store, server.directories.retention
+        await write(server)
+        await fail(site, server)
+        await server.flush()
+        marker = await eventually_async(lambda: store.underreplication.read_versioned_marker(7))
+        assert await retention.release(server.guard)
+        if moved:
+            elsewhere = replace(CLOSED, segments=(Segment(0, ("bookie-2",)),))
+            await store.ledgers.write(7, elsewhere, (await store.ledgers.read(7)).version)
+            assert await retention.release(server.guard)
+            await store.underreplication.unmark(7, marker.version)
+        else:
+            await store.ledgers.delete(7)
+        await retention.release(server.guard)
+        assert retained(site) == []
+
+
+async def recreate(server, **changes):
+    """Give ledger 7 a new node, and move the directory's departure a minute into the past."""
+    manager, raised_ms = server.directories, server.guard.raised_ms
+    await eventually_async(lambda: time.time() * 1000 > raised_ms + 1)
+    departure = manager.record.entries[1]
+    manager.record = manager.record.with_entry(1, replace(departure, since_ms=departure.since_ms - 60_000))
+    await server.store.ledgers.delete(7)
+    await server.store.ledgers.create(replace(CLOSED, **changes), 7, creator_token=2)
+
+
+@pytest.mark.parametrize(("keep_data", "has_ctime"), [(True, True), (True, False), (False, True)])
+async def test_a_reused_id_revives_no_entry(site, keep_data, has_ctime):
+    async with site.bookie() as server:
+        await write(server, flush_first=has_ctime)
+        await fail(site, server)
+        await recreate(server, ctime_ms=int(time.time() * 1000) if has_ctime else None)
+        if not keep_data:
+            site.replace_disk(1)
+        await server.directories.bring_online(1, keep_data=keep_data)
+        assert await stored(server) == [UNKNOWN, UNKNOWN]
+        await fail(site, server)
+    async with site.bookie() as server:
+        await server.directories.bring_online(1, keep_data=True)
+        assert await stored(server) == [UNKNOWN, UNKNOWN]
+        assert server.guard.history.retained.tolist() == [7] * keep_data
+
+
+async def test_an_undone_deletion_is_no_reuse(site):
+    async with site.bookie() as server:
+        await write(server, replace(CLOSED, ctime_ms=1), flush_first=True)
+        await fail(site, server)
+        await recreate(server, ctime_ms=1)
+        await server.directories.bring_online(1, keep_data=True)
+        assert await stored(server) == ENTRIES
+
+
+async def test_a_clock_jump_is_no_reuse(site, monkeypatch):
+    async with site.bookie() as server:
+        await write(server)
+        await server.guard.advance()
+        await fail(site, server)
+        monkeypatch.setattr(reused_ids, "time", SimpleNamespace(time_ns=lambda: time.time_ns() + 10**13))
+        await server.directories.bring_online(1, keep_data=True)
+        assert await stored(server) == ENTRIES
+
+
+@pytest.mark.parametrize("metadata", [OPEN, CLOSED], ids=["open", "closed"])
+async def test_an_offline_directory_is_lost_only_if_the_operator_says_so(site, metadata):
+    async with site.bookie() as server, client_over(await metadata_store(site.metadata), PATIENT) as client:
+        await write(server, metadata)
+        await fail(site, server)
+        with pytest.raises(RefusedError, match=r"directory that is offline.*--lost-bookie bookie-1"):
+            await plan_loss_acceptance(client, 7, frozenset(), None)
+        assert (await plan_loss_acceptance(client, 7, frozenset([ME]), None)).loss
