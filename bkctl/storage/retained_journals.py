@@ -5,6 +5,7 @@ Each file gets a hard link in its journal directory, which outlives the deletion
     bkctl-retained-<position of the directory>-<when it went offline, in ms>-<hex journal id>-<offset>
 
 A link needs no free blocks, and does not depend on another ledger directory. No replay reads these names.
+The empty file `bkctl-offline-<position>-<ms>` stays after their release, because the disk may return later.
 """
 
 import errno
@@ -18,10 +19,11 @@ from typing import NamedTuple
 from bkctl.errors import CorruptDataError
 from bkctl.formats.journal import JournalRecord, Stop, file_name
 from bkctl.formats.small_files import LogMark
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, write_file
 from bkctl.storage.journal.files import journal_ids, scan_file
 
 _NAME = re.compile(r"bkctl-retained-([0-9]{1,9})-([0-9]{1,18})-([0-9a-f]{1,16})-([0-9]{1,18})")
+_OFFLINE_NAME = re.compile(r"bkctl-offline-([0-9]{1,9})-([0-9]{1,18})")
 _NO_LINKS = frozenset((errno.EPERM, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP))
 _COPY_BYTES = 4 << 20
 
@@ -50,7 +52,14 @@ def retain_files(fs: Fs, journal: Path, mark: LogMark, number: int, offline_ms: 
             if error.errno not in _NO_LINKS:
                 raise
             _copy(fs, source, target)
+    write_file(fs, journal / f"bkctl-offline-{number}-{offline_ms}", b"", sync=False)
     fs.fsync_dir(journal)
+
+
+def offline_times(fs: Fs, journals: Sequence[Path], number: int) -> set[int]:
+    """Return the times at which the ledger directory `number` has gone offline, in ms. Raises OSError."""
+    matches = (_OFFLINE_NAME.fullmatch(name) for journal in journals for name in fs.listdir(journal))
+    return {int(match[2]) for match in matches if match and int(match[1]) == number}
 
 
 def _copy(fs: Fs, source: Path, target: Path) -> None:

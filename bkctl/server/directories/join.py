@@ -133,22 +133,24 @@ async def reconcile(
     clock, retained = await StoreClock.measure(guard), set(guard.history.retained.tolist())
     known, journaled = array("q"), dict[int, LedgerMetadata]()
     in_service_ms = await loop.run_in_executor(thread, last_in_service_ms, fs, directory.directory)
+    left_ms = await loop.run_in_executor(thread, retention.offline_since_ms, number, directory.directory)
 
     def is_younger(metadata: LedgerMetadata, offline_ms: int) -> bool:
-        if keep_data and offline_ms == entry.since_ms and (metadata.created_ms or 0) <= in_service_ms:
+        if keep_data and offline_ms >= left_ms and (metadata.created_ms or 0) <= in_service_ms:
             return False  # even if the bookie's clock has jumped since
         return clock.created_after(metadata, offline_ms)
 
     async def holds_another_ledger(ledger_id: LedgerId, metadata: LedgerMetadata) -> bool:
-        since_ms = entry.since_ms
-        if ledger_id in retained and clock.restored_ms < (metadata.created_ms or 0):
-            since_ms = 0  # as at a restart, only a restore of the store ends a retention
-        if ledger_id not in directory.ledgers or not is_younger(metadata, since_ms):
+        if ledger_id not in directory.ledgers:
+            return False
+        if keep_data and ledger_id in keys and is_younger(metadata, entry.since_ms):
+            return True
+        # As at a restart, only a restore of the store ends a retention.
+        stays_retained = ledger_id in retained and clock.restored_ms < (metadata.created_ms or 0)
+        if not (stays_retained or is_younger(metadata, left_ms if keep_data else entry.since_ms)):
             return False
         # An interrupted attempt leaves the states of new ledgers, without entries.
-        return (keep_data and ledger_id in keys) or await loop.run_in_executor(
-            thread, directory.load_last_entry_id, ledger_id
-        ) >= 0
+        return await loop.run_in_executor(thread, directory.load_last_entry_id, ledger_id) >= 0
 
     async for ledger_id, metadata in read_all_ledgers(guard.store.ledgers):
         if ledger_id % count != number:

@@ -24,10 +24,17 @@ from bkctl.formats.index import entry_key
 from bkctl.formats.journal import JournalRecord, RecordKind
 from bkctl.formats.small_files import LogMark
 from bkctl.server.store_guard import StoreGuard
+from bkctl.storage.directory_record import read_copy
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.fs import Fs
 from bkctl.storage.ledger_storage import flush_now
-from bkctl.storage.retained_journals import RetainedJournal, list_retained, read_retained, retain_files
+from bkctl.storage.retained_journals import (
+    RetainedJournal,
+    list_retained,
+    offline_times,
+    read_retained,
+    retain_files,
+)
 from bkctl.types import LedgerId
 
 log = logging.getLogger(__name__)
@@ -54,6 +61,17 @@ class JournalRetention:
         self.request_release()
 
     # -- applying ----------------------------------------------------------------------------------
+
+    def offline_since_ms(self, number: int, current: Path) -> int:
+        """Return when this disk left service, even if others have served since. Blocks. Raises OSError."""
+        latest_ms = self._record().entries[number].since_ms
+        try:
+            own = read_copy(self._fs, current)
+        except CorruptDataError:
+            return latest_ms
+        joined_ms = 0 if own is None else own.joined(number)
+        times = offline_times(self._fs, self._journals, number)
+        return min((each for each in times if each >= joined_ms), default=latest_ms)
 
     def master_keys(self, number: int) -> dict[int, bytes]:
         """Return the ledgers with retained records, each with its key or b"". Blocks. Raises OSError."""

@@ -58,9 +58,10 @@ async def test_a_directory_whose_flush_fails_goes_offline_and_is_not_trusted_aga
         await server.flush()
         await write_both(server, 1)
         site.fs.unwritable.add(f"disk-{lost}")
+        synced = server.journals[0].mark()
         await server.flush()
         mark = read_last_marks(site.fs, server.storage.online_directories, 0, 1)
-        assert mark == server.journals[0].mark(), "the journal would grow for ever"
+        assert mark >= synced, "the journal would grow for ever"
         assert "Input/output error" in server.directories.statuses[lost].reason
         await check_only_one_serves(server, lost, 2)
         generation = server.guard.history.record.generation

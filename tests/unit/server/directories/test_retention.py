@@ -195,6 +195,20 @@ async def test_a_reused_id_revives_no_entry(site, keep_data, has_ctime):
         assert server.guard.history.retained.tolist() == [7] * keep_data
 
 
+async def test_a_reused_id_is_recognized_after_another_disk_has_served(site):
+    async with site.bookie() as server:
+        await write(server, flush_first=True)
+        await fail(site, server)
+        await recreate(server)
+        old = site.replace_disk(1)
+        await server.directories.bring_online(1)
+        await fail(site, server)
+        site.disks[1].rename(site.root / "spare")
+        old.rename(site.disks[1])
+        await server.directories.bring_online(1, keep_data=True)
+        assert await stored(server) == [UNKNOWN, UNKNOWN]
+
+
 async def test_an_undone_deletion_is_no_reuse(site):
     async with site.bookie() as server:
         await write(server, replace(CLOSED, ctime_ms=1), flush_first=True)
