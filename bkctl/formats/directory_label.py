@@ -28,6 +28,8 @@ _GENERATION_END = 1 << 62
 
 
 class Role(enum.StrEnum):
+    """What a directory stores."""
+
     JOURNAL = "journal"
     LEDGER = "ledger"
     INDEX = "index"
