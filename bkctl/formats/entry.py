@@ -34,6 +34,7 @@ from bkctl.types import DigestType, LedgerMetadata
 
 HEADER = Struct(">qqqq")
 LAC_HEADER = Struct(">qq")
+LEDGER_LENGTH = slice(24, 32)  # the position of that field
 HEADER_BYTES = 32
 assert (HEADER.size, LAC_HEADER.size) == (HEADER_BYTES, 16)
 

@@ -15,6 +15,7 @@ Records have no checksum.
     explicit LAC   -0x8000          length i32 | bytes of the client     from version 6
     padding        -256 i32 instead of a length | padLength i32 | zeros  from version 5
     filler         the fence of ledger -1, then zeros   padding in a file that also becomes an entry log
+    commit         padding, or -0x10000 of ledger -1    ends a group commit; see `journal_commit`
 
 From version 5 on, padding makes every flush end at a multiple of the journal's alignment, which is a multiple
 of 512. Zeros may follow the data, so a length of 0 marks its end.
@@ -43,6 +44,8 @@ VERSION_PADDED = 5
 HEADER_BYTES = 512
 SECTOR_BYTES = 512  # alignments are multiples of it
 PADDING_MASK = -256
+COMMIT_BYTES = 36  # of a commit record, after its prefix
+RECORD_HEAD_BYTES = 28  # the length, the ids and an entry's LAC
 _TORN_MASKS = (-1 << 24, -1 << 16)  # a mask of which one or two bytes reached the disk
 
 # Far above any entry a bookie accepts (nettyMaxFrameSizeBytes, 5 MiB unless configured).
@@ -61,6 +64,13 @@ _IDS_BYTES = _IDS.size
 FILLER_IDS = _IDS.pack(-1, -0x2000)  # the body of a filler begins with these
 _PADDING_START = _PADDING.pack(PADDING_MASK, 0), _LENGTH.size  # with the offset of its size field
 _FILLER_START = _LENGTH.pack(0) + FILLER_IDS, 0
+_COMMIT_IDS = _IDS.pack(-1, -0x10000)
+_COMMIT_PREFIXES = (
+    _PADDING.pack(PADDING_MASK, COMMIT_BYTES),
+    _LENGTH.pack(_IDS_BYTES + COMMIT_BYTES) + _COMMIT_IDS,
+)
+_UNUSUAL_BYTES = 1 << 16  # few random lengths are smaller
+_ENTRY_ID_PLAUSIBLE_MAX = 1 << 48
 NO_LEDGER = FILLER_IDS[:8]  # readers of entry logs skip records of this ledger
 _ZEROS = bytes(64 * 1024)
 _ZERO_LENGTH = bytes(_LENGTH.size)
@@ -104,6 +114,16 @@ class JournalRecord(NamedTuple):
         if self.kind in (RecordKind.LEDGER_KEY, RecordKind.EXPLICIT_LAC):
             return self.body[_IDS_BYTES + _LENGTH.size :]
         return b""
+
+    @property
+    def end(self) -> int:
+        return self.position + _LENGTH.size + len(self.body)
+
+
+class SuspectRecord(JournalRecord):
+    """An entry with zeros that its file cannot distinguish from a lost sector."""
+
+    __slots__ = ()
 
 
 class Stop(enum.Enum):
@@ -248,6 +268,34 @@ def filler(version: int, *, entry_log: bool) -> tuple[bytes, int]:
     return _FILLER_START if entry_log else _PADDING_START
 
 
+def commit_prefix(*, entry_log: bool) -> bytes:
+    """Return the start of a commit record, which makes Apache BookKeeper and older releases skip it.
+
+    Readers of entry logs do not know padding, and older releases reject a filler with content, so a file that
+    becomes an entry log uses a record of an unknown kind.
+    """
+    return _COMMIT_PREFIXES[entry_log]
+
+
+def commit_bytes(data: bytes, at: int = 0) -> int:
+    """Return the size of the commit record at `at`, or 0 if there is none."""
+    for prefix in _COMMIT_PREFIXES:
+        if data.startswith(prefix, at) and any(data[at + len(prefix) : at + len(prefix) + COMMIT_BYTES]):
+            return len(prefix) + COMMIT_BYTES
+    return 0
+
+
+def is_garbage(head: bytes) -> bool:
+    """Return whether these `RECORD_HEAD_BYTES` have the length of a large entry, but not its fields."""
+    if len(head) < RECORD_HEAD_BYTES or head.endswith(b"\0"):  # the write may have ended within them
+        return False
+    length, ledger_id, entry_id = _PREFIX.unpack_from(head)
+    (lac,) = _LAC.unpack_from(head, _PREFIX.size)
+    return length > _UNUSUAL_BYTES and (
+        ledger_id < -1 or min(abs(entry_id), abs(lac)) > _ENTRY_ID_PLAUSIBLE_MAX
+    )
+
+
 def filled(position: int, alignment_bytes: int, start: bytes, size_at: int) -> bytes:
     """Return a record that begins with `start` and extends the file to a multiple of the alignment."""
     gap_bytes = -position % alignment_bytes
@@ -260,8 +308,8 @@ def filled(position: int, alignment_bytes: int, start: bytes, size_at: int) -> b
 
 
 def _is_void(body: bytes) -> bool:
-    """Return whether this is a filler's body, of which a crash may have left a prefix or only zeros."""
-    return FILLER_IDS.startswith(body.rstrip(b"\0"))
+    """Return whether this is the body of a filler or a commit record, or a prefix that a crash left of it."""
+    return body.startswith(_COMMIT_IDS) or FILLER_IDS.startswith(body.rstrip(b"\0"))
 
 
 def scan_records(
@@ -403,10 +451,11 @@ def _begins_two_groups(data: bytes, at: int) -> bool:
     record_count, padded = 0, False
     while at + _PREFIX.size + _LAC.size <= len(data):
         length, ledger_id, entry_id = _PREFIX.unpack_from(data, at)
-        filler = (ledger_id, entry_id) == (-1, RecordKind.FENCE)
+        filler = data.startswith((FILLER_IDS, _COMMIT_IDS), at + _LENGTH.size)
         if (length == PADDING_MASK or filler) and record_count:
             padding_bytes = _LENGTH.size + length if filler else _padding_bytes(data, at)
             at += padding_bytes
+            at += commit_bytes(data, at)
             if padding_bytes < _PADDING.size or at % SECTOR_BYTES:
                 return False
             record_count, padded = 0, True

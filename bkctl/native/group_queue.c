@@ -13,7 +13,7 @@
 #include <sys/syscall.h>
 #include <time.h>
 
-enum { PARTS_MAX = 1000, FILLED_MAX = 4096 + 64, NS_IN_S = 1000000000 };
+enum { PARTS_MAX = 1000, FILLED_MAX = 4096 + 128, COMMIT_BYTES = 36, NS_IN_S = 1000000000 };
 
 /* One journal append, with the buffers of its parts. */
 typedef struct Item {
@@ -39,6 +39,9 @@ typedef struct {
     long long position, end, bytes_max, alignment;
     const unsigned char *start; /* the first bytes of a filler */
     Py_ssize_t start_bytes, size_at;
+    const unsigned char *commit_prefix;
+    Py_ssize_t commit_prefix_bytes;
+    unsigned long long salt;
 } Place;
 
 /* The group that `write_group` wrote. */
@@ -246,23 +249,43 @@ static int gather(GroupQueue *queue, const Place *place, Group *group)
     return group->last != NULL;
 }
 
-/* Pad the group to the alignment, as formats/journal.py does. Return 0 if the padding is too large. */
+/* Write the commit record after `gap` bytes of padding, as formats/journal_commit.py does. All earlier groups are synced. */
+static void add_commit(const Place *place, Group *group, long long gap)
+{
+    GroupSummary summary = {0};
+    for (int number = 0; number < group->count; number++)
+        summarize_part(&summary, group->parts[number].iov_base, group->parts[number].iov_len, 1);
+    summarize_part(&summary, group->filler, (size_t)gap, 0);
+    memcpy(group->filler + gap, place->commit_prefix, (size_t)place->commit_prefix_bytes);
+    unsigned char *at = group->filler + gap + place->commit_prefix_bytes;
+    uint64_t tag = place->salt + (uint64_t)(place->position + group->size_bytes + group->filler_bytes);
+    write_i64(at, (int64_t)tag);
+    write_i64(at + 8, place->position);
+    write_u32(at + 16, summary.zero_sectors);
+    write_i64(at + 20, (int64_t)summary.ids);
+    write_i64(at + 28, (int64_t)(tag ^ ((uint64_t)place->position * COMMIT_MULTIPLIER + summary.zero_sectors + summary.ids)));
+}
+
+/* Extend the group to the alignment with padding and a commit record. Return 0 if the padding is too large. */
 static int fill(const Place *place, Group *group)
 {
     if (!place->start_bytes)
         return 1;
-    long long over = (place->position + group->size_bytes) % place->alignment, gap = over ? place->alignment - over : 0;
-    if (!gap)
-        return 1;
-    if (gap < place->start_bytes)
+    long long commit_bytes = place->commit_prefix_bytes + COMMIT_BYTES;
+    long long over = (place->position + group->size_bytes + commit_bytes) % place->alignment;
+    long long gap = over ? place->alignment - over : 0;
+    if (gap && gap < place->start_bytes)
         gap += place->alignment;
-    if (gap > FILLED_MAX)
+    if (gap + commit_bytes > FILLED_MAX)
         return 0;
-    memset(group->filler, 0, (size_t)gap);
-    memcpy(group->filler, place->start, (size_t)place->start_bytes);
-    write_u32(group->filler + place->size_at, (uint32_t)(gap - place->size_at - 4));
-    group->parts[group->count++] = (struct iovec){group->filler, (size_t)gap};
-    group->filler_bytes = gap;
+    if (gap) {
+        memset(group->filler, 0, (size_t)gap);
+        memcpy(group->filler, place->start, (size_t)place->start_bytes);
+        write_u32(group->filler + place->size_at, (uint32_t)(gap - place->size_at - 4));
+    }
+    group->filler_bytes = gap + commit_bytes;
+    add_commit(place, group, gap);
+    group->parts[group->count++] = (struct iovec){group->filler, (size_t)group->filler_bytes};
     return 1;
 }
 
@@ -300,8 +323,9 @@ static PyObject *write_group(PyObject *self, PyObject *arguments)
 {
     GroupQueue *queue = (GroupQueue *)self;
     Place place;
-    if (!PyArg_ParseTuple(arguments, "iLLLLy#n:write_group", &place.fd, &place.position, &place.end, &place.bytes_max,
-                          &place.alignment, &place.start, &place.start_bytes, &place.size_at))
+    if (!PyArg_ParseTuple(arguments, "iLLLLy#ny#K:write_group", &place.fd, &place.position, &place.end, &place.bytes_max,
+                          &place.alignment, &place.start, &place.start_bytes, &place.size_at, &place.commit_prefix,
+                          &place.commit_prefix_bytes, &place.salt))
         return NULL;
     if (place.alignment < 1 || (place.start_bytes && (place.size_at < 0 || place.size_at + 4 > place.start_bytes))
         || place.start_bytes > FILLED_MAX) {

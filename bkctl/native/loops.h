@@ -172,6 +172,20 @@ static inline PyObject *named_tuple(PyTypeObject *type, Py_ssize_t count, PyObje
 PyObject *pack_frames(PyObject *crc, Py_ssize_t digest_bytes, PyObject *prefix, long long ledger_id, long long entry_id,
                       long long lac, long long *length, PyObject *payloads);
 
+#define COMMIT_MULTIPLIER 0x9E3779B97F4A7C15u
+
+/* The fields of a journal's commit record, and the state between two parts of its group. It starts as zeros. */
+typedef struct {
+    uint32_t zero_sectors;
+    uint64_t ids;
+    size_t sector_bytes, sector_has_data;
+    uint64_t skip_bytes;    /* the rest of the current record */
+    unsigned char head[20]; /* a record's length and ids */
+    size_t head_bytes;
+} GroupSummary;
+
+void summarize_part(GroupSummary *summary, const unsigned char *at, size_t size, int has_records);
+
 extern PyType_Spec appends_spec, intake_spec, ledger_state_spec, outcome_spec;
 
 PyObject *add_few(PyObject *module, PyObject *arguments);
@@ -199,6 +213,7 @@ PyObject *settle_records(PyObject *module, PyObject *arguments);
 PyObject *split_records(PyObject *module, PyObject *arguments);
 PyObject *stored_runs(PyObject *module, PyObject *arguments);
 PyObject *take_add_run(PyObject *module, PyObject *arguments);
+PyObject *summarize_group(PyObject *module, PyObject *arguments);
 PyObject *time_answer(PyObject *module, PyObject *arguments);
 PyObject *user_records(PyObject *module, PyObject *arguments);
 PyObject *without_crc(PyObject *module, PyObject *entries);

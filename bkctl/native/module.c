@@ -28,6 +28,7 @@ static PyMethodDef methods[] = {
     {"split_records", split_records, METH_VARARGS, NULL},
     {"stored_runs", stored_runs, METH_VARARGS, NULL},
     {"take_add_run", take_add_run, METH_VARARGS, NULL},
+    {"summarize_group", summarize_group, METH_VARARGS, NULL},
     {"time_answer", time_answer, METH_VARARGS, NULL},
     {"user_records", user_records, METH_VARARGS, NULL},
     {"without_crc", without_crc, METH_O, NULL},

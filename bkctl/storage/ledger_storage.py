@@ -20,7 +20,10 @@ from numpy.typing import NDArray
 
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError
 from bkctl.formats import index as index_format
-from bkctl.formats.journal import JournalRecord, RecordKind
+from bkctl.formats.entry import LEDGER_LENGTH
+from bkctl.formats.journal import SECTOR_BYTES, JournalRecord, RecordKind, SuspectRecord
+from bkctl.formats.journal_commit import count_zero_sectors
+from bkctl.formats.record_scan import has_crc
 from bkctl.storage.directory_storage import DirectorySettings, DirectoryStorage, LedgerDescriptor
 from bkctl.storage.entry_log import SIZE_BYTES_MAX
 from bkctl.storage.fs import NO_SPACE, Fs, suppress_no_space
@@ -220,7 +223,7 @@ class LedgerStorage:
     def replay(self, records: Sequence[JournalRecord]) -> None:
         """Apply journal records in order, before the bookie serves requests. Blocks if it has to flush.
 
-        Duplicates and fences need no check here. Records of a ledger with an unknown master key are skipped:
+        A corrupt entry replaces no intact one. Records of a ledger with an unknown master key are skipped:
         either the ledger was deleted before the last log mark advanced, or its key record is corrupt. After
         the last records, the caller must call `flush_all`, which logs how many were skipped.
 
@@ -230,9 +233,9 @@ class LedgerStorage:
             BookieStartError: Neither the disk nor memory has space for a record.
             OSError: A flush failed.
         """
-        for kind, ledger_id, entry_id, body, value in (
-            (record.kind, record.ledger_id, record.entry_id, record.body, record.value) for record in records
-        ):
+        for record in records:
+            kind, ledger_id, entry_id, body, _ = record
+            value = record.value
             if ledger_id < 0:
                 raise CorruptDataError(f"a journal is corrupt: it has a record of ledger {ledger_id}")
             descriptor = self.ledger(ledger_id)
@@ -247,7 +250,8 @@ class LedgerStorage:
             elif descriptor is None:
                 self._keyless[ledger_id] += 1
             elif kind is RecordKind.ENTRY:
-                self._replay_entry(descriptor, entry_id, body)
+                if has_crc(body) or not _has_better_version(descriptor.directory, record):
+                    self._replay_entry(descriptor, entry_id, body)
             elif kind is RecordKind.FENCE:
                 descriptor.directory.set_fenced(descriptor)
             elif kind is RecordKind.EXPLICIT_LAC:
@@ -302,6 +306,27 @@ class LedgerStorage:
                         f" {directory.directory}, then start again"
                     ) from error
                 directory.active.grow()
+
+
+def _has_better_version(directory: DirectoryStorage, record: JournalRecord) -> bool:
+    """Return whether the stored version of an entry must stay, given a record that matches no CRC. Blocks."""
+    key = record.body[: index_format.ENTRY_KEY_BYTES]
+    stored: object = directory.cached(key)
+    with suppress(OSError, CorruptDataError):  # any record is better than an unreadable entry
+        if stored is None and directory.locations([key]) != [None]:
+            (stored,) = directory.load_entries([(record.ledger_id, record.entry_id)])
+    # Another size or ledger length means that the stored entry is corrupt, or that the id was reused.
+    if (
+        not isinstance(stored, bytes)
+        or len(stored) != len(record.body)
+        or stored[LEDGER_LENGTH] != record.body[LEDGER_LENGTH]
+    ):
+        return False
+    if has_crc(stored):
+        return True
+    alignment = b"\1" * ((record.end - len(stored)) % SECTOR_BYTES)
+    has_more_zeros = count_zero_sectors(alignment + record.body) > count_zero_sectors(alignment + stored)
+    return isinstance(record, SuspectRecord) and has_more_zeros
 
 
 def _storage_thread(number: int) -> ThreadPoolExecutor:

@@ -140,9 +140,9 @@ SECTIONS = {
             "Every group commit before the last one is replayed.",
         ),
         "F14": (
-            "A bit or a sector in the middle of a journal is corrupt",
+            "A bit or a sector of a journal is corrupt after its sync",
             "The bookie does not start and reports the position, or one entry is corrupt and fails"
-            " its digest check.",
+            " its digest check. No entry is denied, except as in F17.",
         ),
         "F15": (
             "An index file is missing, truncated or empty",
@@ -156,7 +156,11 @@ SECTIONS = {
             "The log mark is missing, zeroed or ahead of the journal, or its journal file is missing",
             "Without a mark, the bookie replays everything. With an invalid mark, it does not start.",
         ),
-        "F17": ("A record is torn in preallocated space", "The record is not replayed."),
+        "F17": (
+            "Any sectors of the last group commit do not reach the disk",
+            "Torn records are not replayed and replace no entry, with any digest type. A sector of that"
+            " group that turns into zeros after its sync is indistinguishable from a torn one.",
+        ),
         "F18": (
             "Bits flip in an entry log",
             "The entry is read from another replica. Other entries are unaffected.",

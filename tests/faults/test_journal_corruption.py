@@ -153,18 +153,12 @@ def parts(data: bytes, start: int, end: int) -> Iterator[tuple[Part, int]]:
         at += 4 + length
 
 
-# One flush is in flight at a time, and its sectors reach the disk in any order. The last group may therefore
-# be torn, and what looks like another group after a gap may be its remainder (see
-# formats.journal.find_groups).
-TORN_GROUPS_MAX = 2
-
-
 @pytest.mark.fault("F14")
 def test_a_flipped_framing_bit_is_rejected_or_loses_nothing(crashed: Crashed) -> None:
-    """Flip every bit of the lengths and padding, except in the groups that a crash may have torn."""
+    """Flip every bit of the lengths and padding, also in the last group."""
     data = crashed.data()
     refused = 0
-    for group, bounds in enumerate(crashed.bounds[:-TORN_GROUPS_MAX]):
+    for group, bounds in enumerate(crashed.bounds):
         for part, position in parts(data, *bounds):
             if part is Part.FRAMING:
                 for bit in range(8):
@@ -176,37 +170,22 @@ def test_a_flipped_framing_bit_is_rejected_or_loses_nothing(crashed: Crashed) ->
 
 
 @pytest.mark.fault("F14")
-def test_a_flipped_id_bit_loses_no_other_entry(crashed: Crashed, caplog: pytest.LogCaptureFixture) -> None:
-    """A journal has no checksums, so a record with a corrupt id is replayed under that id.
-
-    The client's digest check and `journal verify` detect this. Other records are affected only if their
-    ledger's master key record is lost: the ledger then looks deleted, so the replay skips them and logs it.
-    """
+def test_a_flipped_id_bit_is_rejected(crashed: Crashed) -> None:
+    """Otherwise the record would be replayed under another id, and the bookie would deny the entry."""
     data = crashed.data()
-    keyless = 0
     for bounds in crashed.bounds:
         for part, position in parts(data, *bounds):
             if part is not Part.FRAMING and position % 3 == 0:  # sample a third of the bytes
                 for bit in range(8):
                     damaged = bytearray(data)
                     damaged[position] ^= 1 << bit
-                    caplog.clear()
-                    try:
-                        missing = crashed.missing({crashed.journal: bytes(damaged)})
-                    except CorruptDataError:
-                        continue
-                    if len(missing) > 1:
-                        assert part is Part.KEY_IDS, (position, bit)
-                        assert len({ledger_id for ledger_id, _ in missing}) == 1, (position, bit)
-                        assert "without a master key" in caplog.text
-                        keyless += 1
-    assert keyless
+                    assert crashed.rejected_or_intact({crashed.journal: bytes(damaged)}, str((position, bit)))
 
 
 @pytest.mark.fault("F14")
 def test_a_zeroed_sector_is_refused(crashed: Crashed) -> None:
     data = crashed.data()
-    for bounds in crashed.bounds[:-TORN_GROUPS_MAX]:
+    for bounds in crashed.bounds[:-1]:
         for at in range(*bounds, SECTOR):
             blank = bytes(min(SECTOR, bounds[1] - at))
             damaged = data[:at] + blank + data[at + len(blank) :]
@@ -232,19 +211,18 @@ def marked() -> Crashed:
 
 
 @pytest.mark.fault("F14")
-def test_a_zeroed_sector_of_the_last_groups_but_one_is_reported(
+def test_a_zeroed_first_sector_of_the_last_group_is_reported(
     crashed: Crashed, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """This looks like a torn last group, so the bookie starts, but it logs the data after the gap."""
+    """This is what a power failure leaves, so the bookie starts, but it logs the position."""
+    caplog.set_level("INFO")
     data = crashed.data()
     start, end = crashed.bounds[-2]
-    assert end - start == SECTOR
-    crashed.restarted({crashed.journal: data[:start] + bytes(SECTOR) + data[end:]}).close()
-    first = end + 3  # a length begins with zeros
-    assert f"ends at byte {start}, but bytes follow from byte {first} on" in caplog.text
+    crashed.restarted({crashed.journal: data[:start] + bytes(SECTOR) + data[start + SECTOR : end]}).close()
+    assert f"never acknowledged, at byte {start}" in caplog.text
     caplog.clear()
     crashed.restarted({}).close()
-    assert "ends at byte" not in caplog.text
+    assert "never acknowledged" not in caplog.text
 
 
 @pytest.mark.fault("F16")

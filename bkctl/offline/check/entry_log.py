@@ -16,6 +16,7 @@ from pathlib import Path
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
 from bkctl.formats import journal as journal_format
+from bkctl.formats import journal_commit
 from bkctl.formats.entry_log import Header
 from bkctl.offline.corruption import (
     CORRUPTIONS_MAX,
@@ -164,6 +165,8 @@ class _Check:
     def _check_header(self, header: Header, head: bytes) -> None:
         if header.is_journal:
             expected = journal_format.entry_log_header(journal_format.parse_header(head))
+            if commits := journal_commit.parse_header(head):
+                expected = journal_commit.extend_header(expected, commits)
             if not expected.startswith(head):
                 self._add(
                     Corruption(

@@ -16,6 +16,7 @@ from struct import Struct
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import journal as fmt
+from bkctl.formats import journal_commit
 from bkctl.formats.journal import JournalRecord, RecordKind, ScanEnd, Stop
 from bkctl.formats.small_files import LogMark
 from bkctl.offline.corruption import (
@@ -112,6 +113,7 @@ class _Check:
         self._report = report
         self._version: int = report.version
         self._known = known
+        self._commits = journal_commit.parse_header(read(0, fmt.HEADER_BYTES))
         self._digests = report.digests = DigestCheck(known)
         self._expected = fmt.data_start(self._version)  # where the next record or padding should start
         self._group_start = self._expected  # of the last scanned group
@@ -177,7 +179,8 @@ class _Check:
     def _check_header(self) -> None:
         if self._version >= fmt.VERSION_PADDED:
             zeros_at = 8
-            found = first_nonzero(self._read(zeros_at, fmt.HEADER_BYTES - zeros_at))
+            zeros_end = fmt.HEADER_BYTES if self._commits is None else journal_commit.HEADER_AT
+            found = first_nonzero(self._read(zeros_at, zeros_end - zeros_at))
             if found is not None:
                 self._add(
                     Corruption(zeros_at + found, zeros_at + found + 1, "a byte of the header is not zero")
@@ -250,7 +253,9 @@ class _Check:
         while position < end:
             head = self._read(position, _FILLER_HEAD_BYTES)
             length = int(_LENGTH.unpack_from(head)[0])
-            if length == fmt.PADDING_MASK:
+            if size := self._commit_bytes(position):
+                self._check_commit(position, position + size)
+            elif length == fmt.PADDING_MASK:
                 size = _PADDING.size + int(_PADDING.unpack_from(head)[1])
                 self._check_padding(position, size, _PADDING.size)
             elif head[_LENGTH.size :] == fmt.FILLER_IDS:
@@ -262,12 +267,23 @@ class _Check:
                 self._add(Corruption(position, position + size, detail, torn=True))
             position += size
 
+    def _commit_bytes(self, position: int) -> int:
+        return fmt.commit_bytes(self._read(position, _FILLER_HEAD_BYTES + fmt.COMMIT_BYTES))
+
+    def _check_commit(self, position: int, end: int) -> None:
+        if self._commits is not None:
+            sector = self._read(end - fmt.SECTOR_BYTES, fmt.SECTOR_BYTES)
+            commit = journal_commit.parse(self._commits.salt, sector, end)
+            if commit is None or not sector.endswith(journal_commit.pack(self._commits.salt, commit)):
+                self._add(Corruption(position, end, "a corrupt commit record"))
+
     def _check_padding(self, position: int, size: int, head_bytes: int) -> None:
-        """Check that padding has only zeros after its header, and ends on a sector boundary."""
+        """Check that padding has only zeros after its header, and aligns its group to a sector."""
         end = position + size
         found = first_nonzero(self._read(position + head_bytes, size - head_bytes))
         at = end if found is None else position + head_bytes + found
-        if end % fmt.SECTOR_BYTES:
+        commit_bytes = 0 if self._commits is None else head_bytes + fmt.COMMIT_BYTES
+        if end % fmt.SECTOR_BYTES and (end + (commit_bytes or self._commit_bytes(end))) % fmt.SECTOR_BYTES:
             self._add(
                 Corruption(position, end, f"padding of {size} bytes, which does not end where a sector does")
             )

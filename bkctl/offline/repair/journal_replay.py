@@ -28,7 +28,7 @@ from bkctl.offline.indexes import DbIndex
 from bkctl.offline.journals import last_marks
 from bkctl.storage.fs import Fs, read_file, write_file
 from bkctl.storage.index import LEDGERS_NAME, LOCATIONS_NAME, LocationsIndex, open_locations_offline
-from bkctl.storage.journal.files import journal_ids, scan_file, write_last_mark
+from bkctl.storage.journal.files import journal_ids, scan_untorn, write_last_mark
 from bkctl.storage.journal.files import replay as replayed_records
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
 
@@ -153,7 +153,7 @@ def _plan_file(
     found: JournalPlan, path: Path, journal_id: int, offset: int, stored: _Stored, fs: Fs
 ) -> Iterator[int]:
     """Count the records of one file, and yield the position after each chunk."""
-    for scan in scan_file(fs, path, offset):
+    for scan in scan_untorn(fs, path, offset):
         _count(found, scan.records, stored)
         yield scan.position
         if scan.end is not None:

@@ -46,7 +46,7 @@ from bkctl.storage.index import (
     LedgersIndex,
     open_ledgers_offline,
 )
-from bkctl.storage.journal.files import scan_file
+from bkctl.storage.journal.files import scan_untorn
 
 _BATCH_LEDGERS = 10_000
 
@@ -225,7 +225,7 @@ class LedgersRebuilder:
     def _read_journal(self, journal: JournalFile) -> str:
         if not journal.size_bytes:
             return ""
-        for scan in scan_file(self.fs, journal.path):
+        for scan in scan_untorn(self.fs, journal.path):
             self._take({record.ledger_id for record in scan.records})
             if scan.end is not None and scan.end.stop is Stop.BAD_RECORD:
                 checked = journal_check.verify(journal.path, KnownDigests(), is_last=False)

@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.formats import journal as journal_format
+from bkctl.formats import journal_commit
+from bkctl.formats.journal_commit import Commit, CommitHeader
 from bkctl.storage.fs import NO_SPACE, Buffer, Fs
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.page_cache import DROPPED_BYTES
@@ -48,7 +50,8 @@ In order: the appends; their total size; the start and end of the group in the f
 class JournalChannel:
     """An open journal file. Its name and header are durable before its first record is written."""
 
-    def __init__(self, settings: JournalSettings, fs: Fs, journal_id: int) -> None:
+    def __init__(self, settings: JournalSettings, fs: Fs, journal_id: int, previous_end: int) -> None:
+        """Create the file. `previous_end` is the synced size of the file that it continues, or 0."""
         self._settings = settings
         self._fs = fs
         path = Path(settings.directory, journal_format.file_name(journal_id))
@@ -58,7 +61,15 @@ class JournalChannel:
             header = journal_format.entry_log_header(settings.write_format)
         else:
             header = journal_format.header(settings.write_format)
+        self._salt = journal_commit.salt_for(journal_id)
+        self._commit_prefix = b""
+        if settings.write_format >= journal_format.VERSION_PADDED:
+            self._commit_prefix = journal_format.commit_prefix(entry_log=settings.entry_log)
+            header = journal_commit.extend_header(
+                header, CommitHeader(self._salt, previous_end, settings.sync_data)
+            )
         self.position = len(header)
+        self._unsynced: Commit | None = None  # the last commit record, until it is synced
         self._reserved = self.position  # end of the preallocated space
         self._filler = journal_format.filler(settings.write_format, entry_log=settings.entry_log)
         self._cached_from = 0  # start of the part that may still be in the page cache
@@ -81,23 +92,27 @@ class JournalChannel:
         settings, reserved = self._settings, self._reserved
         end = reserved if reserved < settings.size_bytes_max else settings.size_bytes_max
         group: WrittenGroup | None = write_group(
-            self._fd, self.position, end, group_bytes_max, settings.alignment_bytes, *self._filler
-        )
+            self._fd, self.position, end, group_bytes_max, settings.alignment_bytes, *self._filler,
+            self._commit_prefix, self._salt,
+        )  # fmt: skip
         if group is not None:
             self.position = group[3]
         return group
 
     def write(self, parts: list[Buffer], size_bytes: int, *, sync: bool) -> int:
-        """Append `parts`, which total `size_bytes`, and the group's padding, and optionally sync them.
+        """Append `parts`, which total `size_bytes`, with padding and a commit record, and optionally sync.
 
         Returns the `time.monotonic_ns()` at the end of the write. Raises SyncFailedError.
         """
-        padding = journal_format.filled(
-            self.position + size_bytes, self._settings.alignment_bytes, *self._filler
-        )
-        if padding:
-            parts.append(padding)
-            size_bytes += len(padding)
+        commit = None
+        if self._commit_prefix:
+            end = self.position + size_bytes + len(self._commit_prefix) + journal_format.COMMIT_BYTES
+            padding = journal_format.filled(end, self._settings.alignment_bytes, *self._filler)
+            zero_sectors, ids = journal_commit.summarize_group(parts, padding)
+            before = self._unsynced or Commit(0, self.position, 0, 0)
+            commit = Commit(end + len(padding), before.synced, before.zero_sectors + zero_sectors, ids)
+            parts.append(padding + self._commit_prefix + journal_commit.pack(self._salt, commit))
+            size_bytes = commit.end - self.position
         self._reserve(size_bytes)
         if len(parts) > _PARTS_MAX:
             parts = [b"".join(parts)]
@@ -107,10 +122,12 @@ class JournalChannel:
             self._fs.write_all(self._fd, parts, self.position)
             written_ns = time.monotonic_ns()
         self.position += size_bytes
+        self._unsynced = None if sync else commit
         return written_ns
 
     def sync(self) -> None:
         self._fs.fdatasync(self._fd)
+        self._unsynced = None
 
     def drop_cached(self) -> None:
         """Evict synced pages from the page cache, unless this is an entry log, whose flush does that.

@@ -8,14 +8,16 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats import journal as journal_format
-from bkctl.formats import small_files
+from bkctl.formats import journal_commit, small_files
 from bkctl.formats.journal import JournalRecord, RecordKind, Scan, ScanEnd, Stop
 from bkctl.formats.small_files import ZERO_MARK, LogMark
 from bkctl.storage.fs import Fs, read_file, write_file
+from bkctl.storage.journal import tail
 
 log = logging.getLogger(__name__)
 
@@ -41,12 +43,14 @@ def replay(
     skip_invalid: bool = False,
     skipped: Callable[[], None] = lambda: None,
     progress: Callable[[int], None] = lambda _read_bytes: None,
+    check_digest: tail.DigestCheck = lambda _record: None,
 ) -> Iterator[list[JournalRecord]]:
     """Yield the journal's records from `mark` on, in order, in lists of a few MiB.
 
     Records of unknown kinds are skipped. With `skip_invalid` (skipReplayJournalInvalidRecord), a corrupt file
     is read up to the corruption. The replay then logs a warning and calls `skipped`, because this bookie has
     lost the rest of the file. After each list, `progress` receives the bytes read, out of `replay_bytes`.
+    Torn records are omitted; see `tail`, which also explains `check_digest`.
 
     Raises:
         BookieStartError: The file that the mark refers to is missing.
@@ -67,7 +71,7 @@ def replay(
         offset = mark.offset if journal_id == mark.journal_id else 0
         try:
             _check_mark(fs, path, offset)
-            for scan in scan_file(fs, path, offset):
+            for scan in scan_untorn(fs, path, offset, _synced_end(fs, directory, journal_id), check_digest):
                 unknown = [r for r in scan.records if r.kind is RecordKind.UNKNOWN]
                 if unknown:
                     log.warning("%s: %d records of unknown kinds skipped", path, len(unknown))
@@ -114,12 +118,25 @@ def _size(fs: Fs, path: Path) -> int:
         fs.close(fd)
 
 
+def _synced_end(fs: Fs, directory: Path, journal_id: int) -> int:
+    """Return the size up to which a file was synced according to its successor, or 0."""
+    try:
+        fd = fs.open(Path(directory, journal_format.file_name(journal_id + 1)), os.O_RDONLY)
+    except FileNotFoundError:
+        return 0
+    try:
+        header = journal_commit.parse_header(fs.read(fd, journal_format.HEADER_BYTES, 0))
+    finally:
+        fs.close(fd)
+    return 0 if header is None else header.previous_end
+
+
 def _check_mark(fs: Fs, path: Path, offset: int) -> None:
     """Raise CorruptDataError if a mark points into the zeros after the data, where it could skip records.
 
     A valid mark directly follows a record, or padding of the usual size.
     """
-    before_bytes = min(offset, journal_format.SECTOR_BYTES + 20)
+    before_bytes = min(offset, journal_format.SECTOR_BYTES)
     fd = fs.open(path, os.O_RDONLY)
     try:
         around = fs.read(fd, before_bytes + 4, offset - before_bytes)
@@ -166,25 +183,53 @@ def scan_file(fs: Fs, path: Path, offset: int = 0) -> Iterator[Scan]:
     """
     fd = fs.open(path, os.O_RDONLY)
     try:
-        if offset > fs.size(fd):
-            raise CorruptDataError(f"{path} has {fs.size(fd)} bytes, but lastMark points to byte {offset}")
         version = journal_format.parse_header(fs.read(fd, journal_format.HEADER_BYTES, 0))
-        position = max(offset, journal_format.data_start(version))
-        size_bytes = _READ_BYTES
-        last_record = position
-        while True:
-            data = fs.read(fd, size_bytes, position)
-            at_end_of_file = len(data) < size_bytes
-            scan = journal_format.scan_records(data, position, version, at_end_of_file=at_end_of_file)
+        last_record = max(offset, journal_format.data_start(version))
+        for scan in _scans(fs, fd, path, version, offset):
             if scan.records:
                 last_record = scan.records[-1].position
-            if scan.end is not None:
-                break
-            yield scan
-            position, size_bytes = scan.position, max(_READ_BYTES, scan.wanted_bytes)
-        yield replace(scan, end=_with_groups_behind(fs, fd, version, scan.end, last_record))
+            yield replace(scan, end=scan.end and _with_groups_behind(fs, fd, version, scan.end, last_record))
     finally:
         fs.close(fd)
+
+
+def scan_untorn(
+    fs: Fs,
+    path: Path,
+    offset: int = 0,
+    synced_end: int = 0,
+    check_digest: tail.DigestCheck = lambda _record: None,
+) -> Iterator[Scan]:
+    """Scan like `scan_file`, but end before the first torn record. None lies before `synced_end`."""
+    fd = fs.open(path, os.O_RDONLY)
+    try:
+        read = partial(fs.read, fd)
+        start = read(journal_format.HEADER_BYTES, 0)
+        version, header = journal_format.parse_header(start), journal_commit.parse_header(start)
+        scans = _scans(fs, fd, path, version, offset)
+        if header is None:
+            check_rest = partial(_with_groups_behind, fs, fd, version)
+            yield from tail.trim_by_digests(
+                scans, read, version, check_digest=check_digest, check_rest=check_rest
+            )
+        else:
+            complete, data_end = tail.complete_end(read, fs.size(fd), header)
+            yield from tail.trim_by_commits(scans, read, header.salt, max(complete, synced_end), data_end)
+    finally:
+        fs.close(fd)
+
+
+def _scans(fs: Fs, fd: int, path: Path, version: int, offset: int) -> Iterator[Scan]:
+    if offset > fs.size(fd):
+        raise CorruptDataError(f"{path} has {fs.size(fd)} bytes, but lastMark points to byte {offset}")
+    position, size_bytes = max(offset, journal_format.data_start(version)), _READ_BYTES
+    while True:
+        data = fs.read(fd, size_bytes, position)
+        scan = journal_format.scan_records(data, position, version, at_end_of_file=len(data) < size_bytes)
+        yield scan
+        if scan.end is not None:
+            return
+        position, size_bytes = scan.position, max(_READ_BYTES, scan.wanted_bytes)
 
 
 def _with_groups_behind(fs: Fs, fd: int, version: int, end: ScanEnd, last_record: int) -> ScanEnd:

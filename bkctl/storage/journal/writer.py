@@ -424,5 +424,5 @@ class Journal:
         return (time.monotonic() - self._synced_s) * 1000 >= self._settings.sync_interval_ms
 
     def _open_file(self, journal_id: int) -> None:
-        self._file = JournalChannel(self._settings, self._fs, journal_id)
+        self._file = JournalChannel(self._settings, self._fs, journal_id, previous_end=self._mark[1])
         self._mark = journal_id, self._file.position
