@@ -63,6 +63,7 @@ from bkctl.server.integrity.unclean_shutdown import clear_dirty, mark_dirty
 from bkctl.server.journal_callbacks import JournalCallbacks
 from bkctl.server.read_only import CHECKPOINT, ReadOnlyPolicy, journal_key
 from bkctl.server.replay import ReplayCallback, ReplayLog, replay_journal
+from bkctl.server.replay_digests import check_digest
 from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
 from bkctl.server.requests.auth_setup import AuthSetup, create_authenticator
 from bkctl.server.requests.listener import Listener, reject_connections
@@ -322,6 +323,7 @@ class BookieServer:
                     skip_invalid=self.settings.journal_skip_invalid,
                     skipped=partial(integrity.journal_skipped, number),
                     replaying=self.replaying,
+                    check_digest=partial(check_digest, self.store.ledgers, loop),
                 )
             journals.append(
                 Journal(

@@ -12,6 +12,7 @@ from pathlib import Path
 from bkctl.formats.small_files import LogMark
 from bkctl.storage.fs import Fs
 from bkctl.storage.journal.files import replay, replay_bytes
+from bkctl.storage.journal.tail import DigestCheck
 from bkctl.storage.ledger_storage import LedgerStorage
 
 log = logging.getLogger(__name__)
@@ -80,6 +81,7 @@ def replay_journal(
     skip_invalid: bool,
     skipped: Callable[[], None],
     replaying: ReplayCallback,
+    check_digest: DigestCheck = lambda _record: None,
 ) -> None:
     """Replay the journal in `directory` from `mark` on. The caller must then call `LedgerStorage.flush_all`.
 
@@ -91,7 +93,15 @@ def replay_journal(
         state.read_bytes = read_bytes
         replaying(state)
 
-    records = replay(directory, fs, mark, skip_invalid=skip_invalid, skipped=skipped, progress=progress)
+    records = replay(
+        directory,
+        fs,
+        mark,
+        skip_invalid=skip_invalid,
+        skipped=skipped,
+        progress=progress,
+        check_digest=check_digest,
+    )
     for batch in records:
         storage.replay(batch)
         state.records += len(batch)
