@@ -291,7 +291,7 @@ def is_garbage(head: bytes) -> bool:
         return False
     length, ledger_id, entry_id = _PREFIX.unpack_from(head)
     (lac,) = _LAC.unpack_from(head, _PREFIX.size)
-    return length > _UNUSUAL_BYTES and (
+    return int(length) > _UNUSUAL_BYTES and bool(
         ledger_id < -1 or min(abs(entry_id), abs(lac)) > _ENTRY_ID_PLAUSIBLE_MAX
     )
 

@@ -29,6 +29,8 @@ from bkctl.offline.digests import DigestCheck, KnownDigests
 from bkctl.offline.entry_logs import read_ledgers_map
 from bkctl.offline.entry_search import RECORD_BYTES_MIN, next_entry, reclassify_torn
 from bkctl.offline.files import Read, data_end, next_nonzero, open_read_only
+from bkctl.storage.fs import OsFs
+from bkctl.storage.journal.files import torn_tail_start
 
 _WINDOW_BYTES = 4 << 20
 _RESUMES_MAX = 1000
@@ -153,6 +155,8 @@ class _Check:
                 report.has_map = True
             except CorruptDataError as error:
                 map_error = str(error)
+        if header is not None and header.is_journal and not report.damages:
+            self._exclude_torn_tail()
         self._walk()
         if header is not None and map_error:
             self._report_map(header, map_error)
@@ -187,6 +191,13 @@ class _Check:
             at = fmt.MAP_OFFSET_AT
             detail = f"the header has no ledgers map offset, but a count of {header.ledgers_count} ledgers"
             self._add(Corruption(at, fmt.FIELDS_END, detail))
+
+    def _exclude_torn_tail(self) -> None:
+        """End the walk before the records that a replay omits, so that no rebuilt index refers to them."""
+        if (start := torn_tail_start(OsFs(), self._report.path)) is not None:
+            end = max(data_end(self._read, start, self._file_bytes), start + 1)
+            self._add(Corruption(start, end, "a group commit that a crash interrupted", torn=True))
+            self._end = start
 
     def _walk(self) -> None:
         position, resumes = fmt.FIRST_POSITION, 0

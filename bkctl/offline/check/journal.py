@@ -31,7 +31,7 @@ from bkctl.offline.digests import DigestCheck, KnownDigests
 from bkctl.offline.entry_search import RECORD_BYTES_MIN, next_entry, reclassify_torn
 from bkctl.offline.files import Read, data_end, next_nonzero, open_read_only
 from bkctl.storage.fs import OsFs
-from bkctl.storage.journal.files import scan_file
+from bkctl.storage.journal.files import scan_file, scan_untorn
 
 _LENGTH = Struct(">i")
 _PADDING = Struct(">ii")
@@ -142,10 +142,20 @@ class _Check:
         self._digests.settle()
         return end
 
+    def _check_commits(self) -> None:
+        """Report what only the commit records reveal, such as corrupt ids of entries without a digest."""
+        (end,) = (scan.end for scan in scan_untorn(OsFs(), self._path) if scan.end)
+        if end.stop in (Stop.BAD_RECORD, Stop.UNFINISHED):
+            self._add(
+                Corruption(end.position, end.scan_position, end.detail, torn=end.stop is Stop.UNFINISHED)
+            )
+
     def set_state(self, end: ScanEnd, is_last: bool, mark: LogMark | None) -> None:
         """Derive the file's overall state from the corruption that was found."""
         report = self._report
         self._check_tail(end, mark)
+        if self._commits is not None and not (report.damages or self._digests.damages):
+            self._check_commits()
         report.data_end = data_end(self._read, 0, self._file_bytes)
         corruptions = merge_corruptions([*report.damages, *self._digests.damages])
         corruptions = reclassify_torn(corruptions, self._read, self._known)

@@ -219,6 +219,24 @@ def scan_untorn(
         fs.close(fd)
 
 
+def torn_tail_start(fs: Fs, path: Path) -> int | None:
+    """Return where the torn records of an unsealed entry log begin, according to its commit records."""
+    fd = fs.open(path, os.O_RDONLY)
+    try:
+        header = journal_commit.parse_header(fs.read(fd, journal_format.HEADER_BYTES, 0))
+        if header is None:
+            return None
+        complete, _ = tail.complete_end(partial(fs.read, fd), fs.size(fd), header)
+    finally:
+        fs.close(fd)
+    for scan in scan_file(fs, path, complete):
+        # An interrupted sealing has cut off the last commit record, or overwritten it with the ledgers map.
+        if (scan.end and scan.end.stop is Stop.END_OF_FILE) or any(r.ledger_id == -1 for r in scan.records):
+            return None
+    (end,) = (scan.end for scan in scan_untorn(fs, path, complete) if scan.end)
+    return end.position if end.stop is Stop.UNFINISHED else None
+
+
 def _scans(fs: Fs, fd: int, path: Path, version: int, offset: int) -> Iterator[Scan]:
     if offset > fs.size(fd):
         raise CorruptDataError(f"{path} has {fs.size(fd)} bytes, but lastMark points to byte {offset}")

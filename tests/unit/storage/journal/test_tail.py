@@ -12,6 +12,9 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import journal as fmt
 from bkctl.formats import journal_commit
 from bkctl.formats.small_files import ZERO_MARK
+from bkctl.offline.check import entry_log as log_check
+from bkctl.offline.check import journal as journal_check
+from bkctl.offline.digests import KnownDigests
 from bkctl.storage.fs import OsFs
 from bkctl.storage.journal.channel import JournalChannel
 from bkctl.storage.journal.files import replay
@@ -124,6 +127,28 @@ def test_all_unsynced_groups_may_be_torn_without_sync_data(tmp_path):
     records = [entry(n, b"a" * 1000) for n in range(4)]
     data, bounds = write(tmp_path, [[record] for record in records], synced=1, sync_data=False)
     assert_only_intact_records(tmp_path, data, bounds[1], bounds[-1], records[:1], records[1:])
+
+
+def test_an_index_rebuild_receives_no_torn_entry_from_a_former_journal(tmp_path):
+    records, path = [entry(0, b"a"), entry(1, bytes(1100) + b"b" * 1100), entry(2, b"c")], tmp_path / "0.log"
+    data, bounds = write(tmp_path, [records[:1], records[1:]], entry_log=True)
+    half_sealed, found = data[: bounds[1] + len(records[1] + records[2])], []
+    for image in (*tears(data, *bounds[1:]), half_sealed):
+        path.write_bytes(image)
+        found.clear()
+        report = log_check.verify(path, KnownDigests(), lambda _, entries: found.extend(entries))
+        assert report.state in ("ok", "torn tail")
+        assert found == [record[4:] for record in records[: 3 if image in (data, half_sealed) else 1]]
+
+
+@both_layouts
+def test_verify_agrees_with_the_replay(tmp_path, entry_log):
+    data, bounds = write(tmp_path, [[entry(n, b"a" * (1300 + n))] for n in range(520)], entry_log=entry_log)
+    path, at = tmp_path / fmt.file_name(1), bounds[-2]
+    other_id = data[: at + 18] + b"\3" + data[at + 19 :]
+    for image, state in (data, "ok"), (zeroed(data, at + SECTOR), "torn tail"), (other_id, "damaged"):
+        path.write_bytes(image)
+        assert journal_check.verify(path, KnownDigests(), is_last=True).state == state
 
 
 def assert_no_denial(directory, data, written):
