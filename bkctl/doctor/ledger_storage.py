@@ -9,6 +9,8 @@ from bkctl.formats.directory_label import PublishedLabels
 from bkctl.formats.directory_record import ServiceState
 from bkctl.server.directories.startup import plan_start, without_offline
 from bkctl.storage.fs import OsFs
+from bkctl.storage.index import LEDGERS_NAME, LOCATIONS_NAME, check_offline
+from bkctl.storage.index.corruption import needs_rebuild
 from bkctl.storage.storage_class import CHANGING_NAME, check_storage_class
 
 
@@ -31,6 +33,8 @@ def check_states(settings: BookieSettings) -> tuple[BookieSettings, list[Check]]
     for path, entry in zip(settings.ledger_directories, record.entries, strict=True):
         if entry.state is ServiceState.OFFLINE:
             detail, fix = f"is offline: {entry.reason}", "replace its disk, and run 'bkctl disk online'"
+            if needs_rebuild(entry.reason):
+                detail, _, fix = detail.partition("; ")
         elif entry.state is ServiceState.RESTORING:
             detail, fix = "is being restored", "let the bookie run until 'bkctl disk list' shows it as online"
         else:
@@ -52,6 +56,23 @@ def check_storage(settings: BookieSettings) -> list[Check]:
         if detail:
             what, _, fix = detail.rpartition("; ")
             found.append(Check(CheckArea.DISK, "storage", CheckState.PROBLEM, f"ledger {ledgers}", what, fix))
+    return found
+
+
+def check_indexes(settings: BookieSettings) -> list[Check]:
+    """Return a result for each index of a stopped bookie that is too corrupt to be opened."""
+    found = []
+    for directory in settings.index_directories or settings.ledger_directories:
+        for index in (Path(directory, "current", name) for name in (LEDGERS_NAME, LOCATIONS_NAME)):
+            try:
+                if any(index.iterdir()):
+                    check_offline(index)
+            except (BookieStartError, CorruptDataError, OSError) as error:
+                if needs_rebuild(str(error)):  # the disk checks report other errors
+                    what, _, fix = str(error).rpartition("; ")
+                    found.append(
+                        Check(CheckArea.DISK, "index", CheckState.PROBLEM, f"index {directory}", what, fix)
+                    )
     return found
 
 

@@ -11,6 +11,8 @@ import numpy as np
 
 from bkctl.formats.index import ENTRY_KEY_BYTES, LEDGER_KEY_BYTES, entry_key, ledger_key
 from bkctl.formats.record_scan import HAS_CRC, ROW, scan_records, without_crc
+from bkctl.storage.index import LOCATIONS_NAME
+from bkctl.storage.index.corruption import is_corruption, rebuild_advice
 
 _SUSPECTS_MAX = 1024  # further reports are dropped; the scrubber reads the whole log of a corrupt entry
 _LEDGERS_MAX = 100_000
@@ -28,6 +30,8 @@ class CorruptionReports:
         corrupt_logs: The logs with corrupt bytes.
         rewritable_logs: Those of them whose entries are all repaired, so that they can be rewritten.
         unscanned_logs: The logs that the current pass has not finished.
+        unreadable_ledgers: The ledgers for which the locations index has reported corruption.
+        index_error: The last such error since the current pass began, with its remedy, or "".
     """
 
     def __init__(self) -> None:
@@ -38,6 +42,8 @@ class CorruptionReports:
         self.corrupt_logs: set[int] = set()
         self.rewritable_logs: set[int] = set()
         self.unscanned_logs: set[int] = set()
+        self.unreadable_ledgers: set[int] = set()
+        self.index_error = ""
         self._without_crc: set[bytes] = set()  # ledger keys
 
     def check_entries(self, entries: Iterable[bytes]) -> None:
@@ -73,6 +79,17 @@ class CorruptionReports:
         if notify := self.notify:
             self.suspect_logs.add(log_id)
             notify()
+
+    def report_index(self, error: Exception, ledger_id: int | None = None) -> bool:
+        """Record an error of the locations index if it means corruption, and return whether it does."""
+        if not is_corruption(error):
+            return False
+        if notify := self.notify:
+            self.index_error = f"{error}; {rebuild_advice(LOCATIONS_NAME)}"
+            if ledger_id is not None and ledger_id not in self.unreadable_ledgers:
+                self.unreadable_ledgers.add(ledger_id)
+                notify()
+        return True
 
     def ignore_mismatches(self, ledger_id: int) -> None:
         """Record that the entries of a ledger have no CRC."""

@@ -27,7 +27,8 @@ from bkctl.formats.record_scan import has_crc
 from bkctl.storage.directory_storage import DirectorySettings, DirectoryStorage, LedgerDescriptor
 from bkctl.storage.entry_log import SIZE_BYTES_MAX
 from bkctl.storage.fs import NO_SPACE, Fs, suppress_no_space
-from bkctl.storage.index import OpenIndexes, open_indexes
+from bkctl.storage.index import LEDGERS_NAME, OpenIndexes, open_indexes
+from bkctl.storage.index.corruption import advising_rebuild, needs_rebuild
 from bkctl.storage.index.database import new_block_cache
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.offline_directory import OfflineDirectory
@@ -99,23 +100,37 @@ class LedgerStorage:
         """The `current` directories that are in service."""
         return [directory.directory for directory in self.directories if not directory.offline]
 
-    def open(self, offline: Collection[int] = ()) -> None:
+    def open(self, offline: Collection[int] = (), optional: Collection[int] = ()) -> dict[int, str]:
         """Open or create the directories, except at the positions `offline`, and load their ledgers. Blocks.
+
+        A directory at one of the positions `optional` stays offline too if its index is corrupt and another
+        directory opens. The result has the error of each such directory.
 
         Raises:
             BookieStartError: An index cannot be opened or is locked by another process, or a directory was
                 written by another ledger storage class.
             OSError, CorruptDataError: A directory cannot be read.
         """
+        opened: dict[int, DirectoryStorage] = {}
+        errors: dict[int, str] = {}
+        wanted = [number for number in range(len(self.current_directories)) if number not in offline]
         try:
-            self.directories = tuple(
-                OfflineDirectory(current) if number in offline else self.open_directory(number)
-                for number, current in enumerate(self.current_directories)
-            )
+            for number in wanted:
+                try:
+                    opened[number] = self.open_directory(number)
+                except (BookieStartError, CorruptDataError) as error:
+                    errors[number] = str(error)
+                    if number not in optional or not needs_rebuild(str(error)) or len(errors) == len(wanted):
+                        raise
         except BaseException:
             self._close_directories()
             raise
+        self.directories = tuple(
+            opened[number] if number in opened else OfflineDirectory(current)
+            for number, current in enumerate(self.current_directories)
+        )
         self.threads = tuple(map(_storage_thread, range(len(self.directories))))
+        return errors
 
     def open_directory(self, number: int) -> DirectoryStorage:
         """Open or create one directory, without putting it in service. Blocks. Raises as `open`."""
@@ -138,7 +153,10 @@ class LedgerStorage:
                 journal_directory=settings.journal_directory,
                 piece_bytes_min=settings.piece_bytes_min,
             )
-            directory = DirectoryStorage(directory_settings, self._fs, ledgers=ledgers, locations=locations)
+            with advising_rebuild(index_current / LEDGERS_NAME):
+                directory = DirectoryStorage(
+                    directory_settings, self._fs, ledgers=ledgers, locations=locations
+                )
             exits.callback(directory.close)
             self._open[directory] = exits.pop_all()
         return directory

@@ -152,6 +152,11 @@ SECTIONS = {
             "A garbage collection runs with an index that lacks ledgers or entries",
             "Their entry logs are kept, and the bookie logs a warning.",
         ),
+        "F57": (
+            "A block of an index is corrupt",
+            "The affected ledgers are marked as under-replicated and moved. An index that cannot be opened"
+            " takes only its directory offline, if the bookie has another one.",
+        ),
         "F16": (
             "The log mark is missing, zeroed or ahead of the journal, or its journal file is missing",
             "Without a mark, the bookie replays everything. With an invalid mark, it does not start.",

@@ -158,9 +158,11 @@ class _CachedResults:
 
 def _disk(settings: "BookieSettings", _asked: _CachedResults) -> list[Check]:
     from bkctl.doctor import disk
-    from bkctl.doctor.ledger_storage import check_states, check_storage
+    from bkctl.doctor.ledger_storage import check_indexes, check_states, check_storage
 
     usable, states = check_states(settings)
+    if not _users(settings):  # a running bookie changes its indexes, and has opened them
+        states += check_indexes(usable)
     return states + disk.check_disks(disk.directory_facts(usable), usable) + check_storage(usable)
 
 

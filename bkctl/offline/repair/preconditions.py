@@ -23,15 +23,23 @@ _DATABASES = ("ledgers", "locations")
 
 
 @contextmanager
-def exclusive_access(directories: BookieDirectories, *, databases: bool) -> Iterator[None]:
+def exclusive_access(
+    directories: BookieDirectories, *, databases: bool, allow_offline: bool = False
+) -> Iterator[None]:
     """Hold the locks that a bookie takes. Pass `databases=False` if the caller opens RocksDB itself.
+
+    With `allow_offline`, directories may be offline, provided that all disks are mounted.
 
     Raises RefusedError if a process uses one of the directories or one is offline, or OSError.
     """
     users = directories.users()
     if users:
         raise RefusedError(f"{users[0]}; stop the bookie first")
-    require_no_state(directories, ServiceState.OFFLINE)
+    if not (
+        allow_offline
+        and all(os.path.exists(each / "VERSION") for each in (*directories.ledgers, *directories.indexes))
+    ):
+        require_no_state(directories, ServiceState.OFFLINE)
     with locked(directories.all_directories(), databases=directories.indexes if databases else ()):
         yield
 

@@ -13,7 +13,13 @@ from concurrent.futures import Executor
 from copy import copy
 from typing import Any, Protocol
 
-from bkctl.errors import BookKeeperError, CorruptDataError, NoSuchEntryError, ReadError
+from bkctl.errors import (
+    BookKeeperError,
+    CorruptDataError,
+    NoSuchEntryError,
+    ReadError,
+    WriteOnReadOnlyBookieError,
+)
 from bkctl.formats.availability import encode_ids
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
 from bkctl.formats.index import entry_key
@@ -482,7 +488,7 @@ class ReadProcessor:
         """Return the stored entry ids, encoded by `encode_ids`, once all of them are synced.
 
         The sync is required because the client may delete other replicas of these entries. Raises
-        NoSuchLedgerError, DataUnknownError, ReadError.
+        NoSuchLedgerError, DataUnknownError, ReadError, WriteOnReadOnlyBookieError.
         """
         descriptor = self._bookie.ledger(ledger_id)
         check_not_limbo(descriptor)
@@ -492,6 +498,9 @@ class ReadProcessor:
             try:
                 found = await loop.run_in_executor(self.pool, _load_availability, descriptor)
             except (OSError, CorruptDataError) as error:
+                if descriptor.directory.corruption.report_index(error, ledger_id):
+                    # As for an offline directory, so that replication workers replace this bookie.
+                    raise WriteOnReadOnlyBookieError(f"entries of ledger {ledger_id}: {error}") from error
                 raise ReadError(f"entries of ledger {ledger_id}: {error}") from error
         synced = asyncio.Event()
         self._bookie.force(ledger_id, synced.set)

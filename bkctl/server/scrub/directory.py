@@ -21,6 +21,7 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.index import ledger_key
 from bkctl.formats.scrub_state import ScrubState
 from bkctl.server.scrub.environment import ScrubEnvironment
+from bkctl.server.scrub.index_markers import IndexMarkers
 from bkctl.server.scrub.repair import EntryRepair
 from bkctl.server.scrub.throttle import ScrubThrottle, wait_for
 from bkctl.storage.entry_log import log_ids
@@ -65,6 +66,7 @@ class DirectoryScrubber:
         reports.unrepaired.update(state.unrepaired)
         reports.corrupt_logs.update(state.corrupt_logs)
         self.repair = EntryRepair(environment, self._storage, self.progress)
+        self._markers, self._index_reported = IndexMarkers(environment, self._storage), asyncio.Event()
         self._to_scan = set(state.corrupt_logs)  # corrupt logs that must be scanned before their rewrite
         self._scanning: list[int] = []
         self._reported, self._logs_reported = asyncio.Event(), asyncio.Event()
@@ -83,7 +85,8 @@ class DirectoryScrubber:
 
     @property
     def error(self) -> str:
-        return next((f"{self._storage.directory}: {error}" for error in self._errors.values()), "")
+        errors = filter(None, (self._reports.index_error, *self._errors.values()))
+        return next((f"{self._storage.directory}: {error}" for error in errors), "")
 
     @property
     def scanned_bytes(self) -> int:
@@ -110,7 +113,7 @@ class DirectoryScrubber:
         self._reports.notify = partial(_set_soon, loop, self._reported)
         self._tasks = [
             loop.create_task(self._repeat(step))
-            for step in (self._next_pass, self._next_repairs, self._next_reported_log)
+            for step in (self._next_pass, self._next_repairs, self._next_reported_log, self._next_markers)
         ]
 
     async def close(self) -> None:
@@ -185,6 +188,10 @@ class DirectoryScrubber:
         if not self._restart:
             progress.next_log_id = -1
             await self._skip_if_unreadable(self._walk_index())
+        if self._reports.index_error:
+            progress.failed = True
+            self._environment.suspect_disk()
+            await self._markers.update()
         if not self._restart:
             self._end_pass()
             await self._save()
@@ -209,6 +216,8 @@ class DirectoryScrubber:
         progress.scanned_bytes = progress.scanned_entries = 0
         self._ranges.clear()
         self._restart = False
+        if not self._reports.unreadable_ledgers:
+            self._reports.index_error = ""
 
     async def _plan_pass(self) -> None:
         """List the logs that remain, and choose the rate."""
@@ -353,6 +362,8 @@ class DirectoryScrubber:
         while True:
             await asyncio.sleep(_REPORTS_INTERVAL_S)
             self._reported.clear()
+            if reports.unreadable_ledgers:
+                self._index_reported.set()
             while reports.suspect_logs:
                 self.repair.affected_logs.add(log_id := reports.suspect_logs.pop())
                 reports.corrupt_logs.discard(log_id)  # so that it is scanned again
@@ -368,6 +379,18 @@ class DirectoryScrubber:
                 break
             await wait_for(self._reported, retry_at - loop.time())
         self._request_pass_for_omitted()
+
+    async def _next_markers(self) -> None:
+        """Mark the ledgers of a corrupt index as soon as they are reported, and repeat that regularly."""
+        if not self._reports.unreadable_ledgers:
+            self._index_reported.clear()
+            await self._index_reported.wait()
+        self._environment.suspect_disk()
+        await self._markers.update()
+        for _ in range(round(_RETRY_S_MAX / _RETRY_S_MIN)):
+            await asyncio.sleep(_RETRY_S_MIN)
+            if self._markers.has_new_reports:
+                break
 
     def _request_pass_for_omitted(self) -> None:
         """Start a pass to find the entries that did not fit the list, once that is empty."""
@@ -387,6 +410,7 @@ class DirectoryScrubber:
     async def _examine(self, keys: list[bytes], seen_in: int = -1) -> None:
         before = len(self._reports.unrepaired), self.repair.found
         await self.repair.examine(keys, seen_in)
+        self.progress.failed |= bool(self.progress.running and self._reports.index_error)
         if self.repair.affected_logs or before != (len(self._reports.unrepaired), self.repair.found):
             await self._follow_up()
 

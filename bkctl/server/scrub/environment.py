@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar, TypeVarTuple
 
 from bkctl.metadata.ledgers import LedgerManager
+from bkctl.metadata.underreplication import Underreplication
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.check import Peers
@@ -40,6 +41,7 @@ class ScrubEnvironment:
     ledgers: LedgerManager
     peers: Peers
     fs: Fs
+    markers: Underreplication
     period_s: int
     repair_bytes_per_s: int
     repair_limiter: RateLimiter

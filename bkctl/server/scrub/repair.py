@@ -129,7 +129,9 @@ class EntryRepair:
         # The write caches are checked before the index, so that a flush cannot make an entry look lost.
         stored = [key for key in keys if unpack_ledger_key(key) in storage.ledgers]
         faults = await self._find_faults([key for key in stored if not storage.is_unflushed(key)], {})
-        self._forget({*keys}.difference(fault.key for fault in faults))
+        unreadable = storage.corruption.unreadable_ledgers
+        examined = {key for key in keys if unpack_ledger_key(key) not in unreadable}
+        self._forget(examined.difference(fault.key for fault in faults))
         if faults:
             await self._environment.in_thread(self._environment.check_directories)
         for ledger_id, group in groupby(sorted(faults), lambda fault: unpack_ledger_key(fault.key)):

@@ -10,7 +10,7 @@ import shutil
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import chain, islice
 from operator import itemgetter
 from pathlib import Path
@@ -29,6 +29,7 @@ from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats import entry_log_metadata as log_metadata
 from bkctl.formats import index as fmt
 from bkctl.formats.entry_log_metadata import EntryLogMetadata
+from bkctl.storage.index.corruption import advising_rebuild
 from bkctl.storage.index.database import (
     BATCH_OPERATIONS,
     check_end,
@@ -44,6 +45,7 @@ from bkctl.storage.index.database import (
     translate_errors,
     upper_bound,
 )
+from bkctl.storage.index.sequence import check_synced
 
 log = logging.getLogger(__name__)
 
@@ -414,9 +416,11 @@ def open_indexes(index_current: Path, block_cache: Cache) -> tuple[LedgersIndex,
 
     Raises BookieStartError if one is locked by another process, corrupt or unreadable.
     """
-    ledgers = LedgersIndex.open(index_current / LEDGERS_NAME)
+    with advising_rebuild(index_current / LEDGERS_NAME):
+        ledgers = LedgersIndex.open(index_current / LEDGERS_NAME)
     try:
-        return ledgers, LocationsIndex.open(index_current / LOCATIONS_NAME, block_cache)
+        with advising_rebuild(index_current / LOCATIONS_NAME):
+            return ledgers, LocationsIndex.open(index_current / LOCATIONS_NAME, block_cache)
     except BaseException:
         ledgers.close()
         raise
@@ -453,6 +457,20 @@ def open_locations_offline(index_dir: Path) -> Iterator[LocationsIndex]:
     path = index_dir / LOCATIONS_NAME
     with open_through_links(path, locations_options(new_block_cache(8 * _MIB))) as database:
         yield LocationsIndex(path, database)
+
+
+def check_offline(index: Path) -> None:
+    """Check that a stopped bookie could open this index, without changing it. Raises as `open_indexes`."""
+    is_ledgers = index.name == LEDGERS_NAME
+    options = ledgers_options() if is_ledgers else locations_options(new_block_cache(8 * _MIB))
+    with advising_rebuild(index), ExitStack() as exits:
+        try:
+            database = exits.enter_context(open_through_links(index, options))
+        except CorruptDataError as error:  # whatever the cause
+            raise BookieStartError(str(error)) from error
+        check_synced(index, database.latest_sequence_number())
+        if is_ledgers:
+            deque(LedgersIndex(index, database).records(), maxlen=0)
 
 
 def open_log_metadata(current: Path) -> EntryLogMetadataIndex:

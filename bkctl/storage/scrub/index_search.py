@@ -1,9 +1,12 @@
 """Walks the locations index in pages, and selects the entries whose location is suspect.
 
 No iterator stays open between pages, so a slow walk neither pins old index files nor delays their closing.
+A corrupt block is reported to `CorruptionReports`, and its ledgers are skipped.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import groupby
 from typing import NamedTuple
 
 import numpy as np
@@ -51,28 +54,80 @@ def _read_page(storage: DirectoryStorage, first: bytes, end: bytes | None, count
     return IndexPage(*(records[name].astype(np.int64) for name in ("ledger_id", "entry_id", "location")))
 
 
+@contextmanager
+def _reporting_corruption(storage: DirectoryStorage, ledger_id: int | None = None) -> Iterator[None]:
+    """Report and suppress an error that means that the index is corrupt."""
+    try:
+        yield
+    except (OSError, CorruptDataError) as error:
+        if not storage.corruption.report_index(error, ledger_id):
+            raise
+
+
+def look_up(storage: DirectoryStorage, keys: Sequence[bytes]) -> dict[bytes, int | None]:
+    """Return the location of each key, or None if it has none. Omit unreadable keys. Raises OSError."""
+    with _reporting_corruption(storage):
+        return dict(zip(keys, storage.locations(keys), strict=True))
+    found: dict[bytes, int | None] = {}
+    for ledger_id, group in groupby(sorted(keys), fmt.unpack_ledger_key):
+        some = list(group)
+        with _reporting_corruption(storage, ledger_id):
+            found.update(zip(some, storage.locations(some), strict=True))
+    return found
+
+
+def is_readable(storage: DirectoryStorage, ledger_id: int) -> bool:
+    """Return whether all locations of a ledger can be read. Raises OSError."""
+    with _reporting_corruption(storage, ledger_id):
+        for page in _pages(storage, *fmt.entry_key_range(ledger_id)):
+            # Only a lookup by key reads the bloom filters.
+            storage.locations(entry_keys(page.ledger_ids[:1], page.entry_ids[:1]))
+        return True
+    return False
+
+
 def locate(
     storage: DirectoryStorage, ledger_ids: NDArray[np.int64], entry_ids: NDArray[np.int64]
 ) -> NDArray[np.int64]:
-    """Return the indexed location of each entry, or 0 if it has none. Raises OSError, CorruptDataError."""
+    """Return the indexed location of each entry, or 0 if it has no readable one. Raises OSError."""
     found, order = np.zeros(len(ledger_ids), np.int64), np.lexsort((entry_ids, ledger_ids))
     bounds = np.flatnonzero(np.diff(ledger_ids[order], prepend=-1, append=-1))
     for number in np.flatnonzero(np.diff(bounds) >= _RUN_ENTRIES_MIN).tolist():
         run = order[bounds[number] : bounds[number + 1]]
         ledger_id, wanted = int(ledger_ids[run[0]]), entry_ids[run]
         first, last = fmt.entry_key(ledger_id, int(wanted[0])), fmt.entry_key(ledger_id, int(wanted[-1]))
-        page = _read_page(storage, first, last + b"\0", 2 * len(run))
-        if len(page.locations):
-            at = np.minimum(page.entry_ids.searchsorted(wanted), len(page.locations) - 1)
-            found[run] = np.where(page.entry_ids[at] == wanted, page.locations[at], 0)
+        with _reporting_corruption(storage, ledger_id):
+            page = _read_page(storage, first, last + b"\0", 2 * len(run))
+            if len(page.locations):
+                at = np.minimum(page.entry_ids.searchsorted(wanted), len(page.locations) - 1)
+                found[run] = np.where(page.entry_ids[at] == wanted, page.locations[at], 0)
     rest = np.flatnonzero(found == 0)
     for start in range(0, len(rest), _KEYS_AT_ONCE):
         some = rest[start : start + _KEYS_AT_ONCE]
-        found[some] = [each or 0 for each in storage.locations(entry_keys(ledger_ids[some], entry_ids[some]))]
+        keys = entry_keys(ledger_ids[some], entry_ids[some])
+        found[some] = [each or 0 for each in map(look_up(storage, keys).get, keys)]
     return found
 
 
-def pages_from(storage: DirectoryStorage, first: bytes, end: bytes | None = None) -> Iterator[IndexPage]:
+def pages_from(storage: DirectoryStorage, first: bytes) -> Iterator[IndexPage]:
+    """Yield the readable entries from the key `first` on. Raises OSError."""
+    ledger_id, stored = fmt.unpack_ledger_key(first) if first else 0, None
+    while True:
+        with _reporting_corruption(storage):
+            for page in _pages(storage, first, None):
+                ledger_id = max(ledger_id, int(page.ledger_ids[-1]))
+                yield page
+            return
+        stored = storage.ledger_ids() if stored is None else stored
+        following = stored[stored.searchsorted(ledger_id) :][:2].tolist()
+        yield from pages_of(storage, following[:1])  # this reports the ledger if it is affected
+        if len(following) < 2:
+            return
+        ledger_id = following[1]
+        first = fmt.ledger_key(ledger_id)
+
+
+def _pages(storage: DirectoryStorage, first: bytes, end: bytes | None) -> Iterator[IndexPage]:
     """Yield the entries from the key `first` to before `end`. Raises OSError, CorruptDataError."""
     while len((page := _read_page(storage, first, end, _PAGE_ENTRIES)).locations):
         yield page
@@ -88,7 +143,8 @@ def pages_of(storage: DirectoryStorage, ledger_ids: Collection[int] | None) -> I
         yield from pages_from(storage, b"")
         return
     for ledger_id in filter(storage.is_stored, sorted(ledger_ids)):
-        yield from pages_from(storage, *fmt.entry_key_range(ledger_id))
+        with _reporting_corruption(storage, ledger_id):
+            yield from _pages(storage, *fmt.entry_key_range(ledger_id))
 
 
 class RangeFilter:

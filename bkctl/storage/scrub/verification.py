@@ -10,6 +10,7 @@ from bkctl.formats.index import unpack_entry_key
 from bkctl.formats.record_scan import has_crc
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
+from bkctl.storage.scrub.index_search import look_up
 from bkctl.storage.scrub.uncached import UncachedEntryReader
 
 
@@ -35,12 +36,10 @@ def find_faults(
 ) -> list[Fault]:
     """Verify entries on disk, with their ledger's digester if there is one, and return the faulty ones.
 
-    Blocks. Raises OSError or CorruptDataError if the index cannot be read, or a read proves nothing.
+    Entries in corrupt parts of the index are skipped. Blocks. Raises OSError if a read proves nothing.
     """
     reader, faults = UncachedEntryReader(storage.directory, fs), []
-    for location, key in sorted(
-        zip(storage.locations(keys), keys, strict=True), key=lambda pair: pair[0] or 0
-    ):
+    for key, location in sorted(look_up(storage, keys).items(), key=lambda pair: pair[1] or 0):
         if location is None:
             faults.append(Fault(key, None, FaultKind.NOT_INDEXED, "the index has lost it"))
             continue

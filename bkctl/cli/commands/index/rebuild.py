@@ -301,6 +301,7 @@ def _rebuilt(
     dry_run: bool,
 ) -> list[Row]:
     """Return a row for each directory. An error in one does not stop the others."""
+    from bkctl.formats.directory_record import ServiceState
     from bkctl.offline.repair.index_swap import timestamp
     from bkctl.offline.repair.index_volume import admit_if_new
     from bkctl.offline.repair.preconditions import exclusive_access
@@ -335,12 +336,17 @@ def _rebuilt(
         return rows
     if global_options().read_only:
         raise RefusedError("--read-only: nothing was changed")
-    with exclusive_access(directories, databases=True):
+    with exclusive_access(directories, databases=True, allow_offline=True):
         confirm_change(plan)
         for number in chosen:
             if directories.indexes[number] != directories.ledgers[number]:
                 admit_if_new(directories.indexes[number])
         work()
+    for number in {*chosen}.intersection(directories.record().numbers(ServiceState.OFFLINE)):
+        note(
+            f"{directories.ledgers[number].parent} is offline; start the bookie, and run"
+            " 'bkctl disk online --keep-data'"
+        )
     return rows
 
 

@@ -1,0 +1,36 @@
+"""Opens a bookie's storage without the directories whose index is corrupt."""
+
+import time
+from collections.abc import Collection
+from pathlib import Path
+
+from bkctl.config.bookie import BookieSettings
+from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
+from bkctl.server.directories.probe import is_separable, paths_of
+from bkctl.server.disk_monitor import DiskMonitor
+from bkctl.server.identity import DirectoryLocks
+from bkctl.storage.ledger_storage import LedgerStorage
+
+_ERROR_CHARS_MAX = 900
+
+
+def open_storage(
+    storage: LedgerStorage,
+    settings: BookieSettings,
+    record: DirectoryRecord,
+    monitor: DiskMonitor,
+    locks: DirectoryLocks,
+    empty: Collection[Path],
+) -> DirectoryRecord:
+    """Open the storage, and return `record` with those directories offline. Raises as `LedgerStorage.open`.
+
+    None goes offline while others join `empty`, because it may have the only log marks and store history.
+    """
+    optional = [n for n in range(len(record.entries)) if not empty and is_separable(settings, n)]
+    for number, error in storage.open(record.numbers(ServiceState.OFFLINE), optional).items():
+        reason = f"{error[-_ERROR_CHARS_MAX:]}; after the next start, run 'bkctl disk online --keep-data'"
+        entry = DirectoryEntry(ServiceState.OFFLINE, since_ms=time.time_ns() // 1_000_000, reason=reason)
+        record = record.with_entry(number, entry)
+        monitor.ignore(paths_of(settings, number))
+        locks.release(storage.current_directories[number])
+    return record
