@@ -26,6 +26,7 @@ from typing import Any, Protocol
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.formats import journal as journal_format
+from bkctl.formats.directory_record import DirectoryRecord
 from bkctl.formats.service_info import BOOKIE_RPC, HOST_PROPERTY, BookieServiceInfo, Endpoint
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.registration import RegistrationManager
@@ -33,6 +34,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.security.tls import bookie_tls_context
 from bkctl.server.bookie import Bookie, Token
+from bkctl.server.directories.corrupt_indexes import open_storage
 from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.manager import DirectoryManager
 from bkctl.server.directories.startup import (
@@ -50,6 +52,7 @@ from bkctl.server.gc.index_compaction import IndexCompaction
 from bkctl.server.gc.ledgers import GarbageLedgerFinder, GcRateLimits
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.identity import (
+    DirectoryLocks,
     bind_port,
     bookie_address,
     bookie_id_of,
@@ -254,7 +257,9 @@ class BookieServer:
         await self._open_component()
         # Use threads, because replaying a large journal takes seconds and the metadata session must stay
         # alive.
-        await loop.run_in_executor(None, self._open_storage)
+        record = await loop.run_in_executor(
+            None, self._open_storage, record, locks, [*validation.empty, *stale]
+        )
         self.directories = DirectoryManager(
             self,
             settings,
@@ -293,13 +298,14 @@ class BookieServer:
             self._exits.push_async_callback(self._component.close)
             self.endpoints += tuple(await self._component.open(self))
 
-    def _open_storage(self) -> None:
+    def _open_storage(
+        self, record: DirectoryRecord, locks: DirectoryLocks, lost: Sequence[Path]
+    ) -> DirectoryRecord:
         self.storage = LedgerStorage(storage_settings(self.settings), self._fs)
-        usable = self.usable_settings.ledger_directories
-        self.storage.open(
-            [n for n, path in enumerate(self.settings.ledger_directories) if path not in usable]
-        )
+        record = open_storage(self.storage, self.settings, record, self._monitor, locks, lost)
         self._exits.callback(self.storage.close)
+        self.usable_settings = without_offline(self.settings, record)
+        return record
 
     def _load_history(self, plan: StartPlan) -> StoreHistory:
         currents = plan.newest_first(self.storage.online_directories)
@@ -468,6 +474,7 @@ class BookieServer:
                 self.store.ledgers,
                 self._peers,
                 self._fs,
+                markers=self.store.underreplication,
                 period_s=settings.scrub_period_s,
                 repair_bytes_per_s=settings.integrity_bytes_per_s,
                 repair_limiter=RateLimiter(settings.integrity_bytes_per_s),

@@ -20,13 +20,13 @@ def open_storage(
     record: DirectoryRecord,
     monitor: DiskMonitor,
     locks: DirectoryLocks,
-    empty: Collection[Path],
+    lost: Collection[Path],
 ) -> DirectoryRecord:
     """Open the storage, and return `record` with those directories offline. Raises as `LedgerStorage.open`.
 
-    None goes offline while others join `empty`, because it may have the only log marks and store history.
+    None goes offline if others have `lost` data, because it may have the only current store history.
     """
-    optional = [n for n in range(len(record.entries)) if not empty and is_separable(settings, n)]
+    optional = [n for n in range(len(record.entries)) if not lost and is_separable(settings, n)]
     for number, error in storage.open(record.numbers(ServiceState.OFFLINE), optional).items():
         reason = f"{error[-_ERROR_CHARS_MAX:]}; after the next start, run 'bkctl disk online --keep-data'"
         entry = DirectoryEntry(ServiceState.OFFLINE, since_ms=time.time_ns() // 1_000_000, reason=reason)

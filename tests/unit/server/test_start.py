@@ -79,10 +79,10 @@ def test_peers_do_not_wait_until_it_has_started(tmp_path: Path, monkeypatch: pyt
     """A client that gets no answer for as long as a replay takes would wait for its timeout."""
     opened, reached, go_on = BookieServer._open_storage, threading.Event(), threading.Event()
 
-    def long_start(server: BookieServer) -> None:
+    def long_start(server, *arguments):
         reached.set()
         assert go_on.wait(60)
-        opened(server)
+        return opened(server, *arguments)
 
     def early() -> bytes:
         """The answer to somebody who finds the port while the bookie starts."""
