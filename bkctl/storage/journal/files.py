@@ -3,6 +3,7 @@
 Source: upstream Journal.
 """
 
+import errno
 import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
@@ -214,7 +215,11 @@ def scan_untorn(
             )
         else:
             complete, data_end = tail.complete_end(read, fs.size(fd), header)
-            yield from tail.trim_by_commits(scans, read, header.salt, max(complete, synced_end), data_end)
+            for scan in tail.trim_by_commits(scans, read, header.salt, max(complete, synced_end), data_end):
+                if scan.end and scan.end.stop is Stop.BAD_RECORD and not fs.exists(path):
+                    # A running bookie truncates or seals a file after it has removed its name.
+                    raise FileNotFoundError(errno.ENOENT, "it was deleted while it was read", str(path))
+                yield scan
     finally:
         fs.close(fd)
 

@@ -151,6 +151,22 @@ def test_verify_agrees_with_the_replay(tmp_path, entry_log):
         assert journal_check.verify(path, KnownDigests(), is_last=True).state == state
 
 
+def test_a_file_that_a_running_bookie_discards_is_not_reported_as_corrupt(tmp_path):
+    path = tmp_path / fmt.file_name(1)
+
+    class DiscardingFs(OsFs):
+        def read(self, fd, size_bytes, offset):
+            if offset and path.exists():
+                path.write_bytes(b"")
+                path.unlink()
+            return super().read(fd, size_bytes, offset)
+
+    _, bounds = write(tmp_path, [[KEY]])
+    write(tmp_path, [], journal_id=2, previous_end=bounds[-1])
+    with pytest.raises(FileNotFoundError, match="deleted while"):
+        list(replay(tmp_path, DiscardingFs(), ZERO_MARK))
+
+
 def assert_no_denial(directory, data, written):
     try:
         found = replayed(directory, data)
