@@ -20,7 +20,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats.journal import JournalRecord, Stop, file_name
 from bkctl.formats.small_files import LogMark
 from bkctl.storage.fs import Fs, write_file
-from bkctl.storage.journal.files import journal_ids, scan_file
+from bkctl.storage.journal.files import journal_ids, scan_untorn
 
 _NAME = re.compile(r"bkctl-retained-([0-9]{1,9})-([0-9]{1,18})-([0-9a-f]{1,16})-([0-9]{1,18})")
 _OFFLINE_NAME = re.compile(r"bkctl-offline-([0-9]{1,9})-([0-9]{1,18})")
@@ -89,7 +89,7 @@ def list_retained(fs: Fs, journals: Sequence[Path]) -> list[RetainedJournal]:
 
 def read_retained(fs: Fs, file: RetainedJournal, count: int) -> Iterator[JournalRecord]:
     """Yield the records of the file's ledger directory, one of `count`. Raises OSError, CorruptDataError."""
-    for scan in scan_file(fs, file.path, file.offset):
+    for scan in scan_untorn(fs, file.path, file.offset):
         yield from (r for r in scan.records if r.ledger_id >= 0 and r.ledger_id % count == file.number)
         if scan.end is not None and scan.end.stop is Stop.BAD_RECORD:
             raise CorruptDataError(f"{file.path} is corrupt at byte {scan.end.position}: {scan.end.detail}")
