@@ -19,8 +19,7 @@ async def describe_ledgers(uri: str, bookie_id: BookieId) -> str:
     async with metadata_store(uri) as store:
         with show_events() as progress:
             named = list((await find_affected_ledgers(store, leaving, progress=progress)).sizes)
-        writable = await store.registration.writable()
-        others = {*writable, *await store.registration.readonly()} - leaving
+        others = (await store.registration.sets()).registered - leaving
         async for group in store.ledgers.read_many(named):
             for ledger_id, metadata in group:
                 if not isinstance(metadata, LedgerMetadata):

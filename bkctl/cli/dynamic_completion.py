@@ -212,7 +212,8 @@ async def _streams(store: "MetadataStore", found: "deque[Value]") -> None:
 
 
 async def _bookies(store: "MetadataStore", found: "deque[Value]") -> None:
-    states = dict.fromkeys(await store.cookies.list(), "lost")
-    states |= dict.fromkeys(await store.registration.readonly(), "read-only")
-    states |= dict.fromkeys(await store.registration.writable(), "writable")
-    found.extend(sorted(states.items()))
+    sets = await store.registration.sets()
+    labels = {"rw": "writable", "ro": "read-only", "lost": "lost"}
+    found.extend(
+        (b, labels[sets.state_of(b)]) for b in sorted(sets.registered.union(await store.cookies.list()))
+    )

@@ -49,9 +49,7 @@ async def query_bookies(
     fences: bool = True,
 ) -> dict[BookieId, BookieStatus]:
     """Query each bookie, with `fences` also for whether the ledger is fenced. Raises MetadataStoreError."""
-    registration = client.metadata.registration
-    writable, readonly = await asyncio.gather(registration.writable(), registration.readonly())
-    registered = dict.fromkeys(readonly, "ro") | dict.fromkeys(writable, "rw")
+    sets = await client.metadata.registration.sets()
     gate = asyncio.Semaphore(BOOKIES_AT_ONCE)
 
     async def ask(bookie_id: BookieId) -> BookieStatus:
@@ -60,9 +58,7 @@ async def query_bookies(
             fenced = None
             if fences and answer is not LacResponse.SILENT:
                 fenced = await _fenced(client, ledger_id, bookie_id)
-            return BookieStatus(
-                bookie_id, registered.get(bookie_id, "lost"), answer, lac, last, fenced, error
-            )
+            return BookieStatus(bookie_id, sets.state_of(bookie_id), answer, lac, last, fenced, error)
 
     found = await asyncio.gather(*map(ask, dict.fromkeys(bookie_ids)))
     return {answer.bookie_id: answer for answer in found}

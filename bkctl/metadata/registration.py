@@ -52,6 +52,17 @@ class BookieSets:
     writable: frozenset[BookieId]
     readonly: frozenset[BookieId]
 
+    @property
+    def registered(self) -> frozenset[BookieId]:
+        """The writable and the read-only bookies."""
+        return self.writable | self.readonly
+
+    def state_of(self, bookie_id: BookieId) -> str:
+        """Return "rw", "ro", or "lost" if the bookie is not registered. One that is in both sets is "rw"."""
+        if bookie_id in self.writable:
+            return "rw"
+        return "ro" if bookie_id in self.readonly else "lost"
+
 
 class RegistrationClient:
     """Discovers bookies. Every coroutine may raise MetadataStoreError, or CorruptDataError for a bad node."""
@@ -72,7 +83,10 @@ class RegistrationClient:
         return await list_bookies(self._tree, self._root, WRITABLE_PARENT)
 
     async def readonly(self) -> list[BookieId]:
-        """Return the sorted ids of the bookies that are registered as read-only."""
+        """Return the sorted ids of the bookies that are registered as read-only.
+
+        Use `sets` instead of combining this with `writable`, which can miss a bookie that changes its mode.
+        """
         return await list_bookies(self._tree, self._root, READONLY_PARENT)
 
     async def sets(self) -> BookieSets:

@@ -7,8 +7,9 @@ Source: upstream ZkLedgerUnderreplicationManager, ZkLedgerAuditorManager; Pulsar
 """
 
 import asyncio
+import enum
 import json
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -22,6 +23,16 @@ from bkctl.types import BookieId, LedgerId, Versioned
 
 _DEPTH = 4  # levels of hexadecimal path components above a marker
 _READS_AT_ONCE = 128
+
+ScannedMarker = tuple[LedgerId, UnderreplicatedLedger | CorruptDataError]
+"""A marked ledger with its marker, or with an error that names the ledger if the marker is corrupt."""
+
+
+class AuditObstacle(enum.Enum):
+    """The reason why a triggered audit would not run. The values are Apache BookKeeper's messages."""
+
+    DISABLED = "Autorecovery is disabled. So giving up!"
+    NO_AUDITOR = "No auditor elected, though Autorecovery is enabled. So giving up."
 
 
 class LostBookieDelay(NamedTuple):
@@ -82,6 +93,39 @@ class Underreplication:
             return
         async for ledger_ids in self._marked_below(f"{self._base}/ledgers", 0):
             yield ledger_ids
+
+    async def scan_markers(self, *, missing: str | None = None) -> AsyncIterator[ScannedMarker]:
+        """Yield all markers in the order of their ledger ids. They are read in batches.
+
+        With `missing`, markers that do not name this bookie are omitted. A corrupt marker may name any
+        bookie, so its error is always yielded.
+        """
+        async for ledger_ids in self.list_marked():
+            for each in await self.read_markers(ledger_ids, missing=missing):
+                yield each
+
+    async def read_markers(
+        self, ledger_ids: Sequence[LedgerId], *, missing: str | None = None
+    ) -> list[ScannedMarker]:
+        """Read the markers of these ledgers as `scan_markers` does. Unmarked ledgers are omitted."""
+
+        async def read(ledger_id: LedgerId) -> ScannedMarker | None:
+            try:
+                marker = await self.read_marker(ledger_id)
+            except CorruptDataError as error:
+                return ledger_id, CorruptDataError(
+                    f"the marker of ledger {ledger_id} cannot be read: {error}"
+                )
+            if marker is None or (missing is not None and missing not in marker.replicas):
+                return None
+            return ledger_id, marker
+
+        found: list[ScannedMarker] = []
+        for first in range(0, len(ledger_ids), _READS_AT_ONCE):
+            found += filter(
+                None, await asyncio.gather(*map(read, ledger_ids[first : first + _READS_AT_ONCE]))
+            )
+        return found
 
     async def _marked_in_flat_store(self) -> list[LedgerId]:
         """List the markers by their level, because their parents may be missing and are not pruned."""
@@ -370,6 +414,12 @@ class Underreplication:
         path, data = f"{self._base}/lostBookieRecoveryDelay", fmt.encode_recovery_delay(seconds)
         if not await self._create_if_missing(path, data) and not if_missing:
             await self._tree.set(path, data, ANY_VERSION)
+
+    async def audit_obstacle(self) -> AuditObstacle | None:
+        """Return why `trigger_audit` would have no effect now, or None if an audit would run."""
+        if await self.disabled_stat() is not None:
+            return AuditObstacle.DISABLED
+        return AuditObstacle.NO_AUDITOR if await self.auditor() is None else None
 
     async def trigger_audit(self) -> bool:
         """Make the auditor check all ledgers, by rewriting the lostBookieRecoveryDelay.

@@ -8,6 +8,7 @@ Source: upstream services in org.apache.bookkeeper.server.http.
 """
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator
 
 from aiohttp import web
@@ -24,11 +25,12 @@ from bkctl.admin.http.responses import (
 )
 from bkctl.errors import BadInputError, CorruptDataError
 from bkctl.formats import bookie_id as bookie_id_format
-from bkctl.formats.underreplication import UnderreplicatedLedger
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import LedgerId
 
 _DELAY_S_MAX = 999_999_999  # the largest delay that the metadata format can store
+
+log = logging.getLogger(__name__)
 
 
 class AutorecoveryRoutes:
@@ -82,18 +84,12 @@ class AutorecoveryRoutes:
         self, wanted: str, unwanted: str
     ) -> AsyncIterator[tuple[LedgerId, tuple[str, ...]]]:
         """Yield the under-replicated ledgers that match the filters, in order, with the missing replicas."""
-        async for ledger_ids in self._underreplication.list_marked():
-            for ledger_id in ledger_ids:
-                try:
-                    marker = await self._underreplication.read_marker(ledger_id)
-                except CorruptDataError:
-                    marker = UnderreplicatedLedger()
-                if (
-                    marker is None
-                    or unwanted in marker.replicas
-                    or (wanted and wanted not in marker.replicas)
-                ):
-                    continue
+        async for ledger_id, marker in self._underreplication.scan_markers(missing=wanted or None):
+            if isinstance(marker, CorruptDataError):
+                log.warning("%s", marker)
+                if not wanted:
+                    yield ledger_id, ()
+            elif unwanted not in marker.replicas:
                 yield ledger_id, marker.replicas
 
     async def _who_is_auditor(self, request: web.Request) -> web.Response:
@@ -107,13 +103,8 @@ class AutorecoveryRoutes:
     async def _trigger_audit(self, request: web.Request) -> web.Response:
         if request.method != "PUT":
             return wrong_method("Not found method. Should be PUT method")
-        rejection = ""
-        if await self._underreplication.disabled_stat() is not None:
-            rejection = "Autorecovery is disabled. So giving up!"
-        elif await self._underreplication.auditor() is None:
-            rejection = "No auditor elected, though Autorecovery is enabled. So giving up."
-        if rejection:
-            return web.Response(status=404, text=f"Exception when do operation.{rejection}")
+        if obstacle := await self._underreplication.audit_obstacle():
+            return web.Response(status=404, text=f"Exception when do operation.{obstacle.value}")
         await self._underreplication.trigger_audit()
         return web.Response(text="Success trigger audit.")
 

@@ -75,7 +75,7 @@ class ClusterRoutes:
         if request.method != "GET":
             return wrong_method("Not found method. Should be GET method")
         registration = self._store.registration
-        bookies = [*await registration.writable(), *await registration.readonly()]
+        bookies = sorted((await registration.sets()).registered)
         pool = BookiePool(self._store.addresses.resolve, read_timeout_ms=_BOOKIE_TIMEOUT_MS)
         try:
             requests = (pool.channel(bookie_id).bookie_info() for bookie_id in bookies)
@@ -107,7 +107,8 @@ class ClusterRoutes:
             is_marked = True
             break
         total = len(await registration.all())
-        writable, read_only = len(await registration.writable()), len(await registration.readonly())
+        sets = await registration.sets()
+        writable, read_only = len(sets.writable), len(sets.readonly - sets.writable)
         return json_response(
             {
                 "auditorElected": auditor is not None,

@@ -176,6 +176,6 @@ async def delete_cookie(uri: str, identity: "BookieId") -> None:
         stored = await store.cookies.read_bytes(identity)
         if stored is None:
             raise NotFoundError(f"bookie {identity} has no cookie; see 'bkctl cookie list'")
-        if identity in {*await store.registration.writable(), *await store.registration.readonly()}:
+        if identity in (await store.registration.sets()).registered:
             raise RefusedError(f"bookie {identity} is registered and running; stop it first")
         await store.cookies.delete(identity, stored.version)

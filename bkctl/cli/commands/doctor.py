@@ -204,7 +204,7 @@ async def _registered(uri: str, facts: "NetworkFacts") -> "NetworkFacts":
     bookie_id = BookieId(facts.bookie_id)
     try:
         async with metadata_store(uri) as store:
-            registered = {*await store.registration.writable(), *await store.registration.readonly()}
+            registered = (await store.registration.sets()).registered
             facts = dataclasses.replace(facts, metadata_error="")
             if bookie_id not in registered:
                 return dataclasses.replace(facts, registered="")
@@ -317,7 +317,7 @@ async def _check_bookies(
                 async with few:
                     return await check_bookie(pool.channel(bookie_id), store.registration)
 
-            bookies = {*await store.registration.writable(), *await store.registration.readonly()}
+            bookies = (await store.registration.sets()).registered
             try:
                 checks = await asyncio.gather(*map(one, sorted(bookies)))
             finally:

@@ -201,9 +201,8 @@ async def _learn(locations: "Topology", bookie_ids: "Collection[BookieId]") -> N
 
 
 async def _states(store: "MetadataStore") -> "dict[BookieId, str]":
-    states = dict.fromkeys(await store.registration.all(), "lost")
-    states |= dict.fromkeys(await store.registration.readonly(), "ro")
-    return states | dict.fromkeys(await store.registration.writable(), "rw")
+    known, sets = await store.registration.all(), await store.registration.sets()
+    return {bookie_id: sets.state_of(bookie_id) for bookie_id in sorted(sets.registered.union(known))}
 
 
 async def _set(uri: str, rack: str, bookie_ids: "list[BookieId]", group: str) -> list[Row]:

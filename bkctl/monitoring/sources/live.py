@@ -150,10 +150,9 @@ class LiveSource:
         found = await read_replication(self._store.tree, self._store.root)
         if not found.marks:
             return found
-        registered = await self._store.registration.sets()
-        present = registered.writable | registered.readonly
-        hosts = await self._store.registration.hosts.read(present)
-        return await self._obstacles.annotate(found, present, registered.writable, hosts)
+        sets = await self._store.registration.sets()
+        hosts = await self._store.registration.hosts.read(sets.registered)
+        return await self._obstacles.annotate(found, sets.registered, sets.writable, hosts)
 
     async def streams(self) -> tuple[StreamRow, ...]:
         if self._streams is None:

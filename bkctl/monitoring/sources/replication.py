@@ -14,7 +14,7 @@ from bkctl.errors import CorruptDataError, MetadataSerializationError, NoSuchLed
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.ledgers import LedgerManager
-from bkctl.metadata.underreplication import ReplicationLock, Underreplication
+from bkctl.metadata.underreplication import ReplicationLock, ScannedMarker, Underreplication
 from bkctl.monitoring.ledger_scan import ledger_row
 from bkctl.monitoring.snapshot import Replication, ReplicationMarker
 from bkctl.monitoring.sources.obstacles import Obstacle, find_obstacle
@@ -44,7 +44,7 @@ async def read_replication(tree: MetadataTree, root: str) -> Replication:
         {*first, *islice((i for i in ledger_ids if i not in first), MARKERS_READ_MAX - len(first))}
     )
     names = {process.session: process.bookie_id for process in processes if process.session}
-    markers = await asyncio.gather(*(_read_marker(stored, i, locks.get(i), names) for i in chosen))
+    markers = await stored.read_markers(chosen)
     return Replication(
         enabled=switched_off is None,
         switched_off_ms=None if switched_off is None else switched_off.ctime_ms,
@@ -58,7 +58,7 @@ async def read_replication(tree: MetadataTree, root: str) -> Replication:
         worker_count=len(processes) or None,
         busy_count=len({lock.session for lock in locks.values()}) if ledger_ids else None,
         complete=complete,
-        marks=tuple(marker for marker in markers if marker is not None),
+        marks=tuple(_describe_marker(each, locks.get(each[0]), names) for each in markers),
     )
 
 
@@ -73,16 +73,12 @@ async def _list_marked(stored: Underreplication) -> tuple[list[LedgerId], int, b
     return ledger_ids, len(ledger_ids), True
 
 
-async def _read_marker(
-    stored: Underreplication, ledger_id: LedgerId, lock: ReplicationLock | None, names: dict[int, str]
-) -> ReplicationMarker | None:
-    """Read a ledger's marker. Return None if it is gone, or if the ledger is locked for another purpose."""
-    try:
-        marker = await stored.read_marker(ledger_id)
-    except CorruptDataError:
+def _describe_marker(
+    found: ScannedMarker, lock: ReplicationLock | None, names: dict[int, str]
+) -> ReplicationMarker:
+    ledger_id, marker = found
+    if isinstance(marker, CorruptDataError):
         return ReplicationMarker(ledger_id)
-    if marker is None:
-        return None
     if lock is None:
         return ReplicationMarker(ledger_id, marker.replicas, marker.ctime_ms)
     return ReplicationMarker(

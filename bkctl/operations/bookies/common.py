@@ -49,7 +49,7 @@ def require_positive(**values: float | None) -> None:
 
 async def registered_bookies(store: "MetadataStore") -> set[BookieId]:
     """Return the writable and the read-only bookies."""
-    return {*await store.registration.writable(), *await store.registration.readonly()}
+    return set((await store.registration.sets()).registered)
 
 
 async def require_registered_bookies(store: "MetadataStore") -> set[BookieId]:

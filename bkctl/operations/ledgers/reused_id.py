@@ -31,6 +31,6 @@ async def bookies_with_entries(client: "BookKeeper", ledger_id: LedgerId) -> lis
             return False
 
     registration = client.metadata.registration
-    bookie_ids = sorted({*await registration.writable(), *await registration.readonly()})
+    bookie_ids = sorted((await registration.sets()).registered)
     found = await asyncio.gather(*map(has_entries, bookie_ids))
     return [bookie_id for bookie_id, has in zip(bookie_ids, found, strict=True) if has]

@@ -284,12 +284,14 @@ def audit(
 
 
 async def _ask(uri: str) -> Row:
+    from bkctl.metadata.underreplication import AuditObstacle
+
     async with metadata_store(uri) as store:
         marks = store.underreplication
-        if await marks.disabled_stat() is not None:
+        obstacle = await marks.audit_obstacle()
+        if obstacle is AuditObstacle.DISABLED:
             raise RefusedError("autorecovery is off, so no audit runs; enable it: bkctl autorecovery on")
-        found = await _auditor(marks)
-        if found is None:
+        if obstacle or (found := await _auditor(marks)) is None:
             raise RefusedError(_NO_AUDITOR)
         preview(f"makes {found['auditor']} audit all ledgers")
         await marks.trigger_audit()

@@ -18,10 +18,9 @@ from bkctl.types import LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
-    from bkctl.metadata.underreplication import Underreplication
+    from bkctl.metadata.underreplication import ScannedMarker, Underreplication
     from bkctl.types import BookieId, LedgerId
 
-_READS_AT_ONCE = 128
 _REASONS = ("bookie_lost", "bookies_back", "placement")
 
 _COLUMNS = [
@@ -73,28 +72,16 @@ def list_marked(
 
 
 async def _count(uri: str, bookie: "BookieId | None") -> int:
-    import asyncio
-
     count = 0
     async with metadata_store(uri) as store:
-        marks = store.underreplication
-        async for ledger_ids in marks.list_marked():
-            if bookie is None:
-                count += len(ledger_ids)
-                continue
-            for some in _groups(ledger_ids):
-                found = await asyncio.gather(*(_missing(marks, ledger_id) for ledger_id in some))
-                count += sum(bookie in missing for missing in found)
+        if bookie is None:
+            return sum([len(ledger_ids) async for ledger_ids in store.underreplication.list_marked()])
+        async for _, marker in store.underreplication.scan_markers(missing=bookie):
+            if isinstance(marker, CorruptDataError):
+                note(str(marker))
+            else:
+                count += 1
     return count
-
-
-async def _missing(marks: "Underreplication", ledger_id: "LedgerId") -> tuple[str, ...]:
-    try:
-        mark = await marks.read_marker(ledger_id)
-    except CorruptDataError as error:
-        note(f"the marker of ledger {ledger_id} cannot be read: {error}")
-        return ()
-    return () if mark is None else mark.replicas
 
 
 async def _list(uri: str, bookie: "BookieId | None", *, count: bool) -> None:
@@ -109,19 +96,19 @@ async def _list(uri: str, bookie: "BookieId | None", *, count: bool) -> None:
         else RowWriter("MarkedLedgerList", _COLUMNS, options, stream=sys.stdout)
     )
     async with metadata_store(uri) as store:
-        marks, there = store.underreplication, await _registered(store)
+        marks, there = store.underreplication, (await store.registration.sets()).registered
         locks = await marks.locks()
         processes = await marks.processes() if locks else []
         names = {process.session: process.bookie_id for process in processes if process.session}
         workers = {lock.ledger_id: names.get(lock.session) or lock.holder for lock in locks}
         streams = await stream_owners(store.tree, store.root) if await marks.any_marked() else {}
         async for ledger_ids in marks.list_marked():
-            for some in _groups(ledger_ids):
-                rows = await asyncio.gather(*(_row(marks, i, workers.get(i), there) for i in some))
-                wanted = [r for r in rows if r is not None and (bookie is None or bookie in r["missing"])]
-                owners = await _owners(store, [row["ledger_id"] for row in wanted])
-                owners |= {i: {"owner": streams[i].text, "topic": None} for i in owners if i in streams}
-                writer.write({**row, **owners[row["ledger_id"]]} for row in wanted)
+            found = await marks.read_markers(ledger_ids)
+            rows = await asyncio.gather(*(_row(marks, each, workers.get(each[0]), there) for each in found))
+            wanted = [row for row in rows if bookie is None or bookie in row["missing"]]
+            owners = await _owners(store, [row["ledger_id"] for row in wanted])
+            owners |= {i: {"owner": streams[i].text, "topic": None} for i in owners if i in streams}
+            writer.write({**row, **owners[row["ledger_id"]]} for row in wanted)
             if writer.full:
                 break
     writer.end()
@@ -137,28 +124,14 @@ async def _owners(store: "MetadataStore", ledger_ids: "list[LedgerId]") -> "dict
     return found
 
 
-def _groups(ledger_ids: "list[LedgerId]") -> "list[list[LedgerId]]":
-    return [ledger_ids[first : first + _READS_AT_ONCE] for first in range(0, len(ledger_ids), _READS_AT_ONCE)]
-
-
-async def _registered(store: "MetadataStore") -> frozenset[str]:
-    # In this order: a bookie that changes is in both lists for an instant, never in none.
-    writable = await store.registration.writable()
-    return frozenset([*writable, *await store.registration.readonly()])
-
-
 async def _row(
-    marks: "Underreplication", ledger_id: "LedgerId", worker_id: str | None, there: Collection[str]
-) -> Row | None:
-    """Return the ledger's row, or None if it is no longer marked."""
-    try:
-        mark = await marks.read_marker(ledger_id)
-    except CorruptDataError as error:
-        note(f"the marker of ledger {ledger_id} cannot be read: {error}")
+    marks: "Underreplication", found: "ScannedMarker", worker_id: str | None, there: Collection[str]
+) -> Row:
+    ledger_id, mark = found
+    if isinstance(mark, CorruptDataError):
+        note(str(mark))
         unknown = dict.fromkeys(("marked", "worker", "worker_id", "locked", "reason"))
         return {"ledger_id": ledger_id, "missing": [], **unknown}
-    if mark is None:
-        return None
     holder = await marks.lock_holder(ledger_id) if worker_id is not None else None
     return {
         "ledger_id": ledger_id,

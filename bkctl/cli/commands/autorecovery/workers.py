@@ -80,21 +80,14 @@ async def _found(uri: str, stuck_ms: int) -> tuple[list[Row], bool, int | None]:
 
 async def _waiting_since_ms(store: "MetadataStore", locked: set[int]) -> int | None:
     """Return since when a marked ledger has had no worker, or None if there is no such ledger."""
-    import asyncio
-
     marks, found = store.underreplication, []
     async for ledger_ids in marks.list_marked():
         found += [ledger_id for ledger_id in ledger_ids if ledger_id not in locked]
         if len(found) >= _MARKS_READ_MAX:
             break
-    read = await asyncio.gather(*map(marks.read_marker, found[:_MARKS_READ_MAX]), return_exceptions=True)
-    now_ms, times = int(time.time() * 1000), []
-    for mark in read:
-        if isinstance(mark, BaseException):
-            if not isinstance(mark, CorruptDataError):
-                raise mark
-        elif mark is not None:
-            times.append(mark.ctime_ms or now_ms)
+    read = await marks.read_markers(found[:_MARKS_READ_MAX])
+    now_ms = int(time.time() * 1000)
+    times = [marker.ctime_ms or now_ms for _, marker in read if not isinstance(marker, CorruptDataError)]
     return min(times, default=None)
 
 

@@ -395,21 +395,16 @@ async def forget_cookie(uri: str, bookie_id: "BookieId") -> None:
 
 
 async def _state(store: "MetadataStore", bookie_id: "BookieId") -> str:
-    if bookie_id in await store.registration.writable():
-        return "rw"
-    return "ro" if bookie_id in await store.registration.readonly() else "lost"
+    return (await store.registration.sets()).state_of(bookie_id)
 
 
 async def bookie_rows(uri: str, wanted: set[str]) -> list[Row]:
     """Return rows for the bookies whose state is in `wanted`: rw, ro or lost."""
     async with metadata_store(uri) as store:
-        states = dict.fromkeys(await store.cookies.list(), "lost")
-        with_cookie = set(states)
-        states |= dict.fromkeys(await store.registration.readonly(), "ro")
-        states |= dict.fromkeys(await store.registration.writable(), "rw")
+        with_cookie, sets = set(await store.cookies.list()), await store.registration.sets()
         rows: list[Row] = []
-        for bookie_id in sort_for_output(states):
-            if (state := states[bookie_id]) in wanted:
+        for bookie_id in sort_for_output(sets.registered | with_cookie):
+            if (state := sets.state_of(bookie_id)) in wanted:
                 row = await _registered(store, bookie_id) if state != "lost" else {}
                 rows.append(
                     {"bookie_id": bookie_id, "state": state} | row | {"cookie": bookie_id in with_cookie}

@@ -99,7 +99,7 @@ async def _stored(uri: str, bookie_id: "BookieId") -> "tuple[Versioned[Cookie], 
     from bkctl.metadata.cluster import read_instance_id
 
     async with metadata_store(uri) as store:
-        registered = {*await store.registration.writable(), *await store.registration.readonly()}
+        registered = (await store.registration.sets()).registered
         if bookie_id in registered:
             raise RefusedError(f"bookie {bookie_id} is registered and running; stop it first")
         cookie = await store.cookies.read(bookie_id)

@@ -50,15 +50,14 @@ async def _rows(uri: str, bookies: Sequence[str] | None, conf: Path | None) -> l
     settings = None if conf is None else load_bookie_settings(conf, {})
     local = None if settings is None else resolve_own_bookie_id(settings)
     async with metadata_store(uri) as store:
-        readonly = await store.registration.readonly()
+        sets = await store.registration.sets()
         wanted = [bookie_id_format.parse(text) for text in dict.fromkeys(bookies or ())]
         if local is not None and local not in wanted:
             wanted.append(local)
-        writable = await store.registration.writable()
         named = bool(wanted)
         rows: list[Row] = []
-        for bookie_id in wanted or sort_for_output(readonly):
-            state = "rw" if bookie_id in writable else "ro" if bookie_id in readonly else "lost"
+        for bookie_id in wanted or sort_for_output(sets.readonly):
+            state = sets.state_of(bookie_id)
             found = await _reasons(store, uri, bookie_id, state)
             if not found:  # the bookie reports that it accepts adds, so the registration was out of date
                 state, found = "rw", [_row(None, None, "bookie")] if named else []

@@ -273,7 +273,7 @@ async def _metrics(uri: str, made: _Bundle) -> dict[str, str]:
 
     texts: dict[str, str] = {}
     async with metadata_store(uri) as store:
-        registered = sorted({*await store.registration.writable(), *await store.registration.readonly()})
+        registered = sorted((await store.registration.sets()).registered)
         for bookie_id in registered[:_BOOKIES_MAX]:
             try:
                 async with asyncio.timeout(_ANSWER_S):

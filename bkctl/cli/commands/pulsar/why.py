@@ -83,7 +83,7 @@ async def _why(uri: str, name: str, also: Sequence[str] | None) -> tuple[list[Ro
         topics = await find_topics(catalogue.with_handler(errors.append), name, errors.append)
         found = await asyncio.gather(*(_held(positions, each, retention, errors) for each in topics))
         registration = client.metadata.registration
-        bookies = {*await registration.writable(), *await registration.readonly()}
+        bookies = (await registration.sets()).registered
         for topic, rows in zip(topics, found, strict=True):
             rows += await _unreadable_ledger_row(client.metadata.ledgers, topic, rows, bookies)
     return [*chain(*found)], errors

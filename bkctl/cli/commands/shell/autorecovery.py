@@ -23,6 +23,7 @@ from bkctl.cli.commands.shell.settings import (
     uses_bkctl_output,
 )
 from bkctl.cli.commands.shell.text import print_lines
+from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
@@ -96,10 +97,8 @@ def triggeraudit() -> None:
 async def _asked(uri: str) -> int | None:
     async with metadata_store(uri) as store:
         marks = store.underreplication
-        if await marks.disabled_stat() is not None:
-            raise RefusedError("Autorecovery is disabled. So giving up!")
-        if await marks.auditor() is None:
-            raise RefusedError("No auditor elected, though Autorecovery is enabled. So giving up.")
+        if obstacle := await marks.audit_obstacle():
+            raise RefusedError(obstacle.value)
         await marks.trigger_audit()
         return await marks.lost_bookie_delay_s()
 
@@ -243,19 +242,24 @@ async def _list(
     with_worker: bool,
     count_only: bool,
 ) -> None:
+    from bkctl.formats.underreplication import UnderreplicatedLedger
+
     count = 0
     async with metadata_store(uri) as store:
         marks = store.underreplication
-        async for ledger_ids in marks.list_marked():
-            for ledger_id in ledger_ids:
-                mark = await marks.read_marker(ledger_id)
-                if mark is None or (missing and missing not in mark.replicas) or not_missing in mark.replicas:
+        async for ledger_id, found in marks.scan_markers(missing=missing or None):
+            if isinstance(found, CorruptDataError):
+                note(str(found))
+                if missing:
                     continue
-                count += 1
-                if not count_only:
-                    holder = await marks.lock_holder(ledger_id) if with_worker else None
-                    shown = mark.replicas if with_missing else ()
-                    print_lines(_mark_lines(settings.ledger_id_text(ledger_id), mark, shown, holder))
+            mark = UnderreplicatedLedger() if isinstance(found, CorruptDataError) else found
+            if not_missing in mark.replicas:
+                continue
+            count += 1
+            if not count_only:
+                holder = await marks.lock_holder(ledger_id) if with_worker else None
+                shown = mark.replicas if with_missing else ()
+                print_lines(_mark_lines(settings.ledger_id_text(ledger_id), mark, shown, holder))
     print_lines([f"Under replicated ledger count: {count}"])
 
 

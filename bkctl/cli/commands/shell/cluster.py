@@ -137,10 +137,10 @@ async def _disk_rows(uri: str) -> list[Row]:
     from bkctl.client.bookkeeper import BookKeeper
 
     async with await BookKeeper.connect(uri) as client:
-        registration = client.metadata.registration
-        states = dict.fromkeys(await registration.readonly(), "ro")
-        states |= dict.fromkeys(await registration.writable(), "rw")
-        return await asyncio.gather(*(_disk_row(client, b, states[b]) for b in sorted(states)))
+        sets = await client.metadata.registration.sets()
+        return await asyncio.gather(
+            *(_disk_row(client, b, sets.state_of(b)) for b in sorted(sets.registered))
+        )
 
 
 async def _disk_row(client: "BookKeeper", bookie_id: BookieId, state: str) -> Row:

@@ -58,8 +58,8 @@ async def _cluster_info(uri: str) -> dict[str, Any]:
     async with metadata_store(uri) as store:
         marks = store.underreplication
         auditor = await marks.auditor()
-        writable = len(await store.registration.writable())
-        readonly = len(await store.registration.readonly())
+        sets = await store.registration.sets()
+        writable, readonly = len(sets.writable), len(sets.readonly - sets.writable)
         known = len(await store.registration.all())
         return {
             "auditorElected": auditor is not None,

@@ -258,7 +258,7 @@ def decommissionbookie(
 
 async def _is_gone(uri: str, bookie_id: BookieId) -> bool:
     async with metadata_store(uri) as store:
-        return bookie_id not in {*await store.registration.writable(), *await store.registration.readonly()}
+        return bookie_id not in (await store.registration.sets()).registered
 
 
 COMMANDS = {command.__name__: command for command in (recover, decommissionbookie)}
