@@ -20,7 +20,7 @@ This module performs no I/O and reads no clock.
 
 Source: upstream LedgerHandle, PendingAddOp. Difference: if no replacement is available, the writer continues
 without the bookie as long as every write set keeps an ack quorum. Upstream does so only with delayed ensemble
-changes.
+changes. Without an ack quorum, the writer tries the failed bookies once more before it gives up.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -208,13 +208,15 @@ class LedgerAdds(AddPipeline):
         ensemble = self.metadata.last_segment.ensemble
         if self._failures.has_new_failures(ensemble):
             return self._choose_replacements()
-        if not self._failures.end_change(ensemble):
+        waiting = self._pending.acked + 1 if self._pending.entries else None
+        reinstated = self._failures.end_change(ensemble, waiting)
+        if reinstated is None:
             names = ", ".join(sorted(self.absent.values()))
             return self._give_up(
                 NotEnoughBookiesError(f"no bookie is left to replace {names}; {self._last_failure}")
             )
         self.state = WriterState.OPEN
-        return self._move_to(ensemble, differing_indexes(self._ensemble_before, ensemble))
+        return self._move_to(ensemble, differing_indexes(self._ensemble_before, ensemble) | reinstated)
 
     def _move_to(self, ensemble: tuple[BookieId, ...], resend: Collection[BookieIndex]) -> list[Action]:
         """Resend all pending adds to the positions in `resend`, and only then resume acknowledging."""

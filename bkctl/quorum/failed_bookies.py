@@ -8,6 +8,10 @@
 | replacing | an ensemble change is in progress | no | removed, or absent without a replacement |
 | absent | no replacement is available | no | reinstated, or failed again |
 
+A failure proves nothing about the present, because the bookie may have restarted since, or only an old
+connection may have been broken. An entry therefore fails only after the absent bookies that it needs have
+been reinstated for it, and have failed again.
+
 Bookies are tolerated only if ensemble changes are delayed.
 
 Source: upstream LedgerHandle, which counts the failures of a delayed change per entry. Difference: here a
@@ -34,6 +38,8 @@ class FailedBookies:
         self._replacing: dict[BookieIndex, BookieId] = {}
         self.absent: dict[BookieIndex, BookieId] = {}
         self._excluded: set[BookieId] = set()  # failed during this change, so not eligible as replacements
+        self._retried: set[BookieId] = set()  # reinstated as a last resort for the entry `_retried_for`
+        self._retried_for: int | None = None
 
     def skipped_indexes(self) -> Collection[BookieIndex]:
         """Return the positions that currently receive no adds. A replacement receives what they miss."""
@@ -99,14 +105,26 @@ class FailedBookies:
         self._failed = {i: b for i, b in self._failed.items() if ensemble[i] == b}
         return bool(self._failed)
 
-    def end_change(self, ensemble: tuple[BookieId, ...]) -> bool:
+    def end_change(self, ensemble: tuple[BookieId, ...], waiting: int | None) -> set[BookieIndex] | None:
         """End the change, and mark the members that were not replaced as absent.
 
-        Returns whether every entry can reach its ack quorum without them.
+        If that leaves no ack quorum, absent bookies are reinstated, each at most once for `waiting`, which is
+        the first pending entry or None. Returns their positions, or None if too few are left to try.
         """
+        earlier = set(self.absent.values())
         self.absent = {i: b for i, b in (self.absent | self._replacing).items() if ensemble[i] == b}
         self._replacing = {}
-        return self._schedule.keeps_ack_quorum_without(self.absent)
+        if waiting is None or waiting != self._retried_for:
+            self._retried, self._retried_for = set(), waiting
+        untried = set(self.absent.values()) - self._retried
+        # The bookies that have just failed come last, because they are the least likely to respond.
+        for candidates in (set(), untried & earlier, untried):
+            if self._schedule.keeps_ack_quorum_without(
+                [i for i, b in self.absent.items() if b not in candidates]
+            ):
+                self._retried |= candidates
+                return self.reinstate(candidates)
+        return None
 
     def reinstate(self, writable: Collection[BookieId]) -> set[BookieIndex]:
         """Reinstate the absent bookies that are `writable`, and return their positions."""

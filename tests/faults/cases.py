@@ -39,6 +39,11 @@ SECTIONS = {
             "The writer replaces the bookie and ignores its late responses.",
         ),
         "F11": ("Packets are lost, delayed or reordered", "Adds slow down, or the writer replaces a bookie."),
+        "F66": (
+            "Bookies restart one after another, and none is spare",
+            "A writer continues while an ack quorum is running, unless it uses deferred sync. A stream keeps"
+            " its log segment until a new ledger can be created.",
+        ),
         "F29": (
             "A ledger is re-replicated while it is being read",
             "The reader switches to the new bookies.",

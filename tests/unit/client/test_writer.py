@@ -11,6 +11,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.client.writer import BLOCK_ENTRIES_MAX, LedgerWriter
 from bkctl.errors import (
     AddEntryQuorumTimeoutError,
+    BookieHandleNotAvailableError,
     ClientClosedError,
     DuplicateEntryIdError,
     IllegalOperationError,
@@ -486,3 +487,43 @@ async def test_the_context_manager_does_not_hide_the_error_of_its_body() -> None
     async with cluster.client() as client:
         with pytest.raises(ZeroDivisionError):
             await body(client)
+
+
+@pytest.mark.fault("F66")
+@pytest.mark.parametrize("restart_s", [2, 32, 100])
+@pytest.mark.parametrize("fault", ["down", "silent"])
+@pytest.mark.parametrize("delayed", [False, True])
+async def test_a_rolling_restart_without_a_spare_bookie_ends_no_writer(restart_s, fault, delayed) -> None:
+    cluster = FakeCluster(3)
+    async with (
+        cluster.client(delay_ensemble_change=delayed) as client,
+        await client.create_ledger() as ledger,
+    ):
+        for bookie_id, bookie in [*cluster.bookies.items()] * 2:
+            path = f"{client.metadata.root}/available/{bookie_id}"
+            setattr(bookie, fault, True)
+            await client.metadata.tree.delete(path, -1)
+            for _ in range(4):
+                assert len(cluster.holders(ledger.ledger_id, await ledger.add(b"entry"))) >= 2
+                await asyncio.sleep(restart_s / 4)
+            setattr(bookie, fault, False)
+            await client.metadata.tree.create(path)
+
+
+@pytest.mark.fault("F66")
+async def test_connections_that_broke_while_the_writer_was_idle_do_not_end_it() -> None:
+    """A rebooted machine resets an old connection only when the next add arrives."""
+    cluster = FakeCluster(3)
+
+    def fail_once(bookie):
+        def add(*_):
+            del bookie.add
+            return BookieHandleNotAvailableError("connection reset")
+
+        bookie.add = add
+
+    async with cluster.client() as client, await client.create_ledger() as ledger:
+        for entry_id in range(3):
+            for bookie in cluster.bookies.values():
+                fail_once(bookie)
+            assert await ledger.add(b"entry") == entry_id

@@ -279,6 +279,9 @@ def test_a_bookie_that_refused_an_acknowledged_entry_is_late_with_the_next_one()
     assert (writer.absent, writer.last_acked) == ({2: C}, 0)
     assert writer.behind(2) == [B]
     writer.bookie_failed(B, LOST)
+    for retried in (C, B):
+        assert _sent(writer.replacements_chosen({})) == {retried: [1]}
+        writer.bookie_failed(retried, LOST)
     assert _of(writer.replacements_chosen({}), Failed)[0].first_entry_id == 1
 
 
@@ -355,6 +358,10 @@ def test_without_an_ack_quorum_the_writer_closes_at_its_lac() -> None:
     writer.stored(A, 0, 0)
     writer.stored(B, 0, 0)
     _add(writer)
+    writer.failed(B, 1, LOST)
+    writer.failed(C, 1, LOST)
+    writer.replacements_chosen({})
+    assert _sent(writer.replacements_chosen({})) == {B: [1], C: [1]}
     writer.failed(B, 1, LOST)
     writer.failed(C, 1, LOST)
     writer.replacements_chosen({})
