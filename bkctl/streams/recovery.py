@@ -62,6 +62,7 @@ class StreamLedgers:
         self._shape = shape
         self._versions: StreamVersions
         self._segments: list[LogSegment] = []  # only the most recent segments
+        self._allocated: LedgerWriter | None = None  # the ledger of the next segment
 
     @property
     def max_txid(self) -> int:
@@ -130,6 +131,10 @@ class StreamLedgers:
 
     # -- segments ------------------------------------------------------------------------------------
 
+    async def allocate(self) -> None:
+        """Create the ledger for the next `begin`. Raises NotEnoughBookiesError without any change."""
+        self._allocated = await self._new_ledger()
+
     async def begin(self, first_txid: int, first_number: int) -> tuple[LogSegment, LedgerWriter]:
         """Start the next log segment. A stream's first segment gets the number `first_number`."""
         highest = self._versions.highest.value
@@ -137,7 +142,7 @@ class StreamLedgers:
         if newest is not None and highest > newest.number:
             await self._fill(highest, newest)
         number = max(first_number, highest + 1, newest.number + 1 if newest else 0)
-        writer = await self._new_ledger()
+        writer, self._allocated = self._allocated or await self._new_ledger(), None
         segment = LogSegment(writer.ledger_id, number, first_txid)
         await self._commit(transactions.start(self._paths, self._versions, segment))
         self._segments = [*self._segments[-1:], segment]
@@ -152,7 +157,11 @@ class StreamLedgers:
             digest_type=DigestType.CRC32,
             password=shape.password,
         )
-        await self._commit(transactions.allocate(self._paths, self._versions, writer.ledger_id))
+        try:
+            await self._commit(transactions.allocate(self._paths, self._versions, writer.ledger_id))
+        except StreamTakenError:
+            await self._delete(writer.ledger_id)  # no later writer would find it
+            raise
         if unused is not None:
             await self._delete(unused)
         return writer

@@ -21,6 +21,7 @@ from bkctl.errors import (
     ConflictError,
     LedgerFencedError,
     MetadataVersionError,
+    NotEnoughBookiesError,
     StreamTakenError,
     TooManyRequestsError,
 )
@@ -37,6 +38,7 @@ from bkctl.streams.writer_state import NextAction, WriterState
 from bkctl.types import EntryId
 
 _WAITING_BYTES_MAX = 32 * 1024 * 1024
+_ROLL_RETRY_S = 5.0
 _LOCK_RETRY_S = 1.0
 _COMMIT_AFTER_S = 0.1
 
@@ -95,6 +97,7 @@ class LogWriter:
         self._loop = asyncio.get_running_loop()
         self._ledger: LedgerWriter | None = None
         self._flush_scheduled = False
+        self._roll_after_s = 0.0  # in event loop time; set while a roll is postponed
         self._changing: asyncio.Task[None] | None = None  # rolls the segment, or waits out backpressure
         self._lac_timer: asyncio.TimerHandle | None = None
         self._commit_timer: asyncio.TimerHandle | None = None
@@ -267,7 +270,8 @@ class LogWriter:
     def _send_waiting(self) -> None:
         if self._changing is not None or self._error is not None:
             return
-        match self._state.next(self._buffer.now_ms, may_roll=self._ledgers.store_is_connected):
+        may_roll = self._ledgers.store_is_connected and self._loop.time() >= self._roll_after_s
+        match self._state.next(self._buffer.now_ms, may_roll=may_roll):
             case NextAction.SEND:
                 self._send(self._state.entries())
             case NextAction.BEGIN | NextAction.ROLL:
@@ -379,6 +383,16 @@ class LogWriter:
     # -- segments ------------------------------------------------------------------------------------
 
     async def _next_segment(self) -> None:
+        """Start the next segment, or keep the current one if too few bookies are writable."""
+        if self._state.segment is not None:
+            try:
+                await self._ledgers.allocate()
+            except NotEnoughBookiesError as error:
+                if not self._roll_after_s:
+                    log.warning("stream %s: continuing in the current log segment: %s", self.name, error)
+                self._roll_after_s = self._loop.time() + _ROLL_RETRY_S
+                return
+            self._roll_after_s = 0.0
         await self._complete()
         state = self._state
         segment, self._ledger = await self._ledgers.begin(state.first_waiting_txid, self._first_number)

@@ -203,7 +203,7 @@ class WriterState:
         buffer.waiting_bytes_max = min(waiting_bytes_max, buffer.waiting_bytes + self._full_bytes)
 
     def next(self, now_ms: int, *, may_roll: bool = True) -> NextAction:
-        """Return the next action. Clear `may_roll` to keep the segment during a metadata store outage."""
+        """Return the next action. Clear `may_roll` to keep the segment while no new one can start."""
         if not self.buffer.payloads:
             return NextAction.WAIT
         if self.segment is None:

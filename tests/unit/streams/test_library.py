@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -10,6 +11,7 @@ from bkctl.errors import (
     BadInputError,
     ConflictError,
     CorruptDataError,
+    NotEnoughBookiesError,
     NotFoundError,
     RecordsGoneError,
     StreamTakenError,
@@ -26,7 +28,7 @@ from bkctl.streams.store import StreamStore
 from bkctl.streams.writer import WriterOptions
 from bkctl.types import EntryId
 from tests.sim.streams.fault_free import play
-from tests.sim.streams.ledgers import SimReader, SimWriter
+from tests.sim.streams.ledgers import SimClient, SimReader, SimWriter
 from tests.sim.streams.story import Story
 
 
@@ -468,3 +470,19 @@ def test_a_whole_stream_passes_its_check_and_a_corrupt_one_does_not() -> None:
         ]
 
     assert any("is numbered 2" in what for what in play(program, story))
+
+
+@pytest.mark.fault("F66")
+def test_a_roll_is_postponed_while_too_few_bookies_are_writable() -> None:
+    async def program(logs: LogNamespace) -> None:
+        async with await logs.writer("s", options=WriterOptions(segment_bytes=1)) as writer:
+            positions = [await writer.write(b"0")]
+            with patch.object(SimClient, "create_ledger", side_effect=NotEnoughBookiesError("two")) as create:
+                positions += [await writer.write(b"1"), await writer.write(b"2")]
+            assert create.call_count == 1
+            await asyncio.sleep(6)
+            positions.append(await writer.write(b"3"))
+        assert [position[0] for position in positions] == [1, 1, 1, 2]
+        assert await payloads(await logs.reader("s")) == [b"0", b"1", b"2", b"3"]
+
+    play(program)
