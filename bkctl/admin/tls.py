@@ -5,9 +5,9 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
 
-from bkctl.config.security import SecuritySettings, TlsSettings
+from bkctl.config.security import SecuritySettings
 from bkctl.errors import SecurityError
-from bkctl.security.secrets import source_of
+from bkctl.security.presented import https_settings
 from bkctl.security.tls import ReloadingContext
 from bkctl.security.tls_stream import TlsStream
 from bkctl.server.requests.rejection_log import RejectionLog
@@ -33,24 +33,7 @@ def grpc_tls_context(settings: SecuritySettings) -> ReloadingContext | None:
 
 def http_tls_context(settings: SecuritySettings) -> ReloadingContext | None:
     """Return the HTTPS context, or None if HTTPS is disabled. Raises BadInputError if a file is unusable."""
-    if not settings.http_tls:
-        return None
-    own = settings.http_key_store
-    return ReloadingContext.for_bookie(
-        TlsSettings(
-            tls_key_store=own or settings.tls_key_store,
-            tls_key_store_password_path=source_of(settings.http_key_store_password, "")
-            if own
-            else settings.tls_key_store_password_path,
-            tls_certificate_path="" if own else settings.tls_certificate_path,
-            tls_trust_store=settings.http_trust_store,
-            tls_trust_store_password_path=source_of(settings.http_trust_store_password, ""),
-            tls_client_authentication=bool(settings.http_trust_store),
-            tls_protocols=settings.tls_protocols,
-            tls_cipher_suites=settings.tls_cipher_suites,
-            tls_refresh_s=settings.tls_refresh_s,
-        )
-    )
+    return ReloadingContext.for_bookie(https_settings(settings)) if settings.http_tls else None
 
 
 class TlsAcceptor:

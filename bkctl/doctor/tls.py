@@ -24,6 +24,7 @@ from bkctl.metadata.registration import RegistrationClient
 from bkctl.runtime import connection_errors
 from bkctl.security.certificate import CertificateInfo, format_days, parse_certificates
 from bkctl.security.key_stores import read_password, trusted_certificates
+from bkctl.security.presented import other_key_stores
 from bkctl.security.self_check import check_handshake
 from bkctl.security.tls import ReloadingContext, client_context, load_key
 from bkctl.types import Address
@@ -51,8 +52,22 @@ def check_files(settings: AccessSettings, now_ms: float, host: str = "") -> Iter
         else:
             client_context(settings)
     except BadInputError as error:
-        fix = "correct the setting or the file that it names; see docs/admin/security.md"
-        yield Check(CheckArea.TLS, "files", CheckState.PROBLEM, "settings", str(error), fix)
+        yield _unusable_files(error)
+
+
+def check_other_certificates(settings: AccessSettings, now_ms: float) -> Iterator[Check]:
+    """Check the certificates for other bookies, HTTPS and the metadata store."""
+    for purpose, store in other_key_stores(settings).items():
+        try:
+            for certificate in parse_certificates(load_key(store).chain):
+                yield _check_dates("certificate", f"{store.tls_key_store} ({purpose})", certificate, now_ms)
+        except BadInputError as error:
+            yield _unusable_files(error)
+
+
+def _unusable_files(error: BadInputError) -> Check:
+    fix = "correct the setting or the file that it names; see docs/admin/security.md"
+    return Check(CheckArea.TLS, "files", CheckState.PROBLEM, "settings", str(error), fix)
 
 
 def _check_dates(name: str, subject: str, certificate: CertificateInfo, now_ms: float) -> Check:

@@ -59,12 +59,17 @@ class _LoadedContext:
     chain: bytes = b""
 
     @cached_property
-    def certificate(self) -> CertificateInfo | None:
-        """The leaf certificate, or None if there is none or it fails a stricter parser than OpenSSL's."""
+    def certificates(self) -> tuple[CertificateInfo, ...]:
+        """The parsed chain, which is empty if there is none or it fails a stricter parser than OpenSSL's."""
         try:
-            return parse_certificates(self.chain)[0] if self.chain else None
+            return parse_certificates(self.chain) if self.chain else ()
         except BadInputError:
-            return None
+            return ()
+
+    @property
+    def certificate(self) -> CertificateInfo | None:
+        """The leaf of `certificates`, if there is one."""
+        return self.certificates[0] if self.certificates else None
 
 
 def _server(settings: TlsSettings) -> _LoadedContext:
@@ -241,7 +246,7 @@ class ReloadingContext:
         self._now_s = now_s
         self._checked_s = now_s()
         self._warned_s = -math.inf
-        self._stamps = _stamps(settings)
+        self._stamps = tls_file_stamps(settings)
         self._loaded = load(settings)
         self.fault = ""
         """Why the changed files are not in use; empty if there is no such problem."""
@@ -282,6 +287,11 @@ class ReloadingContext:
         self._check_files()
         return self._loaded.certificate
 
+    def certificates(self) -> tuple[CertificateInfo, ...]:
+        """Return the whole chain that this side presents, beginning with its own certificate."""
+        self._check_files()
+        return self._loaded.certificates
+
     def identity(self) -> Identity | None:
         """Return the identity in the certificate that this side presents, or None if it presents none."""
         try:
@@ -294,7 +304,7 @@ class ReloadingContext:
         if not self.settings.tls_refresh_s or now_s - self._checked_s < self.settings.tls_refresh_s:
             return
         self._checked_s = now_s
-        stamps = _stamps(self.settings)
+        stamps = tls_file_stamps(self.settings)
         if stamps != self._stamps or self.fault:  # a certificate that is not yet valid may become so
             self._stamps = stamps
             self._reload()
@@ -339,7 +349,7 @@ def bookie_tls_context(settings: SecuritySettings) -> ReloadingContext | None:
     return None
 
 
-def _stamps(settings: TlsSettings) -> list[FileStamp | None]:
+def tls_file_stamps(settings: TlsSettings) -> list[FileStamp | None]:
     """Return the stamps of all configured TLS files, which change when a file does."""
     return [
         file_stamp(path)

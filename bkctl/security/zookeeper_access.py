@@ -14,7 +14,7 @@ from bkctl.errors import BadInputError
 from bkctl.security.secrets import read_secret, source_of, warn_if_exposed
 
 if TYPE_CHECKING:  # most clusters use none of these
-    from bkctl.config.security import AccessSettings
+    from bkctl.config.security import AccessSettings, TlsSettings
     from bkctl.security.sasl import SaslClient
     from bkctl.security.zookeeper_kerberos import ZooKeeperKerberos
 
@@ -147,26 +147,30 @@ def _identity_in_jaas(settings: "AccessSettings") -> ZooKeeperAccess:
 
 
 def _contexts(settings: "AccessSettings") -> Callable[[], ssl.SSLContext]:
-    from bkctl.config.security import TlsSettings
     from bkctl.security.tls import ReloadingContext
 
-    renewed = ReloadingContext.for_client(
-        TlsSettings(
-            tls_key_store=settings.zk_key_store,
-            tls_key_store_password_path=source_of(
-                settings.zk_key_store_password, settings.zk_key_store_password_path
-            ),
-            tls_trust_store=settings.zk_trust_store,
-            tls_trust_store_password_path=source_of(
-                settings.zk_trust_store_password, settings.zk_trust_store_password_path
-            ),
-            tls_client_authentication=bool(settings.zk_key_store),
-            tls_verify_host=settings.zk_verify_host,
-            tls_protocols=settings.zk_protocols,
-            tls_cipher_suites=settings.zk_cipher_suites,
-        )
-    )
+    renewed = ReloadingContext.for_client(zookeeper_tls_settings(settings))
     return lambda: renewed.context
+
+
+def zookeeper_tls_settings(settings: "AccessSettings") -> "TlsSettings":
+    """Return the TLS settings of connections to ZooKeeper."""
+    from bkctl.config.security import TlsSettings
+
+    return TlsSettings(
+        tls_key_store=settings.zk_key_store,
+        tls_key_store_password_path=source_of(
+            settings.zk_key_store_password, settings.zk_key_store_password_path
+        ),
+        tls_trust_store=settings.zk_trust_store,
+        tls_trust_store_password_path=source_of(
+            settings.zk_trust_store_password, settings.zk_trust_store_password_path
+        ),
+        tls_client_authentication=bool(settings.zk_key_store),
+        tls_verify_host=settings.zk_verify_host,
+        tls_protocols=settings.zk_protocols,
+        tls_cipher_suites=settings.zk_cipher_suites,
+    )
 
 
 def describe_zookeeper_tls_error(error: Exception) -> str:

@@ -256,6 +256,7 @@ def _tls(loaded: "BookieSettings | None", *, asked: bool) -> list[Check]:
     from bkctl.client.factory import configure_process
     from bkctl.client.transport.handshake import process_tls_context
     from bkctl.security.credentials import process_access
+    from bkctl.security.presented import other_key_stores
 
     settings: AccessSettings | None
     if loaded is None:
@@ -264,11 +265,15 @@ def _tls(loaded: "BookieSettings | None", *, asked: bool) -> list[Check]:
     else:
         uri, host = loaded.metadata_uri, loaded.advertised_address or _own_host(loaded)
         settings = loaded if loaded.tls else None
-    if settings is None and not asked:
+    access = loaded or process_access()
+    if settings is None and not asked and not (access and other_key_stores(access)):
         return []
     from bkctl.doctor import tls
 
     now_ms = time.time() * 1000
+    others = list(tls.check_other_certificates(access, now_ms)) if access else []
+    if settings is None and not asked:
+        return others
 
     async def check_plaintext(channel: "BookieChannel", _registration: "RegistrationClient") -> list[Check]:
         return [await tls.check_plaintext(channel, as_bookie=loaded is not None)]
@@ -278,12 +283,13 @@ def _tls(loaded: "BookieSettings | None", *, asked: bool) -> list[Check]:
 
     if settings is None:
         disabled = tls.check_tls_disabled("bk_server.conf" if loaded else "the context")
-        if not uri:
-            return [disabled]
+        if not uri or any(check.name == "files" for check in others):
+            return [disabled, *others]
         if loaded is not None:
             configure_process(loaded)  # for its SASL credentials
-        return [disabled, *run(_check_bookies(uri, check_plaintext))]
+        return [disabled, *others, *run(_check_bookies(uri, check_plaintext))]
     found = list(tls.check_files(settings, now_ms, host))
+    found += [check for check in others if check not in found]
     if uri and not any(check.name == "files" for check in found):
         configure_process(settings)
         found += run(_check_bookies(uri, check_offer))
