@@ -18,6 +18,7 @@ from bkctl.runtime.python_gc import freeze_long_lived_objects
 
 if TYPE_CHECKING:
     from bkctl.autorecovery.metrics import AutorecoveryMetrics
+    from bkctl.server.lifecycle import BookieServer
     from bkctl.server.replay import ReplayCallback
     from bkctl.types import BookieId
 
@@ -89,7 +90,7 @@ async def _serve(
         recovery = _autorecovery_metrics(settings)
         administration = AdminComponent(settings, [recovery.write] if recovery else ())
         server = BookieServer(settings, store, NativeFs(), administration, peers)
-        _check_own_client(settings)
+        _monitor_security(server)
         if replaying is not None:
             server.replaying = replaying
         starting = asyncio.ensure_future(server.start())
@@ -140,12 +141,13 @@ def _warn_temporary_directories(settings: BookieSettings) -> None:
         )
 
 
-def _check_own_client(settings: BookieSettings) -> None:
+def _monitor_security(server: "BookieServer") -> None:
+    from bkctl.security.monitor import SecurityMonitor
     from bkctl.server.identity import bookie_address
 
+    settings = server.settings
     host = bookie_address(settings, settings.port).host if settings.tls else ""
-    if warning := own_client_warning(settings, host):
-        log.warning("%s", warning)
+    server.security = SecurityMonitor(settings, server.keys, lambda: own_client_warning(settings, host))
 
 
 def _autorecovery_metrics(settings: BookieSettings) -> "AutorecoveryMetrics | None":

@@ -32,6 +32,7 @@ from bkctl.metadata.generations import Generations
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.security.monitor import SecurityMonitor
 from bkctl.security.tls import bookie_tls_context
 from bkctl.server.bookie import Bookie, Token
 from bkctl.server.directories.corrupt_indexes import open_storage
@@ -150,6 +151,7 @@ class BookieServer:
         self._dirty_marked = False
         self.replaying: ReplayCallback = ReplayLog()
         self.keys = bookie_tls_context(settings)
+        self.security: SecurityMonitor | None = None  # set by the process that owns the internal client
         self.authenticator = create_authenticator(settings)
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self.bookie_id: BookieId
