@@ -263,6 +263,7 @@ _EVIDENCE: dict[str, Callable[[Snapshot, str], bool]] = {
     "DIRECTORY_OFFLINE": _has_statistics,
     "DIRECTORY_RESTORING": _has_statistics,
     "DIR_SKEW": _has_statistics,
+    "INTERNAL_CLIENT_REJECTED": _has_statistics,
     "CERTIFICATE_ENDS": _has_statistics,
     "CERTIFICATE_UNUSABLE": _has_statistics,
     "JOURNAL_SLOW": _has_statistics,

@@ -10,10 +10,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from bkctl.formats.scrub import PAUSED, ScrubStatus
+from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.monitoring.snapshot import (
     Bookie,
     BookieState,
     BookieStatistics,
+    Certificate,
     Maintenance,
     Problem,
     Replication,
@@ -24,7 +26,7 @@ from bkctl.monitoring.snapshot import (
 )
 from bkctl.monitoring.sources.hosts import hosts_of
 from bkctl.monitoring.under_replication import ledgers_on, under_replicated, unreadable_ledgers
-from bkctl.runtime.connection_errors import TIMEOUT_REASON, names
+from bkctl.runtime.connection_errors import TIMEOUT_REASON, names, strip_bookie_prefix
 from bkctl.runtime.timestamps import iso_time
 from bkctl.security.certificate import RENEWAL_LEAD_MS, format_days
 from bkctl.types import BookieId
@@ -72,21 +74,26 @@ def find_problems(snapshot: Snapshot) -> tuple[Problem, ...]:
     for bookie in snapshot.bookies:
         found += _check_bookie(bookie, snapshot)
         found += _check_maintenance(bookie, snapshot.taken_ms)
-        found += _check_certificate(bookie, snapshot.taken_ms)
+        found += _check_security(bookie, snapshot.taken_ms)
         found += _check_directory_states(bookie, snapshot.replication.value)
     found += _check_versions(snapshot)
     return sort_by_severity(found)
 
 
-def find_unchecked(snapshot: Snapshot, *, ledgers: bool, replication: bool) -> Iterator[Problem]:
+def find_unchecked(
+    snapshot: Snapshot, *, ledgers: bool, replication: bool, statistics: bool = False
+) -> Iterator[Problem]:
     """Yield a problem for each part of the cluster that a one-time check failed to read.
 
-    `ledgers` and `replication` specify whether the check was meant to cover the ledgers and autorecovery.
+    The flags specify whether the check was meant to cover the ledgers, autorecovery and bookie statistics.
     """
     if _is_unreadable(snapshot):
         return
     for bookie_id in snapshot.pending_bookies:  # still queued behind many unresponsive bookies
         yield Problem("BOOKIE_UNREACHABLE", Severity.ERROR, bookie_id, TIMEOUT_REASON)
+    for bookie in snapshot.bookies if statistics else ():
+        if bookie.space.value and bookie.statistics.read_ms is None and bookie.statistics.error is None:
+            yield from _unchecked_bookie(bookie, TIMEOUT_REASON)
     if snapshot.membership.value is None:
         return
     if replication and snapshot.replication.value is None and snapshot.replication.error is None:
@@ -101,7 +108,7 @@ def find_unchecked(snapshot: Snapshot, *, ledgers: bool, replication: bool) -> I
         yield Problem("LEDGERS_PARTIALLY_SEEN", severity, "", text)
     elif counts is not None and counts.streams_error:
         text = f"the ledgers of streams were not checked: {counts.streams_error}"
-        yield Problem("LEDGERS_PARTIALLY_SEEN", Severity.INFO, "", text)
+        yield Problem("LEDGERS_PARTIALLY_SEEN", Severity.WARNING, "", text)
 
 
 def sort_by_severity(problems: list[Problem]) -> tuple[Problem, ...]:
@@ -207,6 +214,15 @@ def _check_bookie(bookie: Bookie, snapshot: Snapshot) -> Iterator[Problem]:
     if bookie.statistics.value is not None:
         for code, severity, text in _check_statistics(bookie.statistics.value):
             yield problem(code, severity, text)
+    if bookie.statistics.error is not None:
+        yield from _unchecked_bookie(bookie, strip_bookie_prefix(bookie.statistics.error, bookie.bookie_id))
+
+
+def _unchecked_bookie(bookie: Bookie, why: str) -> Iterator[Problem]:
+    """Report a running bookie whose admin service gave no statistics. Apache bookies have no such service."""
+    if bookie.condition in ("rw", "ro") and any(each.protocol == ADMIN_GRPC for each in bookie.endpoints):
+        text = f"its disks, data and certificates were not checked: {why}"
+        yield Problem("BOOKIE_UNCHECKED", Severity.WARNING, bookie.bookie_id, text)
 
 
 def _check_maintenance(bookie: Bookie, now_ms: int) -> Iterator[Problem]:
@@ -240,20 +256,31 @@ def _check_directory_states(bookie: Bookie, replication: Replication | None) -> 
         yield Problem("DIRECTORY_RESTORING", Severity.INFO, bookie.bookie_id, text)
 
 
-def _check_certificate(bookie: Bookie, now_ms: int) -> Iterator[Problem]:
-    statistics = bookie.statistics.value
-    if statistics is None or statistics.certificate_ends_ms is None:
+def _check_security(bookie: Bookie, now_ms: int) -> Iterator[Problem]:
+    if (statistics := bookie.statistics.value) is None:
         return
-    if statistics.certificate_fault:
-        text = f"it cannot use its new certificate, and keeps the old one: {statistics.certificate_fault}"
+    if fault := statistics.internal_client_fault:
+        yield Problem("INTERNAL_CLIENT_REJECTED", Severity.WARNING, bookie.bookie_id, fault)
+    certificates = list(statistics.other_certificates)
+    if (ends_ms := statistics.certificate_ends_ms) is not None:
+        due_ms = statistics.certificate_due_ms or ends_ms - RENEWAL_LEAD_MS
+        certificates.insert(0, Certificate("certificate", ends_ms, due_ms, statistics.certificate_fault))
+    # Events and metrics identify a problem by its code and subject, so each code is reported once.
+    if unusable := [each for each in certificates if each.fault]:
+        text = "; ".join(
+            f"it cannot use its new {c.name}, and keeps the old one: {c.fault}" for c in unusable
+        )
         yield Problem("CERTIFICATE_UNUSABLE", Severity.WARNING, bookie.bookie_id, text)
-    left_ms = statistics.certificate_ends_ms - now_ms
-    if left_ms <= 0:
-        text = "its certificate has expired, so TLS clients reject it"
-        yield Problem("CERTIFICATE_ENDS", Severity.ERROR, bookie.bookie_id, text)
-    elif now_ms >= (statistics.certificate_due_ms or statistics.certificate_ends_ms - RENEWAL_LEAD_MS):
-        text = f"its certificate expires in {format_days(left_ms)}"
-        yield Problem("CERTIFICATE_ENDS", Severity.WARNING, bookie.bookie_id, text)
+    if due := [each for each in certificates if now_ms >= each.due_ms]:
+        severity = Severity.ERROR if any(each.ends_ms <= now_ms for each in due) else Severity.WARNING
+        text = "; ".join(_describe_expiry(each, now_ms) for each in due)
+        yield Problem("CERTIFICATE_ENDS", severity, bookie.bookie_id, text)
+
+
+def _describe_expiry(certificate: Certificate, now_ms: int) -> str:
+    if certificate.ends_ms <= now_ms:
+        return f"its {certificate.name} has expired, so TLS peers reject it"
+    return f"its {certificate.name} expires in {format_days(certificate.ends_ms - now_ms)}"
 
 
 def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Severity, str]]:

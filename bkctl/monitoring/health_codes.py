@@ -318,9 +318,9 @@ _ALL = (
     Explanation(
         "CERTIFICATE_ENDS",
         Severity.ERROR,
-        "The bookie's TLS certificate expires within 30 days, or within a quarter of its lifetime if that "
-        "is shorter (warning), or it has expired (error). TLS clients reject a bookie with an expired "
-        "certificate. Replace the certificate and key files; the bookie loads them without a restart.",
+        "A certificate that the bookie presents to clients, other bookies or the metadata store expires "
+        "within 30 days, or within a quarter of its lifetime if that is shorter (warning), or it has expired "
+        "(error). Replace the certificate and key files; the bookie loads them without a restart.",
         "bkctl doctor tls",
     ),
     Explanation(
@@ -330,6 +330,22 @@ _ALL = (
         "the old certificate, but may fail to restart. To check the files, run `bkctl doctor tls -c "
         "bk_server.conf` on its machine.",
         "bkctl doctor tls",
+    ),
+    Explanation(
+        "INTERNAL_CLIENT_REJECTED",
+        Severity.WARNING,
+        "The bookie's own client could not use a bookie with the same security settings, so its repairs "
+        "and re-replication would fail. Typically, the trust store has a renewed CA, but the certificate is "
+        "still from the old one. Run `bkctl doctor -c bk_server.conf` on its machine.",
+        "bkctl doctor tls",
+    ),
+    Explanation(
+        "BOOKIE_UNCHECKED",
+        Severity.WARNING,
+        "The bookie is running, but its admin service did not return its statistics, so failed directories, "
+        "lost entries and expiring certificates would go unnoticed. The service listens on loopback unless "
+        "bkctl.adminHost is set, and may require a token. Mute this code if you check the bookie otherwise.",
+        "bkctl bookie show {subject} -o wide",
     ),
     Explanation(
         "LEDGERS_PARTIALLY_SEEN",

@@ -121,7 +121,10 @@ class ClusterPoller:
             await self.refresh()
         snapshot = await self.refresh()
         missed = find_unchecked(
-            snapshot, ledgers=self.settings.ledgers, replication=self.settings.replication
+            snapshot,
+            ledgers=self.settings.ledgers,
+            replication=self.settings.replication,
+            statistics=self.settings.statistics,
         )
         return replace(snapshot, problems=sort_by_severity([*snapshot.problems, *missed]))
 

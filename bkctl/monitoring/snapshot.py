@@ -242,6 +242,19 @@ class GcStatistics:
 
 
 @dataclass(frozen=True, slots=True)
+class Certificate:
+    """A certificate that a bookie presents, with the times of its expiry and of its due renewal.
+
+    `fault` is why the bookie cannot use a newer one.
+    """
+
+    name: str
+    ends_ms: int
+    due_ms: int
+    fault: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class BookieStatistics:
     """The statistics that a bookie reports about itself.
 
@@ -254,6 +267,8 @@ class BookieStatistics:
         certificate_due_ms: when that certificate is due for renewal.
         certificate_fault: why the bookie cannot use a newer certificate.
         scrub: None if the bookie does not scrub its disks.
+        other_certificates: those for other purposes than its own port, and the CA certificates in its chains.
+        internal_client_fault: why a bookie with the same settings would reject this bookie's client.
     """
 
     source: str
@@ -275,6 +290,8 @@ class BookieStatistics:
     certificate_due_ms: int | None = None
     certificate_fault: str = ""
     scrub: ScrubStatus | None = None
+    other_certificates: tuple[Certificate, ...] = ()
+    internal_client_fault: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ from bkctl.storage.journal.statistics import JournalStatistics
 from bkctl.storage.journal.writer import Journal
 
 if TYPE_CHECKING:  # most bookies do not use TLS
+    from bkctl.security.monitor import SecurityMonitor
     from bkctl.security.tls import ReloadingContext
 
 _CORRUPT_LOGS_MAX = 100
@@ -144,6 +145,7 @@ class StatsFeed:
             integrity_failed_ledger=server.integrity.status.failed_ledger if server.integrity else None,
             scrub=None if server.scrubber is None else scrub_message(server.scrubber.status()),
             **_certificate(server.keys),
+            **_security(server.security),
         )
 
 
@@ -156,6 +158,16 @@ def _certificate(tls: "ReloadingContext | None") -> dict[str, Any]:
         "certificate_due_ms": certificate.renewal_due_ms,
         "certificate_fault": tls.fault,
     }
+
+
+def _security(monitor: "SecurityMonitor | None") -> dict[str, Any]:
+    if monitor is None:
+        return {}
+    certificates = [
+        pb.Certificate(name=name, ends_ms=info.not_after_ms, due_ms=info.renewal_due_ms, fault=fault)
+        for name, info, fault in monitor.other_certificates()
+    ]
+    return {"other_certificates": certificates, "internal_client_fault": monitor.client_fault()}
 
 
 def latency_message(histogram: Histogram) -> pb.Latency:

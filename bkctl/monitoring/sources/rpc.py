@@ -14,6 +14,7 @@ from bkctl.metadata.registration import RegistrationClient
 from bkctl.monitoring.snapshot import (
     BookieStatistics,
     CacheStatistics,
+    Certificate,
     Directory,
     GcStatistics,
     JournalStatistics,
@@ -154,6 +155,10 @@ def statistics_of(stats: pb.Stats, *, version: str, rates: bool) -> BookieStatis
         certificate_ends_ms=stats.certificate_ends_ms or None,
         certificate_due_ms=stats.certificate_due_ms or None,
         certificate_fault=stats.certificate_fault,
+        other_certificates=tuple(
+            Certificate(c.name, c.ends_ms, c.due_ms, c.fault) for c in stats.other_certificates
+        ),
+        internal_client_fault=stats.internal_client_fault,
         scrub=decode_scrub_status(stats.scrub) if stats.HasField("scrub") else None,
     )
 

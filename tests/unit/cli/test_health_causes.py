@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.errors import (
     BookieHandleNotAvailableError,
     MetadataAccessError,
@@ -136,7 +137,12 @@ def test_bookies_with_unreadable_statistics_are_named(bkctl: Bkctl, cluster: Fak
         cluster.source.fails["statistics", each] = BookieHandleNotAvailableError("it listens on loopback")
     notice = f"cannot read the statistics of {ONE} and 1 more, so "
     health = bkctl("health")
-    assert (health.code, notice in health.err) == (0, True)
+    assert (health.code, notice in health.err) == (ExitCode.DEGRADED, True)
+    assert "BOOKIE_UNCHECKED" in health.out
+    assert "healthy" not in health.err
+    assert bkctl("cluster", "wait-healthy").code == 0
+    assert bkctl("cluster", "wait-healthy", "--fail-on", "BOOKIE_UNCHECKED").code == ExitCode.UNHEALTHY
+    assert bkctl("health", "--mute", "BOOKIE_UNCHECKED=1h").code == 0
     waited = bkctl("cluster", "wait-healthy", "--code", "DATA_INCOMPLETE")
     assert waited.err.startswith(notice)
     assert waited.err.endswith("\nnot present: DATA_INCOMPLETE\n")
@@ -288,7 +294,7 @@ def test_streams_that_cannot_be_read_are_reported_as_unchecked(
 ) -> None:
     cluster.source.fails["stream_owners", None] = MetadataAccessError("denied")
     assert (
-        by_code(bkctl, 0)["LEDGERS_PARTIALLY_SEEN"]["text"]
+        by_code(bkctl, ExitCode.DEGRADED)["LEDGERS_PARTIALLY_SEEN"]["text"]
         == "the ledgers of streams were not checked: denied"
     )
 

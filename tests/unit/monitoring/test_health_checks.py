@@ -19,12 +19,15 @@ from bkctl.monitoring.health_checks import (
     SYNC_SLOW_MS,
     WORKER_STUCK_MS,
     find_problems,
+    find_unchecked,
 )
 from bkctl.monitoring.health_codes import EXPLANATIONS, explain_code
 from bkctl.monitoring.snapshot import (
     BookieState,
     BookieStatistics,
+    Certificate,
     Directory,
+    Endpoint,
     GcStatistics,
     JournalStatistics,
     LedgerCounts,
@@ -227,6 +230,25 @@ def test_a_bookie_that_is_gone_has_not_only_just_started() -> None:
     for gone in ({"state": BookieState.LOST}, {"statistics": Reading(young, START_MS, "refused", START_MS)}):
         seen = snapshot(bookie(ONE, young, **gone), bookie(TWO), **without)
         assert ("AUDITOR_MISSING", WARNING, "") in found(seen)
+
+
+@pytest.mark.parametrize(("protocol", "codes"), [("bkctl-admin-grpc", ["BOOKIE_UNCHECKED"]), ("http", [])])
+@pytest.mark.parametrize(
+    "reading", [Reading(), Reading(error="refused"), Reading(BookieStatistics("admin"), START_MS, "refused")]
+)
+def test_only_an_admin_service_must_return_statistics(protocol, codes, reading) -> None:
+    seen = snapshot(bookie(ONE, statistics=reading, endpoints=(Endpoint(protocol, "host", 1),)))
+    missed = find_unchecked(seen, ledgers=False, replication=False, statistics=True)
+    assert [code for code, _, _ in found(seen)] + [problem.code for problem in missed] == codes
+
+
+def test_all_certificates_and_the_internal_client_are_checked() -> None:
+    others = Certificate("a", START_MS + 1, START_MS), Certificate("b", START_MS, 1, "truncated")
+    assert found(snapshot(told(other_certificates=others, internal_client_fault="untrusted"))) == [
+        ("CERTIFICATE_ENDS", ERROR, ONE),
+        ("INTERNAL_CLIENT_REJECTED", WARNING, ONE),
+        ("CERTIFICATE_UNUSABLE", WARNING, ONE),
+    ]
 
 
 def test_markers_wait_while_replication_is_disabled() -> None:

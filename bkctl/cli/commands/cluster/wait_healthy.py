@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 _Problems = Mapping[tuple[str, str], "Problem"]  # by code and subject
 
 _UNREACHABLE = "METADATA_UNREACHABLE"
+# These usually result from settings, so waiting would not resolve them.
+_NOT_AWAITED = ("BOOKIE_UNCHECKED", "INTERNAL_CLIENT_REJECTED")
 _FRESH_MS = 4_000  # a response may take 3 s, and its snapshot a little longer
 _COLUMNS = [
     Column("time"),
@@ -144,6 +146,8 @@ class _Wait:
             return True  # without the metadata store nothing else is known
         if self._codes:
             return problem.code in self._codes
+        if problem.code in _NOT_AWAITED:
+            return False
         return problem.severity == "error" or (problem.severity == "warning" and not self._allow_warnings)
 
     def _is_conclusive(self, snapshot: "Snapshot") -> bool:

@@ -236,7 +236,9 @@ def _summarize(report: HealthReport) -> None:
         stopped = (
             "; autorecovery is not running" if replication is not None and not replication.running else ""
         )
-        note(f"{'healthy' if report.state == 'ok' else report.state}: bookies: {bookies}{stopped}")
+        is_partial = any(problem.code == "LEDGERS_PARTIALLY_SEEN" for problem in report.problems)
+        verdict = "no problem found so far" if is_partial else "healthy"
+        note(f"{verdict if report.state == 'ok' else report.state}: bookies: {bookies}{stopped}")
         note_unchecked_bookies(snapshot)
     if report.muted:
         codes = ", ".join(dict.fromkeys(problem.code for problem in report.muted))
