@@ -59,6 +59,23 @@ def choose_replacements(
     return chosen
 
 
+def choose_equivalent(
+    policy: PlacementPolicy,
+    cluster: Cluster,
+    quorums: Quorums,
+    ensemble: Sequence[BookieId],
+    index: BookieIndex,
+) -> BookieId | None:
+    """Choose a replacement for a working bookie, or return None if it would make the placement worse."""
+    found = _replacement(policy, cluster, quorums, ensemble, index, ensemble)
+    if found is None:
+        return None
+    changed, size = [*ensemble[:index], found, *ensemble[index + 1 :]], quorums.write_quorum_size
+    if cluster.hosts.excess(changed, size) > cluster.hosts.excess(ensemble, size):
+        return None
+    return found if _adheres_as_well(policy, cluster, quorums, changed, ensemble) else None
+
+
 def _ensemble(policy: PlacementPolicy, cluster: Cluster, quorums: Quorums) -> tuple[BookieId, ...]:
     hosts, size = cluster.hosts, quorums.write_quorum_size
     first = policy.new_ensemble(cluster, quorums)
