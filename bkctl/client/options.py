@@ -40,6 +40,7 @@ class ClientOptions(TypedDict, total=False):
     desired_zones: int
     strict_zones: bool
     allow_shared_hosts: bool
+    slow_bookie_ms: int
     bookie_id: str
     weighted_by_disk: bool
     weight_multiple_max: int

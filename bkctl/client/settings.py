@@ -19,6 +19,7 @@ _MAY_BE_ZERO = (
     "min_regions",
     "open_timeout_ms",
     "quarantine_ms",
+    "slow_bookie_ms",
     "tls_refresh_s",
     "weight_multiple_max",
 )
@@ -158,6 +159,11 @@ class ClientSettings(AccessSettings):
     """The groups to use when those have too few writable bookies (secondaryIsolationBookieGroups)."""
     allow_shared_hosts: bool = False
     """For development: ignore which bookies share a host (bkctl.allowSharedHosts)."""
+    slow_bookie_ms: int = 20
+    """A bookie that keeps delaying adds this long, and four times as long as its peers, is replaced.
+
+    0 disables this, and so do `delay_ensemble_change` and `ensemble_changes_max`.
+    """
 
     def __post_init__(self) -> None:
         for field in fields(self):

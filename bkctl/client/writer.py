@@ -34,6 +34,7 @@ from bkctl.client.write.bookie_retry import RETRY_S_MAX as RETRY_S_MAX  # a rele
 from bkctl.client.write.bookie_retry import BookieRetry
 from bkctl.client.write.explicit_lac import ExplicitLac
 from bkctl.client.write.flow_control import POLL_MS, FlowControl
+from bkctl.client.write.slow_bookies import SlowBookies
 from bkctl.client.write.timeouts import BookieMonitor, QuorumMonitor, SharedTimer
 from bkctl.errors import (
     BkctlError,
@@ -139,6 +140,7 @@ class LedgerWriter:
         self._monitor = BookieMonitor(
             self._adds,
             BookieRetry(self._adds, chooser, self._channels, settings.lagging_bytes_max),
+            SlowBookies(self._adds, chooser, self._actions, self._perform, settings.slow_bookie_ms),
             self._actions,
             rounds,
             settings.add_timeout_ms,

@@ -240,6 +240,20 @@ class LedgerAdds(AddPipeline):
             actions += self._begin_change(self.absent)
         return actions
 
+    @property
+    def may_replace_slow(self) -> bool:
+        """Whether no bookie has failed, and the writer's options permit an ensemble change without need."""
+        is_restricted = self._deferred_sync or self._delay_change or self._changes_max is not None
+        return self.state is WriterState.OPEN and not is_restricted and not self._failures.skipped_indexes()
+
+    def replace_slow(self, bookie_id: BookieId, spare: BookieId) -> list[Action]:
+        """Replace a working member of the ensemble with `spare`. This requires `may_replace_slow`."""
+        assert self.may_replace_slow
+        self.ordinary = False
+        index = self._pending.index_of[bookie_id]
+        self._begin_change({index: bookie_id})  # its only action asks for the replacement
+        return self.replacements_chosen({index: spare})
+
     # -- metadata --------------------------------------------------------------------------------
 
     def _write(self, update: MetadataUpdate) -> list[Action]:

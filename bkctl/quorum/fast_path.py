@@ -17,7 +17,7 @@ class AddCounts:
 
     ledger_id: LedgerId
     ordinary: bool  # whether the fast path applies; if False, that must be evaluated again
-    watched: bool  # whether a timeout check is scheduled
+    watched: bool  # whether the monitor knows of adds since its last check
     last_add_confirmed: EntryId
     length: int  # payload bytes of all adds, including pending ones
     lac_sent: EntryId  # the highest LAC that an add or an explicit LAC has carried

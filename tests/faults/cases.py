@@ -44,6 +44,11 @@ SECTIONS = {
             "A writer continues while an ack quorum is running, unless it uses deferred sync. A stream keeps"
             " its log segment until a new ledger can be created.",
         ),
+        "F67": (
+            "One bookie is much slower than its peers, or all are overloaded",
+            "A writer replaces a bookie that keeps delaying it if a spare one keeps the placement. A client"
+            " replaces at most one slow bookie in two minutes, and that period doubles while others follow.",
+        ),
         "F29": (
             "A ledger is re-replicated while it is being read",
             "The reader switches to the new bookies.",

@@ -25,9 +25,10 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.placement.isolation import describe, eligible
 from bkctl.placement.policy import Adherence, Cluster, PlacementPolicy, Quorums
-from bkctl.placement.selection import choose_ensemble, choose_replacements, hosts_suffice
+from bkctl.placement.selection import choose_ensemble, choose_equivalent, choose_replacements, hosts_suffice
 from bkctl.placement.settings import policy_of
 from bkctl.placement.spread import SpreadPolicy
+from bkctl.quorum.slow_limit import SlowBookieLimit
 from bkctl.types import BookieId, BookieIndex, LedgerMetadata
 
 # For this long after a metadata store outage, a running bookie may be unregistered, because its session
@@ -86,6 +87,7 @@ class BookieWatcher:
         self._shuffle = shuffle
         self._quarantine_ms = quarantine_ms
         self._failed_until: dict[BookieId, float] = {}  # end of quarantine, in event loop time
+        self._slow_limit = SlowBookieLimit()
         self.failures = 0  # number of failures reported so far
         self._listed: set[BookieId] = set()  # writable bookies in the last listing
         self._snapshot: list[BookieId] | None = None  # the writable bookies, if this is a snapshot
@@ -209,6 +211,21 @@ class BookieWatcher:
                 cluster, metadata, [chosen.get(BookieIndex(i), b) for i, b in enumerate(ensemble)]
             )
         return chosen
+
+    async def replacement_for_slow(self, metadata: LedgerMetadata, bookie_id: BookieId) -> BookieId | None:
+        """Choose a replacement for a slow member of the last ensemble, and quarantine that member.
+
+        Returns None if no healthy bookie keeps the placement as good, or if another bookie was recently
+        replaced for being slow. The errors are those of `replacements`.
+        """
+        ensemble = metadata.last_segment.ensemble
+        policy, cluster = await self.placement(ensemble)
+        allowed = await self.apply_isolation(cluster, metadata.custom_metadata)
+        spare = choose_equivalent(policy, allowed, metadata, ensemble, BookieIndex(ensemble.index(bookie_id)))
+        if spare is None or not self._slow_limit.admit(bookie_id, asyncio.get_running_loop().time()):
+            return None
+        self.report_failure(bookie_id)
+        return spare
 
     async def apply_isolation(
         self,

@@ -10,6 +10,7 @@ from itertools import islice
 
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.write.bookie_retry import BookieRetry
+from bkctl.client.write.slow_bookies import SlowBookies
 from bkctl.errors import BookKeeperError, RequestTimeoutError
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS
 from bkctl.quorum.adds import LedgerAdds
@@ -102,7 +103,7 @@ class QuorumTimeout:
 
 
 class BookieMonitor:
-    """Times out a writer's unresponsive bookies, retries failed ones, and starts the backfill.
+    """Times out a writer's unresponsive bookies, checks slow and failed ones, and starts the backfill.
 
     The check runs on the client's shared timer, and only while the writer has outstanding work. Idle ledgers
     therefore cost nothing, and a client can keep thousands open.
@@ -115,6 +116,7 @@ class BookieMonitor:
         self,
         adds: LedgerAdds,
         absent: BookieRetry,
+        slow: SlowBookies,
         actions: ActionRunner,
         rounds: SharedTimer,
         timeout_ms: int,
@@ -126,6 +128,7 @@ class BookieMonitor:
         self.timeouts = AddTimeouts(timeout_ms, adds.behind)
         self._adds = adds
         self._retry = absent
+        self._slow = slow
         self._actions = actions
         self._rounds = rounds
         self._timeout_ms = timeout_ms
@@ -133,19 +136,26 @@ class BookieMonitor:
         self._lost = lost
         self._start_backfill = start_backfill
         self._loop = asyncio.get_running_loop()
-        self._stopped = False
+        self._scheduled = self._stopped = False
 
     def begin(self) -> None:
         """Schedule the next check unless one is already scheduled. Call this with every add."""
         if not self._adds.watched:
             self._adds.watched = True
+            self._slow.adding()
+            self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
             self._rounds.join(self._check)
 
     def stop(self) -> None:
         self._stopped = True
 
     def _check(self) -> None:
-        self._adds.watched = False
+        self._scheduled = self._adds.watched = False  # the next batch calls `begin`, even on the fast path
+        self._slow.check()
         if self._stopped or not self._adds.needs_monitoring:
             return
         now_s = self._loop.time()
@@ -156,7 +166,7 @@ class BookieMonitor:
             self._actions.start(self._retry.retry(self._perform))
         self._start_backfill()
         if self._adds.needs_monitoring:
-            self.begin()
+            self._schedule()
 
 
 class QuorumMonitor:

@@ -1,6 +1,7 @@
 """LedgerWriter over scripted bookies."""
 
 import asyncio
+import json
 from array import array
 from unittest.mock import patch
 
@@ -23,7 +24,7 @@ from bkctl.errors import (
     WriteError,
 )
 from bkctl.formats.entry import read_header
-from bkctl.types import EntryId, MetadataState
+from bkctl.types import EntryId, LedgerMetadata, MetadataState, Segment
 from tests.support.polling import eventually_async
 from tests.unit.client.fake_cluster import FakeCluster, payloads
 
@@ -527,3 +528,15 @@ async def test_connections_that_broke_while_the_writer_was_idle_do_not_end_it() 
             for bookie in cluster.bookies.values():
                 fail_once(bookie)
             assert await ledger.add(b"entry") == entry_id
+
+
+@pytest.mark.fault("F67")
+@pytest.mark.parametrize(("spare_rack", "replacement"), [("/one", "b3"), ("/two", None)])
+async def test_a_slow_bookie_is_replaced_only_if_the_racks_stay_spread(
+    tmp_path, spare_rack, replacement
+) -> None:
+    racks, path = {"b1": "/one", "b2": "/two", "b3": spare_rack}, tmp_path / "racks.json"
+    path.write_text(json.dumps({"default": {b: {"rack": rack} for b, rack in racks.items()}}))
+    metadata = LedgerMetadata(2, 2, 2, (Segment(0, ("b1", "b2")),))
+    async with FakeCluster(3).client(rack_file=str(path), ignore_own_location=True) as client:
+        assert await client.chooser.replacement_for_slow(metadata, "b1") == replacement
