@@ -375,4 +375,4 @@ def test_a_code_that_there_is_not_is_refused(bkctl: Bkctl, cluster: FakeMonitore
 
 def test_a_failure_of_a_bookie_does_not_fail_the_command(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
     cluster.source.fails["statistics", ONE] = BookieHandleNotAvailableError("no admin service")
-    assert wait(bkctl, "--timeout", "30") == (0, [])
+    assert wait(bkctl, "--timeout", "30") == (0, [("appeared", "BOOKIE_UNCHECKED")])
