@@ -475,3 +475,50 @@ async def test_a_bookie_registers_in_a_copy_that_was_made_while_it_ran(
     assert (await restored.get(node)).stat.owner == restored.session_id
     await manager.unregister()
     await restored.close()
+
+
+@contextmanager
+def _write_lock(path: Path) -> Iterator[None]:
+    with closing(sqlite3.connect(path, isolation_level=None)) as other:
+        other.execute("BEGIN IMMEDIATE")
+        yield
+
+
+async def test_abandoned_calls_are_dropped(tmp_path: Path) -> None:
+    tree, resume = SqliteTree(tmp_path / "db", create=True), threading.Event()
+    await tree.open()
+    tree._executor.submit(resume.wait)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(tree.create("/node"), 0.01)
+    resume.set()
+    assert await tree.exists("/node") is None
+    await tree.close()
+
+
+async def test_calls_that_wait_for_the_lock_time_out_together(tmp_path: Path) -> None:
+    tree = SqliteTree(tmp_path / "db", create=True, session_timeout_ms=600)
+    await tree.open()
+    with _write_lock(tmp_path / "db"):
+        async with asyncio.timeout(60):
+            errors = await asyncio.gather(
+                *(tree.create("/node") for _ in range(1_000)), return_exceptions=True
+            )
+    assert all("stayed locked by another process" in str(error) for error in errors)
+    await tree.create("/node")
+    await tree.close()
+
+
+async def test_closing_a_locked_store_ends_its_calls_and_its_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sqlite, "_CLOSE_S", 0.1)
+    tree = SqliteTree(tmp_path / "db", create=True, session_timeout_ms=600_000)
+    await tree.open()
+    await tree.create("/mine", ephemeral=True)
+    with _write_lock(tmp_path / "db"):
+        calls = asyncio.gather(*(tree.create("/node") for _ in range(8)), return_exceptions=True)
+        await asyncio.sleep(0)
+        async with asyncio.timeout(60):
+            await tree.close()
+            assert {type(error) for error in await calls} == {MetadataUnreachableError}
+            await asyncio.to_thread(tree._executor.shutdown)

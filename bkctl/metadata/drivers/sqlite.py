@@ -11,11 +11,14 @@ after one.
 """
 
 import asyncio
+import math
 import os
 import sqlite3
+import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -31,7 +34,7 @@ from bkctl.errors import (
 from bkctl.metadata.api import CreateOp, DeleteOp, Node, Op, SessionState, SetOp, Stat, Watcher
 from bkctl.metadata.drivers import sqlite_nodes
 from bkctl.metadata.drivers.session import Change, SessionTree
-from bkctl.metadata.drivers.sqlite_database import Database
+from bkctl.metadata.drivers.sqlite_database import Caller, Database
 from bkctl.metadata.drivers.sqlite_session import (
     Reaper,
     SessionLease,
@@ -42,6 +45,7 @@ from bkctl.metadata.drivers.sqlite_session import (
 from bkctl.metadata.drivers.validation import check_multi, check_path, check_write
 
 _POLL_MS = 75  # the maximum delay of an event that another process causes
+_CLOSE_S = 5.0  # afterwards, other processes delete the ephemeral nodes
 _REAP_INTERVAL_NS = 400_000_000
 
 T = TypeVar("T")
@@ -71,6 +75,18 @@ class _Worker:
         self._data_version = 0
         self._reap_at_ns = 0
         self.lease: SessionLease | None = None  # read-only for the event loop
+
+    def run(self, work: Callable[[], _Outcome[T]], caller: Caller) -> _Outcome[T]:
+        """Run one of the other methods for `caller`, and return any error as its outcome."""
+        if self._database is not None:
+            self._database.caller = caller
+        try:
+            return work()
+        except Exception as exc:
+            return _Outcome(error=exc)
+        finally:
+            if self._database is not None:
+                self._database.caller = None
 
     def connect(self, session_id: int, *, create: bool) -> _Outcome[None]:
         before = self._database
@@ -160,11 +176,16 @@ class _Worker:
             raise MetadataLostError(_EXPIRED)
         if time.monotonic_ns() >= self._reap_at_ns:
             self._reap_at_ns = time.monotonic_ns() + _REAP_INTERVAL_NS
+            # A frozen process may hold the lock, and reads must not wait for it again at every reap.
+            caller = self._database.caller
+            self._database.caller = caller and caller._replace(queued_s=-math.inf)
             try:
                 if self._reaper.reap(self._session_id):
                     self._data_version = 0  # force a poll, which would otherwise ignore this commit
             except MetadataUnreachableError:
                 pass  # the store is locked or the disk is full; a later reap retries
+            finally:
+                self._database.caller = caller
         return self._database
 
     def _new_changes(self, connection: sqlite3.Connection) -> tuple[Sequence[Change] | None, int | None]:
@@ -189,6 +210,7 @@ class SqliteTree(SessionTree):
         self._session_id = 0
         self._worker = _Worker(Path(path), session_timeout_ms, self._on_lease_thread)
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="bkctl-metadata")
+        self._stopped = threading.Event()  # set once `close` no longer waits for the thread
         self._opening = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._next_poll: asyncio.TimerHandle | None = None
@@ -223,9 +245,15 @@ class SqliteTree(SessionTree):
             self._mark_closed()
             if self._next_poll is not None:
                 self._next_poll.cancel()
-            if self._loop is not None:
-                await self._submit(self._worker.close)
+            closing = self._clean_up(self._worker.close)
             self._executor.shutdown(wait=False)
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_CLOSE_S):
+                        if error := (await asyncio.shield(asyncio.wrap_future(closing))).error:
+                            raise error
+            finally:
+                self._stopped.set()
 
     async def get(self, path: str, watcher: Watcher | None = None) -> Node:
         check_path(path)
@@ -298,16 +326,21 @@ class SqliteTree(SessionTree):
         """Queue `work` for the thread. `arm` sets a watch after earlier events and before later ones."""
         assert self._loop is not None  # set by `open`
         future: asyncio.Future[T] = self._loop.create_future()
+        caller = Caller(time.monotonic(), lambda: future.cancelled() or self._stopped.is_set())
 
         def run() -> None:
-            try:
-                outcome = work()
-            except Exception as exc:
-                outcome = _Outcome(error=exc)
+            if caller.has_given_up():
+                outcome: _Outcome[T] = _Outcome(error=MetadataUnreachableError("the call was abandoned"))
+            else:
+                outcome = self._worker.run(work, caller)
             self._call_loop(self._deliver, future, outcome, arm)
 
         self._executor.submit(run)
         return future
+
+    def _clean_up(self, work: Callable[[], _Outcome[None]]) -> Future[_Outcome[None]]:
+        """Queue `work` that releases resources, and is therefore never dropped."""
+        return self._executor.submit(self._worker.run, work, Caller(time.monotonic(), self._stopped.is_set))
 
     def _call_loop(self, callback: Callable[..., None], *arguments: object) -> None:
         assert self._loop is not None
@@ -359,7 +392,7 @@ class SqliteTree(SessionTree):
     def _lose(self, because: str) -> None:
         if self._state is not SessionState.LOST:
             super()._lose(because)  # notify the owner before its ephemeral nodes are deleted
-            self._executor.submit(self._worker.end_session)
+            self._clean_up(self._worker.end_session)
 
     def _on_lease_thread(self, session_id: int, state: SessionState) -> None:
         self._call_loop(self._on_lease, session_id, state)

@@ -15,11 +15,11 @@ import errno
 import os
 import sqlite3
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from bkctl.errors import (
@@ -32,6 +32,7 @@ from bkctl.errors import (
 
 SCHEMA = 1
 _LOG_BYTES_MAX = 4 * 1024 * 1024  # the same as SQLite's default of 1,000 pages
+_LOCK_ATTEMPT_MS = 100  # SQLite's wait for a lock cannot be interrupted, so it is split into attempts
 _APPLICATION_ID = 0x626B6374  # "bkct"
 _TABLES = f"""
     PRAGMA application_id = {_APPLICATION_ID};
@@ -87,6 +88,13 @@ def _uri(path: Path) -> str:
     return f"file:{quote(str(path))}?mode=rw"
 
 
+class Caller(NamedTuple):
+    """Limits a wait for the write lock: the time in a queue counts, and the caller can give up."""
+
+    queued_s: float
+    has_given_up: Callable[[], bool]
+
+
 class Database:
     """One connection to the store's file. Only one thread may use it at a time, and not across a fork.
 
@@ -98,6 +106,9 @@ class Database:
 
     def __init__(self, path: Path, *, create: bool, busy_timeout_ms: int) -> None:
         self.path = path
+        self.caller: Caller | None = None
+        self._busy_timeout_ms = busy_timeout_ms
+        self._locked_since_s: float | None = None  # the first failed attempt since the last write
         if create and not path.exists():
             with self._translating_errors(CorruptDataError):
                 self._create()
@@ -129,13 +140,13 @@ class Database:
     @contextmanager
     def read(self) -> Iterator[sqlite3.Connection]:
         """Open a read transaction, which sees one consistent snapshot of the store."""
-        with self._transaction("BEGIN") as connection:
+        with self._transaction(partial(self.connection.execute, "BEGIN")) as connection:
             yield connection
 
     @contextmanager
     def write(self) -> Iterator[sqlite3.Connection]:
         """Open an atomic, durable write transaction. An exception rolls it back."""
-        with self._transaction("BEGIN IMMEDIATE") as connection:
+        with self._transaction(self._begin_write) as connection:
             yield connection
         self._checkpoint()
 
@@ -180,11 +191,33 @@ class Database:
         except (OSError, sqlite3.Error):
             pass  # the data is still in the log, and the next write tries again
 
+    def _begin_write(self) -> None:
+        """Acquire the write lock. Calls that were queued together also time out together."""
+        started_s = time.monotonic()
+        caller = self.caller or Caller(started_s, lambda: False)
+        if self._locked_since_s is None:
+            self._locked_since_s = started_s
+        deadline_s = max(caller.queued_s, self._locked_since_s) + self._busy_timeout_ms / 1000
+        try:
+            self.connection.execute(
+                f"PRAGMA busy_timeout = {_LOCK_ATTEMPT_MS if started_s < deadline_s else 0}"
+            )
+            while self._locked_since_s is not None:
+                try:
+                    self.connection.execute("BEGIN IMMEDIATE")
+                    self._locked_since_s = None
+                except sqlite3.OperationalError as exc:
+                    is_locked = exc.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY
+                    if not is_locked or caller.has_given_up() or time.monotonic() >= deadline_s:
+                        raise
+        finally:
+            self.connection.execute(f"PRAGMA busy_timeout = {self._busy_timeout_ms}")
+
     @contextmanager
-    def _transaction(self, begin: str) -> Iterator[sqlite3.Connection]:
+    def _transaction(self, begin: Callable[[], object]) -> Iterator[sqlite3.Connection]:
         self.check_same_file()
         with self._translating_errors(MetadataLostError):
-            self.connection.execute(begin)
+            begin()
             try:
                 if self._read_instance() != self.instance:
                     raise MetadataLostError(f"{self.path}: the database now holds another cluster")
