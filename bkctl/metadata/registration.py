@@ -188,6 +188,7 @@ class RegistrationManager:
         self.missing = ""
         self._missing_since_s = self._logged_s = 0.0
         self._suspended_s = 0.0  # when the connection to the store broke
+        self._own_sessions: set[int] = set()  # a store can keep a session that this process has given up
         self._lock = asyncio.Lock()
         self._changed = asyncio.Event()  # set by each session or node event
         self._task: asyncio.Task[None] | None = None
@@ -364,7 +365,7 @@ class RegistrationManager:
             if stat.owner in (0, self._tree.session_id):
                 await self._delete(other)
                 return created
-            await self._wait_for_other(registration, gone, deadline_s)
+            await self._wait_for_other(registration, stat.owner, gone, deadline_s)
 
     async def _ensure_node(self, registration: _Registration, path: str, deadline_s: float) -> bool:
         """Create or correct the bookie's ephemeral node, and return whether it was missing.
@@ -374,6 +375,7 @@ class RegistrationManager:
         created = False
         while True:
             changed = asyncio.Event()
+            self._own_sessions.add(self._tree.session_id)
             try:
                 node = await self._tree.get(path, partial(self._node_changed, changed))
             except NoNodeError:
@@ -383,7 +385,7 @@ class RegistrationManager:
             if node.stat.owner == 0:
                 raise MetadataStoreError(f"{path} is a persistent node, so no bookie created it: delete it")
             if node.stat.owner != self._tree.session_id:
-                await self._wait_for_other(registration, changed, deadline_s)
+                await self._wait_for_other(registration, node.stat.owner, changed, deadline_s)
             elif node.data == registration.data:
                 return created
             else:
@@ -394,7 +396,7 @@ class RegistrationManager:
         self._changed.set()
 
     async def _wait_for_other(
-        self, registration: _Registration, gone: asyncio.Event, deadline_s: float
+        self, registration: _Registration, owner: int, gone: asyncio.Event, deadline_s: float
     ) -> None:
         """Wait until another session's node is deleted. It most likely belongs to the bookie's previous run.
 
@@ -416,6 +418,10 @@ class RegistrationManager:
             await RetryPolicy(self._tree, 0).call(partial(self._tree.sync, self._root))
             if gone.is_set():
                 return
+            if owner in self._own_sessions:
+                raise MetadataUnreachableError(
+                    "the metadata store has not yet ended an earlier session of this process"
+                ) from None
             if self._tree.outage.ended_within(waited_ms / 1000):
                 raise MetadataUnreachableError(
                     "the metadata store was unavailable while an earlier session of "

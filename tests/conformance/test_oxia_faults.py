@@ -320,7 +320,49 @@ async def test_a_session_without_ephemeral_nodes_outlasts_an_outage(server: Oxia
         assert server.record("/node") is not None
 
 
+@pytest.mark.fault("F62")
+async def test_elections_do_not_end_a_session(server: OxiaServer) -> None:
+    async with opened(server, 3 * SHORT_MS) as tree:
+        await tree.create("/node", ephemeral=True)
+        for _ in range(2):
+            server.start_election()
+            await until(lambda: tree.session_state is not SessionState.CONNECTED, "a heartbeat fails")
+            assert tree.session_state is SessionState.SUSPENDED
+            server.move_leaders()
+            await until(lambda: tree.session_state is SessionState.CONNECTED, "the session recovers")
+        assert (await tree.exists("/node")).owner == tree.session_id
+
+
+@pytest.mark.fault("F62")
+async def test_a_session_that_was_given_up_is_closed_after_the_election(server: OxiaServer) -> None:
+    async with opened(server) as tree:
+        await tree.create("/node", ephemeral=True)
+        server.start_election()
+        tree._lose("the election outlasts the timeout")
+        await until(lambda: server.calls["CloseSession"], "closing fails")
+        server.move_leaders()
+        await tree.reopen()
+        assert server.keys() == []
+
+
+async def test_a_write_that_is_abandoned_in_the_queue_is_not_sent(server: OxiaServer) -> None:
+    async with opened(server) as tree:
+        shard = tree._connection.shards.shard_of("/node")
+        write = asyncio.create_task(tree._connection.write(shard, {"puts": [{"key": "/node"}]}))
+        await asyncio.sleep(0)
+        write.cancel()
+        assert await tree.create("/node") == "/node"
+
+
 # --- Watches
+
+
+async def test_a_modification_that_is_reported_as_a_creation_fires_the_watch(server: OxiaServer) -> None:
+    server.put("/node")
+    async with opened(server) as tree:
+        await tree.get("/node", events := Events())
+        server.put("/node", b"new", override_modifications_count=0)
+        assert await events.first() == WatchEvent(EventKind.CHANGED, "/node")
 
 
 @pytest.mark.parametrize("fault", ["break", "split", "move"])

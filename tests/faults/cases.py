@@ -71,6 +71,18 @@ SECTIONS = {
             "A bookie's session expires",
             "The bookie keeps serving and registers again under the same id.",
         ),
+        "F60": (
+            "A ZooKeeper server hangs, or the ensemble loses its quorum",
+            "Every process moves to another server, or continues when the quorum is back.",
+        ),
+        "F61": (
+            "ZooKeeper is restored from a snapshot under running processes",
+            "All reconnect. Bookies with newer data exit, and no client repeats one of its ledger ids.",
+        ),
+        "F62": (
+            "Oxia elects new leaders",
+            "Sessions survive an election within their timeout. After a longer one, bookies register again.",
+        ),
         "F33": ("A bookie is formatted after a writer was fenced", "The writer stays fenced."),
         "F34": (
             "A fenced ledger is deleted, and its old writer continues",

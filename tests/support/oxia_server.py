@@ -133,6 +133,7 @@ class OxiaServer:
         self._streams: set[Any] = set()
         self._faults: list[_Fault] = []
         self._is_available, self._is_frozen, self._holds_notifications = True, False, False
+        self._is_electing = False
         self._closed = threading.Event()
         for name in namespaces:
             self.add_namespace(name)
@@ -277,6 +278,12 @@ class OxiaServer:
         with self._changed:
             self._faults.clear()
 
+    def start_election(self) -> None:
+        """Fence every leader until `move_leaders`. Sessions are not found meanwhile, and do not expire."""
+        with self._changed:
+            self._is_electing = True
+            self._changed.notify_all()
+
     def move_leaders(self, *, stale: bool = False) -> None:
         """Move every shard to the other node.
 
@@ -284,6 +291,7 @@ class OxiaServer:
         reads from their last state until one of them receives a write, which cannot be committed.
         """
         with self._changed:
+            self._is_electing = False
             for shard in self._shards.values():
                 if stale:
                     self._stale[shard.node, shard.id] = shard.part(shard.id, shard.min_hash, shard.max_hash)
@@ -320,7 +328,7 @@ class OxiaServer:
                 for shard in self._shards.values():
                     for session_id, session in list(shard.sessions.items()):
                         session.deadline_s += stalled_s
-                        if session.deadline_s < last_s:
+                        if session.deadline_s < last_s and not self._is_electing:
                             shard.end_session(session_id)
                             self._changed.notify_all()
 
@@ -402,7 +410,7 @@ class OxiaServer:
                 return stale
             self._announce()
         shard = self._shards.get(shard_id)
-        if shard is None or shard.node != node:
+        if shard is None or shard.node != node or self._is_electing:
             self._fail(context, grpc.StatusCode.ABORTED, f"node is not leader for shard {shard_id}")
         assert shard is not None
         return shard
@@ -539,6 +547,7 @@ class OxiaServer:
     def _keep_alive(self, node: int, request: Message, context: Any) -> Message:
         with self._changed:
             self._admit("KeepAlive", context)
+            self._require_session_table(context)
             shard = self._led(node, request, context)
             session = shard.sessions[self._session_id(shard, request, context)]
             session.deadline_s = time.monotonic() + session.timeout_s
@@ -547,10 +556,16 @@ class OxiaServer:
     def _close_session(self, node: int, request: Message, context: Any) -> Message:
         with self._changed:
             self._admit("CloseSession", context)
+            self._require_session_table(context)
             shard = self._led(node, request, context, writes=True)
             shard.end_session(self._session_id(shard, request, context))
             self._changed.notify_all()
         return {}
+
+    def _require_session_table(self, context: Any) -> None:
+        """Oxia looks a session up without checking that the node still leads the shard."""
+        if self._is_electing:
+            self._fail(context, grpc.StatusCode.NOT_FOUND, "session not found")
 
     def _session_id(self, shard: ShardData, request: Message, context: Any) -> int:
         session_id: int = request.get("session_id", 0)

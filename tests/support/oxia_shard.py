@@ -126,7 +126,7 @@ class ShardData:
             version["modifications_count"] = put["override_modifications_count"]
         indexes = tuple((each["name"], each.get("key", "")) for each in put.get("indexes", ()))
         self.store(key, Record(put.get("value", b""), version, routing_hash(put), indexes))
-        kind = NotificationType.CREATED if old is None else NotificationType.MODIFIED
+        kind = NotificationType.MODIFIED if version["modifications_count"] else NotificationType.CREATED
         changes[key] = {"type": kind, "version_id": version["version_id"]}
         return {"version": version, "key": key if put.get("deltas") else None}
 

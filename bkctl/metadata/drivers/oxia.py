@@ -33,11 +33,11 @@ from bkctl.formats.message import Message, Schema, encode
 from bkctl.formats.oxia import MUST_NOT_EXIST, Shard, Status
 from bkctl.metadata.api import ANY_VERSION, UNKNOWN, CreateOp, DeleteOp, Node, Op, SetOp, Stat, Watcher
 from bkctl.metadata.drivers.oxia_session import OxiaSession, owner_of
+from bkctl.metadata.drivers.oxia_watches import Record
 from bkctl.metadata.drivers.validation import ancestors, check_path, check_write, parent_and_name
 
 _LEAF = re.compile(r".*/(?:ur)?L[0-9]+")  # ledgers, under-replication markers and locks have no children
 _LOWEST, _HIGHEST = "\x01", "\U0010ffff"  # every legal name sorts between these
-_SYNC = {"deletes": [{"key": "/bkctl-sync", "expected_version_id": 1 << 62}]}  # it never matches
 _ROOT_RECORD: Message = {"version": {}}
 _KEYS_PER_ITERATION = 5_000
 
@@ -87,12 +87,12 @@ class OxiaTree(OxiaSession):
     # -- reads -----------------------------------------------------------------------------------
 
     async def get(self, path: str, watcher: Watcher | None = None) -> Node:
-        async def read() -> Node:
+        async def read() -> Message:
             if (record := (await self._read([path]))[0]) is None:
                 raise _no_node(path)
-            return _node(record)
+            return record
 
-        return await self._watched(path, watcher, read)
+        return _node(await self._watched(path, watcher, read))
 
     async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
         for path in paths:
@@ -101,11 +101,11 @@ class OxiaTree(OxiaSession):
         return [None if record is None else _node(record) for record in records]
 
     async def exists(self, path: str, watcher: Watcher | None = None) -> Stat | None:
-        async def read() -> Stat | None:
-            (record,) = await self._read([path], values=False)
-            return None if record is None else _stat(record["version"])
+        async def read() -> Message | None:
+            return (await self._read([path], values=False))[0]
 
-        return await self._watched(path, watcher, read)
+        record = await self._watched(path, watcher, read)
+        return None if record is None else _stat(record["version"])
 
     async def children(self, path: str, watcher: Watcher | None = None) -> tuple[list[str], Stat]:
         async def read() -> tuple[list[str], Stat]:
@@ -127,7 +127,9 @@ class OxiaTree(OxiaSession):
         keys = await self._retry(partial(self._list, first, end))
         return await _at_depth(keys, prefix, depth)
 
-    async def _watched(self, path: str, watcher: Watcher | None, read: Callable[[], Awaitable[T]]) -> T:
+    async def _watched(
+        self, path: str, watcher: Watcher | None, read: Callable[[], Awaitable[Record]]
+    ) -> Record:
         check_path(path)
         if watcher is None:
             return await self._retry(read)
@@ -213,10 +215,7 @@ class OxiaTree(OxiaSession):
 
     async def sync(self, path: str) -> None:
         check_path(path)
-        await self._retry(partial(self._on_all_shards, self._sync_shard))
-
-    async def _sync_shard(self, shard: Shard) -> None:
-        await self._connection.write(shard, _SYNC)
+        await self._retry(partial(self._on_all_shards, self._connection.sync))
 
     async def _write(self, kind: str, fields: Message, *expected: Status) -> Message:
         """Send one of the "puts" or "deletes", and return its result."""
@@ -245,7 +244,7 @@ class OxiaTree(OxiaSession):
 
         async def read(*, synced: bool) -> Message | None:
             if synced:
-                await self._sync_shard(self._connection.shards.shard_of(path))
+                await self._connection.sync(self._connection.shards.shard_of(path))
             return (await self._read([path]))[0]
 
         for synced in (False, True):

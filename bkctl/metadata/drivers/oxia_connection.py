@@ -38,6 +38,7 @@ RETRY_S, RETRY_S_MAX = 0.02, 0.5
 _CREDENTIALS_VALID_S = 10.0  # tokens expire, and their files are replaced
 _DECODED_ON_LOOP_BYTES_MAX = 64 << 10  # a listing comes in messages of 2 MiB, which take 100 ms each
 _COMPLETION_S = 0.05
+_SYNC = {"deletes": [{"key": "/bkctl-sync", "expected_version_id": 1 << 62}]}  # it never matches
 _TLS_PREFIX = "tls://"
 _TLS_REJECTED = re.compile(r"CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|[Vv]erification [Cc]heck failed")
 _OPTIONS = (
@@ -252,6 +253,10 @@ class OxiaConnection:
         with self._translated():
             return decode(oxia.WRITE_RESPONSE, outcome)
 
+    async def sync(self, shard: Shard) -> None:
+        """Prove that the shard's leader is current, with a write that changes nothing."""
+        await self.write(shard, _SYNC)
+
     # -- channels and credentials ----------------------------------------------------------------
 
     def _channel(self, address: str) -> Any:
@@ -377,7 +382,7 @@ class _WriteStream:
     """Pipelines the writes to one shard, whose responses come in order. Cancelling `reader` closes it."""
 
     def __init__(self, method: Any, headers: tuple[tuple[str, str], ...]) -> None:
-        self._requests: asyncio.Queue[bytes | None] = asyncio.Queue()
+        self._requests: asyncio.Queue[tuple[bytes, asyncio.Future[_Outcome]] | None] = asyncio.Queue()
         self._waiting: deque[asyncio.Future[_Outcome]] = deque()
         self._failure: _Outcome = None
         self._call = method(self._unsent(), metadata=headers)
@@ -386,12 +391,16 @@ class _WriteStream:
 
     def send(self, request: bytes) -> "asyncio.Future[_Outcome]":
         self._waiting.append(outcome := asyncio.get_running_loop().create_future())
-        self._requests.put_nowait(request)
+        self._requests.put_nowait((request, outcome))
         return outcome
 
     async def _unsent(self) -> AsyncIterator[bytes]:
-        while (request := await self._requests.get()) is not None:
-            yield request
+        while (queued := await self._requests.get()) is not None:
+            request, outcome = queued
+            if not outcome.done():
+                yield request
+            elif outcome in self._waiting:  # the caller has given up, so no response will come
+                self._waiting.remove(outcome)
 
     async def _read(self) -> None:
         try:

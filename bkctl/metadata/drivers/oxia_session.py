@@ -11,6 +11,7 @@ import hashlib
 import re
 import secrets
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -77,6 +78,7 @@ class OxiaSession(SessionTree):
                 return
             await self._connection.open()
             await self._check_namespace()
+            await self._wait_for_closing()  # so that the new session does not find the old one's nodes
             self._require_not_closed()
             self._session_id, self._heartbeat_failed = secrets.randbits(62) + 1, False
             self._connection.on_change = self._update_state
@@ -96,10 +98,15 @@ class OxiaSession(SessionTree):
         self._end_sessions()
         try:
             await self._notifications.close()
-            if self._closing:
-                await asyncio.wait(self._closing)
+            await self._wait_for_closing()
         finally:
+            for task in self._closing:
+                task.cancel()
             await self._connection.close()
+
+    async def _wait_for_closing(self) -> None:
+        if self._closing:
+            await asyncio.wait(self._closing, timeout=_CLOSE_TIMEOUT_S)
 
     def _update_state(self) -> None:
         if self._state is not SessionState.LOST:
@@ -178,7 +185,7 @@ class OxiaSession(SessionTree):
             request = encode(oxia.SESSION_REQUEST, {"shard": shard.id, "session_id": session_id})
             try:
                 async with asyncio.timeout(timeout_s):
-                    await self._connection.call(shard, method, request, oxia.EMPTY)
+                    await self._call_leader(shard, method, request)
             except (BkctlError, TimeoutError) as error:
                 failures.add(type(error))
 
@@ -192,8 +199,24 @@ class OxiaSession(SessionTree):
         )
         return failures
 
+    async def _call_leader(self, shard: Shard, method: str, request: bytes) -> None:
+        """Send a request about a session. Raises SessionNotFoundError only if that session has ended.
+
+        A leader that is fenced for an election knows no sessions, although its successor restores them. The
+        error therefore counts only between two writes, which a fenced leader rejects.
+        """
+        with suppress(SessionNotFoundError):
+            await self._connection.call(shard, method, request, oxia.EMPTY)
+            return
+        await self._connection.sync(shard)
+        try:
+            await self._connection.call(shard, method, request, oxia.EMPTY)
+        except SessionNotFoundError:
+            await self._connection.sync(shard)
+            raise
+
     def _end_sessions(self) -> None:
-        """Stop the heartbeats, and close the sessions in the background. If that fails, they expire."""
+        """Stop the heartbeats, and close the sessions in the background."""
         if self._heartbeats is not None:
             self._heartbeats.cancel()
         sessions, self._sessions, self._heartbeats = self._sessions, {}, None
@@ -203,4 +226,9 @@ class OxiaSession(SessionTree):
             task.add_done_callback(self._closing.discard)
 
     async def _close_sessions(self, sessions: dict[Shard, int]) -> None:
-        await self._call_all("CloseSession", sessions, _CLOSE_TIMEOUT_S)
+        """Retry while the tree is open, because each election gives a session another full timeout."""
+        while True:
+            failures = await self._call_all("CloseSession", sessions, _CLOSE_TIMEOUT_S)
+            if self._closed or failures <= {SessionNotFoundError}:
+                return
+            await asyncio.sleep(RETRY_S_MAX)

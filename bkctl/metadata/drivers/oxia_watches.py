@@ -7,12 +7,14 @@ Notifications travel apart from the responses to reads, so:
    After any interruption, new streams are opened and then all watches fire.
 3. Of several writes to a key in one request, only the last is reported. A modification of a child that was
    not listed therefore counts as its creation.
+4. Any write that leaves a modification count of 0 is reported as a creation, even if the key existed. Only
+   the version id shows whether a read has seen it.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager
 from typing import TypeVar
 
 from bkctl.errors import BkctlError, MetadataUnreachableError
@@ -30,7 +32,7 @@ _KINDS = {
     NotificationType.DELETED: EventKind.DELETED,
 }
 
-T = TypeVar("T")
+Record = TypeVar("Record", bound=Message | None)
 
 log = logging.getLogger(__name__)
 
@@ -38,25 +40,35 @@ log = logging.getLogger(__name__)
 class _Watch:
     """Holds back an event until the read has succeeded, and drops a creation that the read has seen."""
 
-    def __init__(self, table: WatchTable, watcher: Watcher) -> None:
+    def __init__(self, table: WatchTable, watcher: Watcher, notified_id: Callable[[], int]) -> None:
         self._table = table
         self._watcher = watcher
-        self._exists: bool | None = None  # not read yet
-        self._held: WatchEvent | None = None
+        self._notified_id = notified_id
+        self._read_id: int | None = None
+        self._held: list[tuple[WatchEvent, int]] | None = []  # None after the read
 
     def __call__(self, event: WatchEvent) -> None:
-        if self._exists is None:
-            self._held = event
-        if event.kind is EventKind.CREATED and self._exists is not False:
+        if self._held is not None:
+            self._held.append((event, self._notified_id()))
+        elif unseen := self._unseen(event, self._notified_id()):
+            self._watcher(unseen)
+            return
+        if event.kind is EventKind.CREATED:
             self._table.arm_data(event.path, self)
-        elif self._exists is not None:
-            self._watcher(event)
 
-    def start(self, *, exists: bool) -> None:
-        self._exists, held = exists, self._held
-        if held is not None and not (exists and held.kind is EventKind.CREATED):
-            self._table.disarm(held.path, self)
-            asyncio.get_running_loop().call_soon(self._watcher, held)
+    def start(self, read_id: int | None) -> None:
+        """Start to deliver events. `read_id` is the version id of the record that was read, if any."""
+        self._read_id, held, self._held = read_id, self._held, None
+        for event, version_id in reversed(held or ()):
+            if unseen := self._unseen(event, version_id):
+                self._table.disarm(event.path, self)
+                asyncio.get_running_loop().call_soon(self._watcher, unseen)
+                return
+
+    def _unseen(self, event: WatchEvent, version_id: int) -> WatchEvent | None:
+        if event.kind is not EventKind.CREATED or self._read_id is None:
+            return event
+        return None if version_id == self._read_id else event._replace(kind=EventKind.CHANGED)
 
 
 class OxiaWatches:
@@ -66,6 +78,7 @@ class OxiaWatches:
         self._connection = connection
         self._table = table
         self._listed: dict[str, set[str]] = {}  # the children that the oldest watch on each path has seen
+        self._notified_id = 0  # the version id of the change that is being delivered
         self._task: asyncio.Task[None] | None = None
         self._is_established = False
         self._failure: tuple[type[BkctlError], str] = MetadataUnreachableError, ""
@@ -79,13 +92,16 @@ class OxiaWatches:
         self._is_established, self._failure = False, (MetadataUnreachableError, "the session was closed")
         self._attempted.set()
 
-    async def read_node(self, path: str, watcher: Watcher, read: Callable[[], Awaitable[T]]) -> T:
+    async def read_node(self, path: str, watcher: Watcher, read: Callable[[], Awaitable[Record]]) -> Record:
         """Set a data watch and return the result of `read`, which is None for a missing node.
 
         No watch remains if this raises.
         """
         await self._require_streams()
-        return await self._watching(self._table.arm_data, path, watcher, read)
+        with self._watching(self._table.arm_data, path, watcher) as watch:
+            record = await read()
+        watch.start(None if record is None else record["version"].get("version_id", 0))
+        return record
 
     async def read_children(
         self, path: str, watcher: Watcher, read: Callable[[], Awaitable[tuple[list[str], Stat]]]
@@ -94,7 +110,9 @@ class OxiaWatches:
         await self._require_streams()
         listed: set[str] = set()
         self._listed.setdefault(path, listed)
-        names, stat = await self._watching(self._table.arm_children, path, watcher, read)
+        with self._watching(self._table.arm_children, path, watcher) as watch:
+            names, stat = await read()
+        watch.start(None)
         listed.update(names)
         return names, stat
 
@@ -106,21 +124,14 @@ class OxiaWatches:
             if not self._is_established:
                 raise self._failure[0](self._failure[1])
 
-    async def _watching(
-        self,
-        arm: Callable[[str, Watcher], None],
-        path: str,
-        watcher: Watcher,
-        read: Callable[[], Awaitable[T]],
-    ) -> T:
-        arm(path, watch := _Watch(self._table, watcher))
+    @contextmanager
+    def _watching(self, arm: Callable[[str, Watcher], None], path: str, watcher: Watcher) -> Iterator[_Watch]:
+        arm(path, watch := _Watch(self._table, watcher, lambda: self._notified_id))
         try:
-            found = await read()
+            yield watch
         except BaseException:
             self._table.disarm(path, watch)
             raise
-        watch.start(exists=found is not None)
-        return found
 
     async def _follow(self) -> None:
         pause_s = RETRY_S
@@ -177,6 +188,7 @@ class OxiaWatches:
                 if kind is not EventKind.CHANGED or name not in self._listed.get(parent, ()):
                     self._listed.pop(parent, None)
                     self._table.fire_children(parent)
+                self._notified_id = change.get("version_id", 0)
                 self._table.fire(Change(kind, key))
 
     def _fire_all(self) -> None:

@@ -391,3 +391,20 @@ async def test_closing_just_as_a_new_session_starts_does_not_hang(iterations: in
         await asyncio.sleep(0)
     closing = asyncio.create_task(manager.close())
     assert (await asyncio.wait([closing], timeout=1))[0] == {closing}
+
+
+@pytest.mark.fault("F62")
+async def test_a_former_session_of_the_bookie_is_not_another_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, _ = await cluster()
+    tree, failures = await session(store), []
+    manager, former = RegistrationManager(tree, ROOT, on_failure=failures.append), tree.session_id
+    await manager.register(A, INFO, readonly=False)
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "end_session", lambda _: None)
+        tree.expire_session()
+        await tree.reopen()
+    await asyncio.sleep(100)
+    assert (failures, "earlier session of this process" in manager.missing) == ([], True)
+    store.end_session(former)
+    await eventually_async(lambda: not manager.missing)
+    await manager.close()
