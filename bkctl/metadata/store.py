@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bkctl.errors import MetadataStoreError, NoClusterError
+from bkctl.errors import BkctlError, NoClusterError
 from bkctl.formats import service_uri
 from bkctl.formats.layout import DEFAULT_LAYOUT, Layout, layout_of
 from bkctl.formats.service_uri import Driver, ServiceUri
@@ -136,7 +136,7 @@ class MetadataStore:
         while self.tree.session_state is SessionState.LOST:
             try:
                 await self.tree.reopen()
-            except MetadataStoreError as exc:
+            except BkctlError as exc:  # it includes credentials that cannot be read at the moment
                 log.debug("no new session with the metadata store yet: %s", exc)
                 await asyncio.sleep(_REOPEN_DELAY_MS / 1000)
         if self._owes_warning:

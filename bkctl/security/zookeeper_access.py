@@ -178,7 +178,9 @@ def describe_zookeeper_tls_error(error: Exception) -> str:
     from bkctl.security.certificate import describe_tls_error
 
     if isinstance(error, ssl.SSLEOFError | ConnectionResetError):
-        return "it closed the connection; check that this port uses TLS"
+        return (
+            "it closed the connection; check that this port uses TLS, and that maxClientCnxns is not reached"
+        )
     text = describe_tls_error(error)
     for bookie_name, zookeeper_name in _SETTING_NAMES.items():
         text = text.replace(bookie_name, zookeeper_name)

@@ -4,6 +4,9 @@ By default, kazoo resolves all host names without a timeout before it connects, 
 server for the whole session timeout. This module bounds both, so that there is time to try the other servers.
 ZooKeeper's ClientCnxn does the same: each attempt gets the session timeout divided by the number of servers.
 
+kazoo notices an unresponsive server only by a ping, and every request postpones that ping. This module
+measures the time since the last response instead, as ClientCnxn does.
+
 TLS is also set up here, because kazoo verifies certificates against addresses and never against host names.
 
 Source: kazoo's handlers/threading.py and protocol/connection.py; ConnectResponse in upstream zookeeper.jute.
@@ -20,6 +23,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
+from kazoo.exceptions import ConnectionDropped
 from kazoo.handlers.threading import SequentialThreadingHandler
 
 from bkctl.errors import BookKeeperError, UnauthorizedAccessError
@@ -35,9 +39,13 @@ log = logging.getLogger(__name__)
 _CONNECT = _FIRST_ATTEMPT = 0.25
 _PARTIAL_RESPONSE = 0.25  # fraction of the session timeout for which a server may stall within a response
 _LOOK_UP = 0.25  # fraction of the session timeout for which a slow lookup may delay other servers
+# A connection is dropped once both fractions of the session timeout have passed: since the last response, and
+# since the next request. The second one keeps a stall of this process from counting against the server.
+_SINCE_RESPONSE, _SINCE_REQUEST = 2 / 3, 1 / 3
 
 _GRANTED = struct.Struct(">iii")  # frame length, protocol version, session timeout in ms
 _TLS_ALERT = 21  # the first byte from a server that expected TLS
+_TLS_ADVICE = "it may require zookeeper.client.secure=true"
 
 
 class Peer(NamedTuple):
@@ -115,6 +123,13 @@ def _is_address(host: str) -> bool:
     return True
 
 
+def _peek(connection: socket.socket) -> bytes:
+    try:
+        return connection.recv(_GRANTED.size, socket.MSG_PEEK)
+    except ConnectionResetError:  # the server closed the connection without reading the request
+        return b""
+
+
 class _LoopQueue:
     """A replacement for kazoo's queues that runs their callbacks on the event loop, in order."""
 
@@ -179,6 +194,8 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         self._session_s = session_s
         self._attempts = 0  # attempts since a server last granted a session
         self._attempt_end_s: float | None = None  # the deadline of the current attempt
+        self._received_s = 0.0
+        self._response_due_s: float | None = None  # set by the first request after a response
 
     @property
     def all_unusable(self) -> bool:
@@ -252,13 +269,38 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
             encrypted = context.wrap_socket(connection, server_hostname=name)
         except OSError as error:
             connection.close()
-            self._record_error(f"{self._server}: {describe_zookeeper_tls_error(error)}")
+            if self.granted_ms is not None and isinstance(error, ssl.SSLEOFError | ConnectionResetError):
+                self.last_error = self._describe_closed()
+            else:
+                self._record_error(f"{self._server}: {describe_zookeeper_tls_error(error)}")
             raise
         assert isinstance(encrypted, _EncryptedSocket)
         encrypted.on_start = self._granted
         return encrypted
 
     def select(self, readers: Any, writers: Any, others: Any, timeout: float | None = None) -> Any:
+        """Wait for sockets, of which the first is the server's.
+
+        Raises ConnectionDropped if a response is overdue, so that kazoo tries the next server.
+        """
+        if writers and self._response_due_s is None:
+            self._response_due_s = max(
+                self._received_s + self._session_s * _SINCE_RESPONSE,
+                time.monotonic() + self._session_s * _SINCE_REQUEST,
+            )
+        due_s = self._response_due_s if len(readers) > 1 else None
+        if due_s is not None:
+            left_s = max(due_s - time.monotonic(), 0)
+            timeout = left_s if timeout is None else min(timeout, left_s)
+        ready = self._select(readers, writers, others, timeout)
+        if readers and readers[0] in ready[0]:
+            self._received_s, self._response_due_s = time.monotonic(), None
+        elif due_s is not None and time.monotonic() >= due_s:
+            self._record_error(f"{self._server} has stopped responding")
+            raise ConnectionDropped(self.last_error)
+        return ready
+
+    def _select(self, readers: Any, writers: Any, others: Any, timeout: float | None) -> Any:
         """Wait for sockets, with a shorter timeout while a session request or a partial response is pending.
 
         kazoo waits for a single socket only in these two situations.
@@ -281,16 +323,25 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
 
     def _peek_session(self, connection: socket.socket) -> None:
         """Peek at the server's connect response, and leave it in the socket for kazoo."""
-        while len(start := connection.recv(_GRANTED.size, socket.MSG_PEEK)) < _GRANTED.size:
-            if not start or start[0] == _TLS_ALERT:
-                self.last_error = (
-                    f"{self._server} closed the connection; it may require zookeeper.client.secure=true"
-                )
+        while len(start := _peek(connection)) < _GRANTED.size:
+            if not start:
+                self.last_error = self._describe_closed()
+                return
+            if start[0] == _TLS_ALERT:
+                self.last_error = f"{self._server} responded with TLS; {_TLS_ADVICE}"
                 return
             if time.monotonic() > (self._attempt_end_s or 0):
                 return
             time.sleep(0.001)
         self._granted(start)
+
+    def _describe_closed(self) -> str:
+        """List why a server may close a new connection. TLS is no cause if these settings have worked."""
+        other = _TLS_ADVICE if self.granted_ms is None else "its data may be older than this session"
+        return (
+            f"{self._server} closed the connection; it may have no quorum or have reached maxClientCnxns,"
+            f" or {other}"
+        )
 
     def _granted(self, start: bytes) -> None:
         """Record the granted session timeout from the start of the server's connect response."""

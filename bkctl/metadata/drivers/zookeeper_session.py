@@ -6,6 +6,9 @@ arrives before a read shows the change.
 
 kazoo drops its watches when a connection breaks, but this driver keeps them. After a reconnect they fire as
 if their targets had changed, and after a lost session they fire with LOST.
+
+A server whose data has gone back in time rejects a session without reporting it as expired. The driver
+therefore abandons a session that stays suspended, as ZooKeeper's client does since ZOOKEEPER-4508.
 """
 
 import asyncio
@@ -14,7 +17,7 @@ import threading
 from collections.abc import Callable
 from functools import partial
 from types import FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 
 from kazoo import exceptions as zk
 from kazoo.client import KazooClient
@@ -30,6 +33,7 @@ from bkctl.security.zookeeper_access import OPEN, ZooKeeperAccess
 
 _SLOW_OPEN_S = 3.0  # log a warning if opening takes longer than this
 _CLOSE_S = 2.0  # if the server is unreachable, the session expires on its own
+_SUSPENDED_MAX = 1.5  # in session timeouts
 # kazoo wakes its thread through a socket pair that holds about 270 wake-ups. Any more would block the event
 # loop.
 _IN_FLIGHT_MAX = 128
@@ -55,6 +59,13 @@ def session_number(session_id: int) -> int:
     return session_id & 0xFFFF_FFFF_FFFF_FFFF
 
 
+class _AbandonedSession(NamedTuple):
+    """A session that the servers may still have, and the last transaction that it has seen."""
+
+    client_id: tuple[int, bytes]
+    zxid: int
+
+
 class ZooKeeperSession(SessionTree):
     """A session with the servers in `hosts`, such as "h1:2181,h2:2181", optionally followed by "/chroot".
 
@@ -75,6 +86,9 @@ class ZooKeeperSession(SessionTree):
         self._session_id = 0
         self._granted_ms: int | None = None
         self._client: KazooClient | None = None
+        self._client_id = 0, b""  # the session's id and password, which kazoo reports only while connected
+        self._suspension: asyncio.TimerHandle | None = None
+        self._abandoned: _AbandonedSession | None = None
         self._opening = asyncio.Lock()
         self._settled = asyncio.Event()  # set when the session is connected or lost
         self._in_flight = asyncio.Semaphore(_IN_FLIGHT_MAX)
@@ -104,6 +118,10 @@ class ZooKeeperSession(SessionTree):
             self._require_not_closed()
             if self._state is not SessionState.LOST:
                 return
+            if self._abandoned is not None:
+                await self._close_abandoned(self._abandoned)
+                self._abandoned = None
+                self._require_not_closed()
             self._settled.clear()
             if self._auth_failed:
                 self._access = self._access.renewed()
@@ -120,14 +138,39 @@ class ZooKeeperSession(SessionTree):
                     if self._access.user:  # kazoo reports the session before it has authenticated
                         await self._wait_authenticated(client)
             except BaseException as exc:
-                self._client = None
-                _stop(client)
+                self._drop_session(client, "the ZooKeeper session could not be opened")
                 if isinstance(exc, TimeoutError):
                     raise self._open_error(client, f" within {self._session_timeout_ms / 1000:g} s") from exc
                 raise
             if self._auth_failed:
                 raise MetadataAccessError(self._lost_because)
             self._require_session()
+
+    async def _close_abandoned(self, session: _AbandonedSession) -> None:
+        """Close an abandoned session, because a new leader would keep its ephemeral nodes for a full timeout.
+
+        If it has expired, kazoo starts another session, which is closed instead.
+        """
+        client, connected = self._new_client(session.client_id), asyncio.Event()
+        client.add_listener(lambda _state: client.handler.completion_queue.put(connected.set))
+        try:
+            client.start_async()
+            async with asyncio.timeout(self._session_timeout_ms / 1000):
+                await connected.wait()
+                synced = asyncio.Event()
+                client.handler.on_next_result = lambda _: synced.set()
+                client.sync_async("/")
+                await synced.wait()
+            if 0 < (zxid := client.last_zxid) < session.zxid:
+                log.warning(
+                    "ZooKeeper at %s has gone back in time, from transaction %#x to %#x; run 'bkctl health'",
+                    self._hosts, session.zxid, zxid,
+                )  # fmt: skip
+        except TimeoutError as exc:
+            raise self._open_error(client, f" within {self._session_timeout_ms / 1000:g} s") from exc
+        finally:
+            stopped = _stop(client)
+        await asyncio.wait([stopped], timeout=_CLOSE_S)
 
     def _open_error(self, client: KazooClient, when: str) -> MetadataAccessError | MetadataUnreachableError:
         if client.handler.has_no_ticket:
@@ -148,6 +191,7 @@ class ZooKeeperSession(SessionTree):
         if self._closed:
             return
         self._mark_closed()
+        self._end_suspension()
         self._settled.set()
         client, self._client = self._client, None
         if client is not None:
@@ -198,10 +242,11 @@ class ZooKeeperSession(SessionTree):
                 arm()
             reply.set_result(result.value)
 
-    def _new_client(self) -> KazooClient:
+    def _new_client(self, resumed: tuple[int, bytes] | None = None) -> KazooClient:
         session_s = self._session_timeout_ms / 1000
         access = self._access
         handler = LoopHandler(asyncio.get_running_loop(), session_s, access)
+        handler.granted_ms = self._granted_ms
         retry = KazooRetry(
             max_tries=-1, delay=0.05, backoff=2, max_jitter=0.4, max_delay=1.0, sleep_func=handler.sleep_func
         )
@@ -209,6 +254,7 @@ class ZooKeeperSession(SessionTree):
             client = KazooClient(
                 self._hosts,
                 timeout=session_s,
+                client_id=resumed,
                 handler=handler,
                 connection_retry=retry,
                 logger=_log,
@@ -244,11 +290,12 @@ class ZooKeeperSession(SessionTree):
         """Handle a state change from kazoo. `auth_error` is why authentication failed, or an empty string."""
         if client is not self._client:
             return
+        self._end_suspension()
         if state == KazooState.CONNECTED:
             assert client_id is not None  # kazoo sets it before it reports the state
             session_id = session_number(client_id[0])
             if self._state is SessionState.LOST:
-                self._session_id = session_id
+                self._session_id, self._client_id = session_id, client_id
             self._granted_ms = granted_ms
             self._settled.set()
             reconnected = self._state is SessionState.SUSPENDED
@@ -257,14 +304,31 @@ class ZooKeeperSession(SessionTree):
                 self._watches.fire_all()
         elif state == KazooState.SUSPENDED:
             self._settled.clear()
+            limit_s = self.session_timeout_ms / 1000 * _SUSPENDED_MAX
+            self._suspension = asyncio.get_running_loop().call_later(limit_s, self._abandon, client)
             self._change_state(SessionState.SUSPENDED)
         else:
-            self._client = None
-            _stop(client)  # otherwise kazoo would start a new session on its own
-            self._settled.set()
             self._auth_failed = bool(auth_error)
             who = f"ZooKeeper at {self._hosts} refuses {self._access.user}"
-            self._lose(f"{who}: {auth_error}" if auth_error else "the ZooKeeper session expired")
+            because = f"{who}: {auth_error}" if auth_error else "the ZooKeeper session expired"
+            self._drop_session(client, because)
+
+    def _abandon(self, client: KazooClient) -> None:
+        self._abandoned = _AbandonedSession(self._client_id, client.last_zxid)
+        because = f"no ZooKeeper server at {self._hosts} resumed the session within its timeout"
+        self._drop_session(client, because + _reasons(client))
+
+    def _drop_session(self, client: KazooClient, because: str) -> None:
+        self._client = None
+        self._end_suspension()
+        _stop(client)  # otherwise kazoo would start a new session on its own
+        self._settled.set()
+        self._lose(because)
+
+    def _end_suspension(self) -> None:
+        if self._suspension is not None:
+            self._suspension.cancel()
+            self._suspension = None
 
 
 def _auth_options(access: ZooKeeperAccess, handler: LoopHandler) -> dict[str, Any]:

@@ -22,6 +22,9 @@ class FakeZooKeeper:
         self.version = version  # the response to `srvr`
         self.version_requests = 0
         self.hosts = ""
+        self.zxid = 1  # a client that has seen a higher one is disconnected
+        self.is_frozen = False
+        self.closed_sessions: list[int] = []  # the ids with which their clients connected
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -29,16 +32,24 @@ class FakeZooKeeper:
                 self.version_requests += 1
                 writer.write(self.version)
                 return
-            _, _, asked_ms = struct.unpack_from(">iqi", await reader.readexactly(int.from_bytes(head)))
+            _, zxid, asked_ms, session_id = struct.unpack_from(
+                ">iqiq", await reader.readexactly(int.from_bytes(head))
+            )
+            if zxid > self.zxid:
+                return
             self._send(writer, struct.pack(">iiqi16s", 0, self.granted_ms or asked_ms, 7, 16, b""))
             while True:
                 xid, kind = struct.unpack_from(">ii", await self._frame(reader))
+                if self.is_frozen:
+                    continue
+                if kind == _CLOSE:
+                    self.closed_sessions.append(session_id)
                 error = 0
                 if kind not in (_PING, _CLOSE):
                     self.requests.append(kind)
                     error = self.errors.pop(0) if self.errors else 0
                 answer = _NOTHING if kind == _SASL else _STAT
-                self._send(writer, struct.pack(">iqi", xid, 1, error) + (b"" if error else answer))
+                self._send(writer, struct.pack(">iqi", xid, self.zxid, error) + (b"" if error else answer))
         except (asyncio.IncompleteReadError, ConnectionError):
             pass
         finally:

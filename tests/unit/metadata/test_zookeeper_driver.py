@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from kazoo.handlers.threading import SequentialThreadingHandler
 
-from bkctl.errors import MetadataStoreError, MetadataUnreachableError
+from bkctl.errors import MetadataLostError, MetadataStoreError, MetadataUnreachableError
 from bkctl.metadata.api import CreateOp, SessionState
 from bkctl.metadata.drivers import zookeeper_connection
 from bkctl.metadata.drivers.zookeeper import ZooKeeperTree
@@ -215,3 +215,46 @@ async def test_an_error_that_is_newer_than_kazoo_does_not_end_the_session() -> N
         await tree.exists("/a")
         assert tree.session_state is SessionState.CONNECTED
         await tree.close()
+
+
+@pytest.mark.fault("F60")
+async def test_a_busy_client_leaves_a_server_that_stops_responding() -> None:
+    async with fake_zookeeper(granted_ms=2_000) as first, fake_zookeeper() as second:
+        tree, calls = ZooKeeperTree(f"{first.hosts},{second.hosts}", session_timeout_ms=LONG_MS), []
+        await tree.open()
+        first.is_frozen = True
+        try:
+            while not second.requests:
+                assert len(calls) < 100  # below the in-flight limit, at which the client would become idle
+                calls.append(asyncio.create_task(tree.exists("/")))
+                await asyncio.sleep(0.1)
+            assert None not in await asyncio.gather(*calls)
+        finally:
+            await tree.close()
+
+
+@pytest.mark.fault("F61")
+async def test_a_session_that_an_older_server_rejects_is_replaced(caplog: pytest.LogCaptureFixture) -> None:
+    async with fake_zookeeper(granted_ms=1_000) as server:
+        tree, server.zxid = ZooKeeperTree(server.hosts, session_timeout_ms=LONG_MS), 9
+        await tree.open()
+        try:
+            await tree.exists("/")
+            server.zxid, server.is_frozen, server.granted_ms = 5, True, 0
+            with pytest.raises(MetadataLostError, match="older than this session") as caught:
+                await tree.exists("/")
+            assert "secure" not in str(caught.value)
+            server.is_frozen = False
+            await tree.reopen()
+            await eventually_async(lambda: server.closed_sessions == [7])
+            assert await tree.exists("/") is not None
+            assert "gone back in time, from transaction 0x9 to 0x5" in caplog.text
+        finally:
+            await tree.close()
+
+
+async def test_a_closed_connection_is_not_blamed_on_tls_alone() -> None:
+    async with fake_zookeeper() as server:
+        server.zxid = -1
+        with pytest.raises(MetadataUnreachableError, match="no quorum or have reached maxClientCnxns"):
+            await ZooKeeperTree(server.hosts, session_timeout_ms=1_000).open()
