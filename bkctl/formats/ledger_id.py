@@ -14,7 +14,7 @@ from bkctl.types import LedgerId
 ID_PREFIX = "ID-"
 HOB_PREFIX = "HOB-"  # "high order bits"
 
-_SEQUENCE_END = (1 << 31) - 1  # the first suffix that is too large; the counter then turns negative
+SEQUENCE_END = (1 << 31) - 1  # the first suffix that is too large; the counter then turns negative
 _SEQUENTIAL_NAME = re.compile(r"ID-(-?[0-9]{10})")
 _HOB_NAME = re.compile(r"HOB-([0-9]{10})")
 
@@ -31,7 +31,7 @@ def short_ledger_id(node_name: str) -> LedgerId | None:
     if match is None:
         raise CorruptDataError(f"{node_name!r} is not a node of the ledger id generator")
     suffix = int(match[1])
-    return LedgerId(suffix) if 0 <= suffix < _SEQUENCE_END else None
+    return LedgerId(suffix) if 0 <= suffix < SEQUENCE_END else None
 
 
 def long_ledger_id(high_order_bits: int, node_name: str) -> LedgerId | None:
@@ -47,6 +47,6 @@ def hob_name(high_order_bits: int) -> str:
 def high_order_bits(node_name: str) -> int:
     """Return the number in a name `HOB-…`. Raises CorruptDataError for any other name."""
     match = _HOB_NAME.fullmatch(node_name)
-    if match is None or int(match[1]) >= _SEQUENCE_END:
+    if match is None or int(match[1]) >= SEQUENCE_END:
         raise CorruptDataError(f"{node_name!r} is not a node of the long ledger id generator")
     return int(match[1])

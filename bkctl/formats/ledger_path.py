@@ -77,6 +77,11 @@ class ManagerType(enum.Enum):
         """The path shapes of this manager, ordered by the ids that they hold."""
         return _SHAPES[self]
 
+    @property
+    def has_long_ids(self) -> bool:
+        """Whether this manager continues with ranges of 64-bit ids after its 31-bit ids."""
+        return LONG_SHAPE in self.shapes
+
 
 _SHAPES = {
     ManagerType.HIERARCHICAL: (SHORT_SHAPE, LONG_SHAPE),

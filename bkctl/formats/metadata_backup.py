@@ -145,7 +145,7 @@ def parse_line(line: bytes) -> StoredNode | End:
             _text(fields["path"]),
             base64.b64decode(fields["data"], validate=True),
             max(0, _number(fields.get("version", 0))),
-            None if made is None else _number(made),
+            None if made is None else _id_counter(made),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise CorruptDataError(f"a line has a missing or invalid field: {str(error)[:100]}") from None
@@ -163,6 +163,12 @@ def _number(value: object) -> int:
     if type(value) is not int or abs(value) > _NUMBER_MAX + 1:
         raise ValueError("expected a 32-bit integer")
     return value
+
+
+def _id_counter(value: object) -> int:
+    """Validate `children_made`. Some releases wrote a counter from 2**30 on as 2**31 less than its value."""
+    number = _number(value)
+    return number + (1 << 31) if number < 0 else number
 
 
 def _fields(line: bytes) -> dict[str, Any]:

@@ -11,6 +11,7 @@ Invariants, which one conformance suite tests for every driver:
   change by the same session, and events may be merged. Losing the session fires all watches.
 - An ephemeral node exists exactly as long as the session that created it.
 - A write that raises MetadataUnreachableError has an unknown outcome, so the caller must read again.
+- A call that is cancelled before it starts is dropped, and `close` has a time limit.
 
 A flat store has weaker guarantees, which `MetadataTree.is_flat` lists.
 
@@ -51,7 +52,9 @@ class Stat(NamedTuple):
         """The number that the node's next sequential child receives."""
         if self.child_version == UNKNOWN:
             return self.version + 1
-        return (self.child_version + self.child_count) // 2
+        # ZooKeeper reports `2 * created - child_count` as a signed 32-bit number.
+        overflow = 1 << 32 if self.child_version < 0 else 0
+        return (self.child_version + overflow + self.child_count) // 2
 
 
 class Node(NamedTuple):

@@ -1,14 +1,17 @@
 """Writes the nodes of a backup to a metadata store, and compares a backup with a store."""
 
+import asyncio
+import logging
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from bkctl.errors import BadVersionError, CorruptDataError, MetadataStoreError, NodeExistsError
 from bkctl.formats import rack_map
+from bkctl.formats.ledger_id import ID_PREFIX, SEQUENCE_END
 from bkctl.formats.log_binding import decode_binding, encode_binding
 from bkctl.formats.metadata_backup import StoredNode, in_namespace, order
 from bkctl.metadata.api import CreateOp, DeleteOp, MetadataTree, Op, SetOp
@@ -19,6 +22,9 @@ _IDS_AT_ONCE = 500  # a transaction is limited to 1 MiB
 # Assumed limits on the ids issued since a backup: a rate per second, and a multiple of the earlier count.
 _IDS_PER_S, _IDS_GROWTH = 10, 10
 _IDS_MIN, _IDS_FEW, _IDS_MAX = 1_000, 50_000, 1_000_000  # skipping a million ids takes two minutes
+_FIRST_LOG_S, _LOG_INTERVAL_S = 10.0, 60.0
+
+log = logging.getLogger(__name__)
 
 
 class Difference(NamedTuple):
@@ -94,9 +100,17 @@ async def put_node(tree: MetadataTree, node: StoredNode) -> None:
     await tree.set(node.path, node.data, found.stat.version)
 
 
-async def advance_id_counter(tree: MetadataTree, path: str, children_created: int) -> None:
-    """Advance the sequence counter of `path` to `children_created`, so that no ledger id is issued twice."""
+async def advance_id_counter(
+    tree: MetadataTree, path: str, children_created: int, progress: Callable[[float, str], None] | None = None
+) -> None:
+    """Advance the sequence counter of `path` to `children_created`, so that no ledger id is issued twice.
+
+    Only a flat store can set a counter. Any other needs a node for each id, so `progress` receives the
+    percentage that is done and an estimate, which is also logged.
+    """
     await put_node(tree, StoredNode(path, b""))
+    clock, done = asyncio.get_running_loop().time, 0
+    started_s, log_at_s = clock(), clock() + _FIRST_LOG_S
     while True:
         stat = await tree.exists(path)
         if stat is None:
@@ -108,7 +122,31 @@ async def advance_id_counter(tree: MetadataTree, path: str, children_created: in
             with suppress(BadVersionError):  # a client has drawn an id meanwhile
                 await tree.multi([SetOp(path, b"", stat.version, new_version=children_created - 1)])
             continue
+        if done:
+            estimate = timedelta(seconds=round((clock() - started_s) * left / done))
+            status = f"{done:,} of {done + left:,}, about {estimate} left"
+            if progress is not None:
+                progress(100 * done / (done + left), status)
+            if clock() >= log_at_s:
+                log_at_s = clock() + _LOG_INTERVAL_S
+                log.warning("skipping the ledger ids that were in use: %s", status)
         ops: list[Op] = []
         for _ in range(min(left, _IDS_AT_ONCE)):
             ops += [CreateOp(f"{path}/ID-"), DeleteOp(f"{path}/ID-")]
         await tree.multi(ops)
+        done += len(ops) // 2
+
+
+async def block_id_counter(tree: MetadataTree, path: str) -> None:
+    """Make the counter of `path` fail, because running clients do not check for a newer range of ids.
+
+    A persistent child takes the next sequential name, and a create that fails does not advance the counter.
+    """
+    await put_node(tree, StoredNode(path, b""))
+    while True:
+        number = (await tree.get(path)).stat.next_sequence
+        found = await tree.exists(f"{path}/{ID_PREFIX}{number:010d}")
+        if number >= SEQUENCE_END or (found is not None and not found.owner):
+            return
+        with suppress(NodeExistsError):
+            await tree.create(f"{path}/{ID_PREFIX}{number + 1:010d}")  # this advances the counter, too

@@ -13,17 +13,17 @@ They are stored below `ROOT/underreplication/bkctl`, because Apache BookKeeper i
 """
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 from bkctl.errors import CorruptDataError, NodeExistsError, NoNodeError
 from bkctl.formats.directory_label import PublishedLabels, decode_published, encode_published
-from bkctl.formats.ledger_id import HOB_PREFIX, high_order_bits, hob_name
+from bkctl.formats.ledger_id import HOB_PREFIX, SEQUENCE_END, high_order_bits, hob_name
 from bkctl.formats.ledger_path import ManagerType
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree
 from bkctl.types import BookieId
 
-_LOW_BITS = (1 << 32) - 1
-_SEQUENCE_END = (1 << 31) - 1
+_SKIPPED_SINGLY_MAX = 100_000  # skipping this many ids takes about ten seconds
 _DIGITS_MAX = 20
 
 
@@ -47,6 +47,7 @@ class Generations:
         self._timeline = timeline_path(root)
         self._short_ids = root if manager is ManagerType.FLAT else f"{root}/idgen"
         self._long_ids = f"{root}/idgen-long"
+        self._has_long_ids = manager.has_long_ids
 
     async def generation(self, bookie_id: BookieId) -> int:
         """Return the bookie's generation in the store, or 0 if it has none."""
@@ -145,16 +146,27 @@ class Generations:
         high = max((high_order_bits(name) for name in names if name.startswith(HOB_PREFIX)), default=0)
         stat = await self._tree.exists(self._counter_path(high))
         low = 0 if stat is None else stat.next_sequence
-        return high << 32 | max(low, 0)
+        return high << 32 | low
 
-    async def skip_ledger_ids(self, end: int) -> None:
-        """Make sure that the store generates no id below `end`."""
-        from bkctl.metadata.copying import advance_id_counter
+    async def skip_ledger_ids(self, end: int, progress: Callable[[float, str], None] | None = None) -> None:
+        """Make sure that the store generates no id below `end`.
 
-        if await self.next_ledger_id() < end:
-            await advance_id_counter(
-                self._tree, self._counter_path(end >> 32), min(end & _LOW_BITS, _SEQUENCE_END)
-            )
+        A large gap is skipped by starting the next range of long ids, if the layout has them. For `progress`,
+        see `advance_id_counter`.
+        """
+        from bkctl.metadata.copying import advance_id_counter, block_id_counter
+
+        if (current := await self.next_ledger_id()) >= end:
+            return
+        high, low = divmod(end, 1 << 32)
+        if self._has_long_ids and low > SEQUENCE_END:  # an estimate that reaches into the next range
+            high, low = high + 1, low - SEQUENCE_END
+        if self._has_long_ids and not self._tree.is_flat:
+            if min(low, (high << 32 | low) - current) > _SKIPPED_SINGLY_MAX:
+                high, low = high + 1, 0
+            if high > current >> 32:  # first, so that repeating an interrupted call completes both steps
+                await block_id_counter(self._tree, self._counter_path(current >> 32))
+        await advance_id_counter(self._tree, self._counter_path(high), min(low, SEQUENCE_END), progress)
 
     def _counter_path(self, high: int) -> str:
         return f"{self._long_ids}/{hob_name(high)}" if high else self._short_ids

@@ -3,7 +3,15 @@
 Source: upstream ZkLedgerIdGenerator, LongZkLedgerIdGenerator.
 """
 
-from bkctl.errors import LedgerIdOverflowError, MetadataStoreError, NodeExistsError, NoNodeError
+import asyncio
+
+from bkctl.errors import (
+    LedgerIdOverflowError,
+    MetadataStoreError,
+    MetadataUnreachableError,
+    NodeExistsError,
+    NoNodeError,
+)
 from bkctl.formats.ledger_id import (
     HOB_PREFIX,
     ID_PREFIX,
@@ -14,10 +22,13 @@ from bkctl.formats.ledger_id import (
 )
 from bkctl.formats.ledger_path import ManagerType
 from bkctl.metadata.api import ANY_VERSION, MetadataTree
+from bkctl.metadata.generations import Generations
 from bkctl.types import LedgerId
 
 _FIRST_HOB = 1
 _KEPT_HOBS = 3  # older high-order-bit nodes are deleted, as in Apache BookKeeper
+_ROLLBACK_WAIT = 2  # session timeouts, in which the bookies reconnect and check the store
+_ROLLBACK_MARGIN = 1_000  # ids that other clients may have received after this client's last one
 
 
 class LedgerIdGenerator:
@@ -27,10 +38,13 @@ class LedgerIdGenerator:
         self._tree = tree
         self._short_parent = root if manager is ManagerType.FLAT else f"{root}/idgen"
         self._long_parent = f"{root}/idgen-long"
-        self._has_long_ids = manager in (ManagerType.HIERARCHICAL, ManagerType.LONG_HIERARCHICAL)
+        self._has_long_ids = manager.has_long_ids
         self._uses_long_ids: bool | None = None  # not known yet
         self._hob: int | None = None
         self._session_id = 0
+        self._counter = Generations(tree, root, manager)
+        self._highest_id = -1
+        self._skip_at_s: float | None = None  # set while the store's counter is not above `_highest_id`
 
     async def next(self) -> LedgerId:
         """Return an id that has not been generated before. A ledger with that id may nevertheless exist.
@@ -39,6 +53,39 @@ class LedgerIdGenerator:
             LedgerIdOverflowError: the short ids are exhausted, and the ledger manager has no long ids.
             MetadataUnreachableError: the call can be retried; at most one id is skipped.
         """
+        while True:
+            if self._skip_at_s is not None:
+                await self._skip_repeated_ids(self._skip_at_s)
+            highest_before = self._highest_id  # concurrent calls can finish in any order
+            try:
+                ledger_id = await self._generate()
+            except NodeExistsError:  # see `block_id_counter`
+                self._uses_long_ids = self._hob = None
+                raise MetadataUnreachableError(
+                    "ledger ids are moving to a new range; if a restore or 'bkctl gc accept-store' was"
+                    " interrupted, run it again"
+                ) from None
+            if ledger_id > highest_before:
+                self._highest_id = max(self._highest_id, ledger_id)
+                return ledger_id
+            wait_s = _ROLLBACK_WAIT * self._tree.session_timeout_ms / 1000
+            self._skip_at_s = asyncio.get_running_loop().time() + wait_s
+
+    async def _skip_repeated_ids(self, skip_at_s: float) -> None:
+        """Advance a counter that has gone back, because a repeated id would overwrite entries on bookies.
+
+        It fails until `skip_at_s`, because bookies need the unchanged counter to detect a short rollback.
+        """
+        if await self._counter.next_ledger_id() <= self._highest_id:
+            if asyncio.get_running_loop().time() < skip_at_s:
+                raise MetadataUnreachableError(
+                    f"the metadata store has gone back to before ledger {self._highest_id}, so no ledger is"
+                    " created until the bookies have had time to check it"
+                )
+            await self._counter.skip_ledger_ids(self._highest_id + 1 + _ROLLBACK_MARGIN)
+        self._skip_at_s = self._uses_long_ids = self._hob = None
+
+    async def _generate(self) -> LedgerId:
         if self._session_id != self._tree.session_id:  # a migration may have replaced the store
             self._session_id, self._uses_long_ids, self._hob = self._tree.session_id, None, None
         if self._uses_long_ids is None:
@@ -69,7 +116,11 @@ class LedgerIdGenerator:
             self._hob = None
 
     async def _newest_hob(self) -> int:
-        names, _ = await self._tree.children(self._long_parent)
+        try:
+            names, _ = await self._tree.children(self._long_parent)
+        except NoNodeError:  # the store has gone back to before the first long id
+            self._uses_long_ids = None
+            raise MetadataUnreachableError(f"{self._long_parent} has disappeared") from None
         hobs = sorted(high_order_bits(name) for name in names if name.startswith(HOB_PREFIX))
         if not hobs:
             await self._create(f"{self._long_parent}/{hob_name(_FIRST_HOB)}")

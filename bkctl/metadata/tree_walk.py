@@ -10,6 +10,7 @@ from functools import partial
 
 from bkctl.errors import MetadataLostError, NoNodeError
 from bkctl.formats import rack_map
+from bkctl.formats.ledger_id import ID_PREFIX
 from bkctl.formats.ledger_path import ManagerType
 from bkctl.formats.metadata_backup import StoredNode, generates_ledger_ids, order
 from bkctl.metadata.api import MetadataTree, Node
@@ -49,6 +50,8 @@ async def _below(
         names = outline.children(parent) if outline else (await tree.children(parent))[0]
     except NoNodeError:  # deleted during the walk
         return
+    if manager.has_long_ids and generates_ledger_ids(root, manager, parent):
+        names = [name for name in names if not name.startswith(ID_PREFIX)]  # see `block_id_counter`
     paths = [f"{parent}/{name}" for name in names]
     if (timeline := timeline_path(root)).rpartition("/")[0] == parent:  # it describes only this store
         paths = [path for path in paths if path != timeline]

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.errors import BadInputError, ConflictError, NodeExistsError, NoNodeError, NotFoundError
 from bkctl.formats import service_uri
+from bkctl.formats.ledger_id import HOB_PREFIX, high_order_bits
 from bkctl.formats.ledger_path import check_creatable, ledger_path
 from bkctl.formats.log_binding import check_path, encode_binding
 from bkctl.formats.log_segment import Truncation
@@ -27,15 +28,8 @@ from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node
 from bkctl.metadata.cluster import require_no_live_bookies
-from bkctl.metadata.copying import (
-    AT_ONCE,
-    advance_id_counter,
-    compare_nodes,
-    estimate_issued_ids,
-    put_node,
-    relocate_node,
-)
-from bkctl.metadata.generations import mark_restored
+from bkctl.metadata.copying import AT_ONCE, compare_nodes, estimate_issued_ids, put_node
+from bkctl.metadata.generations import Generations, mark_restored
 from bkctl.metadata.recreation import VERSION_MARGIN, create_at_version, record_full_restore, versions_path
 from bkctl.metadata.tree_walk import walk_nodes
 from bkctl.operations.metadata.backup import BackupSource, SegmentCheck
@@ -50,6 +44,7 @@ from bkctl.operations.metadata.steps import (
     try_decode_ledger,
 )
 from bkctl.operations.metadata.streams import data_of, namespace_of, restore_stream_nodes, write_stream
+from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.streams.discovery import binding_in, read_stream
 from bkctl.streams.owners import owners_in, segments_in, stream_at
 from bkctl.streams.store import require_transactions
@@ -255,12 +250,26 @@ async def restore_all(
     uri: ServiceUri,
     backup: BackupSource,
     contents: BackupContents,
-    progress: Callable[[int], None] = lambda done: None,
+    progress: ProgressCallback | None = None,
 ) -> None:
     """Write the whole backup, after `count_missing_nodes` has accepted it. It can be repeated."""
+    head, counter = backup.head, contents.ids.path.rpartition("/")[2]
+    first = high_order_bits(counter) << 32 if counter.startswith(HOB_PREFIX) else 0
+    end = estimate_issued_ids(first + (contents.ids.children_made or 0), head.taken, time.time())
+    with report_step(progress, "ledger ids", 100) as update:
+        await Generations(tree, uri.root, head.manager).skip_ledger_ids(end, update)
+    with report_step(progress, "nodes", None) as update:
+        await _write_nodes(tree, uri, backup, contents, lambda done: update(done, f"{done:,}"))
+
+
+async def _write_nodes(
+    tree: MetadataTree,
+    uri: ServiceUri,
+    backup: BackupSource,
+    contents: BackupContents,
+    progress: Callable[[int], None],
+) -> None:
     root, head, done = uri.root, backup.head, 0
-    given = estimate_issued_ids(contents.ids.children_made or 0, head.taken, time.time())
-    await advance_id_counter(tree, relocate_node(contents.ids, head.root, root).path, given)
     await mark_restored(tree, root)
     await record_full_restore(tree, root, contents.highest_version + VERSION_MARGIN)
     for check in Check:

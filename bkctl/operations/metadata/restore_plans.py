@@ -159,9 +159,7 @@ async def execute_restore(
     if missing:
         tree = new_undo_log_tree(uri, settings, create=True, command=command, progress=progress)
         async with tree_session(tree):
-            with report_step(progress, "nodes", None) as update:
-                parsed = service_uri.parse(uri)
-                await restore_all(tree, parsed, backup, contents, lambda done: update(done, f"{done:,}"))
+            await restore_all(tree, service_uri.parse(uri), backup, contents, progress)
     return FullRestoreResult(plan.instance_id, missing)
 
 

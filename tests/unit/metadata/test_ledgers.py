@@ -160,7 +160,8 @@ async def test_only_the_newest_high_order_bits_are_kept() -> None:
     assert (await manager.create(METADATA, creator_token=1))[0] == 5 << 32
     assert sorted((await tree.children(f"{ROOT}/idgen-long"))[0]) == [f"HOB-{i:010d}" for i in (3, 4, 5)]
     await tree.delete(f"{ROOT}/idgen-long/HOB-0000000005", ANY_VERSION)
-    assert (await manager.create(METADATA, creator_token=1))[0] == 4 << 32
+    await tree.create(f"{ROOT}/idgen-long/HOB-0000000006")
+    assert (await manager.create(METADATA, creator_token=1))[0] == 6 << 32
 
 
 async def test_a_manager_without_long_ids_says_when_they_run_out() -> None:

@@ -11,7 +11,7 @@ from bkctl.operations.metadata import new_cluster
 
 @pytest.mark.parametrize(
     ("left_behind", "first_id"),
-    [([], 0), ([3, 700], 701), ([5_000_000], 1 << 32), ([(3 << 32) + 9], 4 << 32)],
+    [([], 0), ([3, 700], 701), ([5_000_000], 1 << 32), ([(3 << 32) + 5_000_000], 4 << 32)],
 )
 def test_the_first_id_is_above_those_of_the_streams(monkeypatch, left_behind, first_id):
     monkeypatch.setattr(new_cluster, "stream_owners", AsyncMock(return_value=dict.fromkeys(left_behind)))

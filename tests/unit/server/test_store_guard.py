@@ -15,6 +15,7 @@ from bkctl.formats.bookie_history import GENERATION_NAME
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.generations import mark_restored, timeline_path
+from bkctl.metadata.ledgers import LedgerManager
 from bkctl.server import store_guard
 from bkctl.server.store_guard import OlderStoreError, StoreGuard
 from bkctl.types import BookieId, LedgerId
@@ -330,7 +331,8 @@ async def test_an_id_that_was_reused_while_the_bookie_was_down_is_not_mixed(tmp_
         ledger_id = await w.written(OPEN_HERE)
         await w.stop()
         w.go_back(older)
-        assert await w.create(OPEN_HERE) == ledger_id
+        new_client = LedgerManager(w.store.tree, w.store.root, w.store.layout)
+        assert (await new_client.create(OPEN_HERE, creator_token=7))[0] == ledger_id
         created_later(w, ledger_id)
         await w.generations.accept_older_store()
         await w.start()
