@@ -8,9 +8,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from bkctl.errors import BadInputError, MetadataUnreachableError
+from bkctl.errors import BadInputError, MetadataUnreachableError, NodeExistsError
 from bkctl.metadata.api import EventKind, SessionState, WatchEvent
-from bkctl.metadata.drivers import zookeeper_connection
+from bkctl.metadata.copying import block_id_counter
+from bkctl.metadata.drivers import zookeeper_connection, zookeeper_session
 from bkctl.metadata.drivers.zookeeper import ZooKeeperTree
 from tests.conformance.tree_drivers import Events, ZooKeeperDriver
 from tests.support.polling import eventually_async
@@ -204,3 +205,29 @@ async def test_a_lost_session_is_not_replaced_silently(zookeeper_server: ZooKeep
 
         await eventually_async(no_connection_thread, "the client ends")
         assert tree.session_state is SessionState.LOST
+
+
+async def test_an_abandoned_session_is_closed_before_the_next_one_starts(
+    zookeeper_server: ZooKeeperServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(zookeeper_session, "_SUSPENDED_MAX", 0.001)
+    monkeypatch.setattr(zookeeper_session, "_CLOSE_S", IN_TIME_S)
+    async with _session(zookeeper_server, "/abandoned", 60_000) as tree:
+        await tree.create("/abandoned/lock", ephemeral=True)
+        zookeeper_server.kill()
+        try:
+            await eventually_async(lambda: tree.session_state is SessionState.LOST)
+        finally:
+            await asyncio.to_thread(zookeeper_server.start)
+        await tree.reopen()
+        assert await tree.exists("/abandoned/lock") is None
+
+
+async def test_a_blocked_id_counter_stays_blocked(zookeeper_server: ZooKeeperServer) -> None:
+    async with _session(zookeeper_server, "/blocked", 60_000) as tree:
+        drawn = await tree.create("/blocked/ID-", ephemeral=True, sequential=True)
+        await block_id_counter(tree, "/blocked")
+        await tree.delete(drawn, 0)
+        for _ in range(3):
+            with pytest.raises(NodeExistsError):
+                await tree.create("/blocked/ID-", ephemeral=True, sequential=True)

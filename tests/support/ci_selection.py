@@ -125,6 +125,7 @@ LONG: Features = {
     },
     "Metadata store outages": {
         "integration/test_store_outage.py": ["test_without_zookeeper_entries_are_read_and_adds_wait"],
+        "integration/test_zookeeper_ensemble.py": [],
     },
     "Live view": {
         "integration/test_top.py": [

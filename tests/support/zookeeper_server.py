@@ -82,8 +82,8 @@ class ZooKeeperServer:
     def hosts(self) -> str:
         return f"{self._address}:{self.port}"
 
-    def start(self) -> None:
-        """Start the server, and wait until it serves clients."""
+    def start(self, *, wait: bool = True) -> None:
+        """Start the server, and by default wait until it serves clients."""
         assert self._process is None, "the server is running"
         command = [
             *self._prefix,
@@ -99,8 +99,14 @@ class ZooKeeperServer:
         log = self._directory / "server.log"
         with log.open("ab") as output:
             self._process = subprocess.Popen(command, stdout=output, stderr=output, cwd=self._directory)
+        if wait:
+            self.wait_ready()
+
+    def wait_ready(self) -> None:
+        assert self._process is not None
+        log = self._directory / "server.log"
         deadline = time.monotonic() + _START_S
-        while not self._answers():
+        while "Mode:" not in self.command("srvr"):  # "ruok" succeeds before clients are served
             code = self._process.poll()
             assert code is None, f"the ZooKeeper server ended with {code}: {log.read_text()[-2000:]}"
             assert time.monotonic() < deadline, f"no ZooKeeper server after {_START_S:.0f} s"
@@ -139,11 +145,12 @@ class ZooKeeperServer:
             os.kill(process.pid, signal.SIGCONT)
             process.wait(timeout=_START_S)
 
-    def _answers(self) -> bool:
+    def command(self, name: str) -> str:
+        """Return the response to a four-letter command, or "" if there is none."""
         with (
             contextlib.suppress(OSError),
             socket.create_connection((self._address, self.port), 1) as connection,
         ):
-            connection.sendall(b"srvr")  # "ruok" succeeds before clients are served
-            return b"Mode:" in connection.makefile("rb").read()
-        return False
+            connection.sendall(name.encode())
+            return connection.makefile("rb").read().decode()
+        return ""
