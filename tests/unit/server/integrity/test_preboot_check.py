@@ -25,9 +25,9 @@ from bkctl.server.integrity import preboot_check as data_integrity
 from bkctl.server.integrity import unclean_shutdown
 from bkctl.server.integrity.preboot_check import LossAction, LostDirectories, loss_action_for
 from bkctl.server.lifecycle import BookieServer
+from bkctl.storage import unchecked
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index import open_ledgers_offline
-from bkctl.storage.journal import files as journal_files
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import (
     KEY,
@@ -315,16 +315,16 @@ def _fails_at(
 
 
 STEPS: list[tuple[str, Any, str, int, bool]] = [
-    ("before the first marker", identity, "write_file", 1, False),
-    ("between two markers", identity, "write_file", 1, True),
-    ("behind the markers", identity, "write_file", 2, True),
+    ("before the first marker", unchecked, "write_file", 1, False),
+    ("between two markers", unchecked, "write_file", 1, True),
+    ("behind the markers", unchecked, "write_file", 2, True),
     ("before the record is durable", data_integrity, "_make_durable", 1, False),
     ("once the record is durable", data_integrity, "_make_durable", 1, True),
     ("before the cookie", identity.cookie_format, "encode", 1, False),
-    ("between cookie and VERSION", identity, "write_file", 3, False),
-    ("between two VERSIONs", identity, "write_file", 4, False),
-    ("behind the VERSIONs", identity, "write_file", 4, True),
-    ("before the replay", journal_files, "read_last_marks", 1, False),
+    ("between cookie and VERSION", identity, "write_file", 1, False),
+    ("between two VERSIONs", identity, "write_file", 2, False),
+    ("behind the VERSIONs", identity, "write_file", 2, True),
+    ("before the replay", data_integrity, "read_last_marks", 1, False),
 ]
 
 
@@ -339,8 +339,6 @@ def test_a_start_that_dies_at_any_step_is_repeated(
         await cluster(metadata, _LEDGERS)
         with monkeypatch.context() as patched:
             _fails_at(patched, owner, name, number, after=after)
-            if name == "read_last_marks":
-                patched.setattr("bkctl.server.lifecycle.read_last_marks", journal_files.read_last_marks)
             with pytest.raises(KilledError):
                 async with running_bookie(tmp_path, metadata=metadata):
                     pass
