@@ -315,8 +315,11 @@ rollback, except in these cases:
 | Of all volumes, with a metadata store that is at least as old | All since the snapshot |
 | Within a period in which Apache BookKeeper or a release without labels ran | Those of that period |
 
-In these cases, empty the bookie's journal directories and start it with `--accept-empty`, which puts all its
-ledgers in limbo.
+After such a rollback, delete `current/bkctl-label` in the journal directories, so that the next start puts
+all ledgers in limbo. If there are no labels, start the bookie on empty directories instead.
+
+Journals of Apache BookKeeper and of older releases have no commit records. In these, a torn entry without a
+digest is stored, and a corrupt id can hide an entry. Stop such a bookie cleanly before you replace it.
 ## How the guarantees are tested
 
 Each case has tests that inject the fault. `python -m tests.faults.cases F18` lists them, `pytest -k F18` runs
