@@ -38,7 +38,8 @@ UNKNOWN = -1
 class Stat(NamedTuple):
     """A node's versions, child count and creation time (wall clock).
 
-    `owner` is the session id of an ephemeral node, and 0 for a persistent node.
+    `owner` is the session id of an ephemeral node, and 0 for a persistent node. `mtime_ms` is the time of its
+    last write, if the store records that.
     """
 
     version: int
@@ -46,6 +47,7 @@ class Stat(NamedTuple):
     child_count: int
     ctime_ms: int
     owner: int
+    mtime_ms: int | None = None
 
     @property
     def next_sequence(self) -> int:

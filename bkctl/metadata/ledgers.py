@@ -120,6 +120,11 @@ class LedgerManager:
         """Return whether the ledger exists, even if its metadata is corrupt."""
         return await self._tree.exists(self._path(ledger_id)) is not None
 
+    async def may_have_changed(self, ledger_id: LedgerId, since_ms: float) -> bool:
+        """Return whether the ledger exists and may have been written since a time on the store's clock."""
+        stat = await self._tree.exists(self._path(ledger_id))
+        return stat is not None and (stat.mtime_ms is None or stat.mtime_ms >= since_ms)
+
     async def read_many(self, ledger_ids: Sequence[LedgerId]) -> AsyncIterator[list[LedgerResult]]:
         """Yield (ledger id, metadata) in batches, in the order of `ledger_ids`.
 

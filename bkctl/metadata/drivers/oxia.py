@@ -46,7 +46,7 @@ T = TypeVar("T")
 
 def _stat(version: Message) -> Stat:
     count, created_ms = version.get("modifications_count", 0), version.get("created_ms", 0)
-    return Stat(count, UNKNOWN, UNKNOWN, created_ms, owner_of(version))
+    return Stat(count, UNKNOWN, UNKNOWN, created_ms, owner_of(version), version.get("modified_ms"))
 
 
 def _node(record: Message) -> Node:

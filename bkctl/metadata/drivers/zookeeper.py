@@ -50,7 +50,12 @@ def _raise_failure(ops: Sequence[Op], results: Sequence[object]) -> None:
 
 def _stat(stat: ZnodeStat) -> Stat:
     return Stat(
-        stat.version, stat.cversion, stat.numChildren, stat.ctime, session_number(stat.ephemeralOwner)
+        stat.version,
+        stat.cversion,
+        stat.numChildren,
+        stat.ctime,
+        session_number(stat.ephemeralOwner),
+        stat.mtime,
     )
 
 

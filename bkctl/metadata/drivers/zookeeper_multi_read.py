@@ -30,7 +30,7 @@ _VERSION = re.compile(rb"Zookeeper version: ([0-9]{1,4})\.([0-9]{1,4})\.")
 _GET_DATA, _ERROR, _NO_NODE = 4, -1, -101
 _OPERATION = struct.Struct(">i?ii")  # type, whether it ends the list, error, and a length or an error
 _END = struct.pack(">i?i", -1, True, -1)
-_STAT = struct.Struct(">16xq8xii4xQ4xi8x")  # ctime, version, cversion, ephemeralOwner, numChildren
+_STAT = struct.Struct(">16xqqii4xQ4xi8x")  # ctime, mtime, version, cversion, ephemeralOwner, numChildren
 _NODE_OVERHEAD_BYTES = _OPERATION.size + _STAT.size
 
 log = logging.getLogger(__name__)
@@ -101,8 +101,8 @@ class MultiRead:
                 offset += operation_bytes
                 if kind == _GET_DATA and not is_end:
                     end = offset + number if number > 0 else offset  # -1 stands for a node without data
-                    ctime_ms, version, child_version, owner, child_count = read_stat(response, end)
-                    stat = new(Stat, (version, child_version, child_count, ctime_ms, owner))
+                    ctime_ms, mtime_ms, version, child_version, owner, child_count = read_stat(response, end)
+                    stat = new(Stat, (version, child_version, child_count, ctime_ms, owner, mtime_ms))
                     nodes.append(new(Node, (response[offset:end], stat)))
                     offset = end + stat_bytes
                 elif (kind, is_end, number) == (_ERROR, False, _NO_NODE):

@@ -27,7 +27,7 @@ def wait_for_the_version(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_only_a_complete_response_without_other_errors_counts() -> None:
     request, response = MultiRead("", ["/a", "/b"]), FOUND + failed(NO_NODE) + END
-    assert request.deserialize(response, 0) == [Node(b"ab", Stat(5, 6, 9, 3, 2**64 - 8)), None]
+    assert request.deserialize(response, 0) == [Node(b"ab", Stat(5, 6, 9, 3, 2**64 - 8, 4)), None]
     for wrong in (
         *(response[:end] for end in range(len(response))),
         FOUND + END,
