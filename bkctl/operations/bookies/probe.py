@@ -207,10 +207,8 @@ async def _check_ready(
     import asyncio
 
     async def read_registration() -> None:
-        if bookie_id in await store.registration.writable():
-            result.registered = "rw"
-        elif bookie_id in await store.registration.readonly():
-            result.registered = "ro"
+        if bookie_id in (listed := await store.registration.sets()).registered:
+            result.registered = listed.state_of(bookie_id)
 
     result.ready_ms = await measure_ms(read_registration)
     if result.registered is None:

@@ -143,11 +143,12 @@ def _with_ledgers(disk: Disk, live_bytes: int, left_bytes: int) -> Disk:
 
 async def _read_disks(client: BookKeeper, progress: ProgressCallback | None) -> dict[BookieId, Disk]:
     registration = client.metadata.registration
-    writable = {*await registration.writable()}
+    listed = await registration.sets()
+    writable = set(listed.writable)
     reserved = await client.metadata.maintenance.active()
     for bookie_id in sorted(reserved):
         notify(progress, f"bookie {bookie_id} is skipped because it is in maintenance")
-    bookies = sorted(writable.union(await registration.readonly()).difference(reserved))
+    bookies = sorted(listed.registered.difference(reserved))
     await client.metadata.addresses.prefetch(bookies)
     results = await asyncio.gather(
         *(client.pool.channel(bookie_id).bookie_info() for bookie_id in bookies), return_exceptions=True

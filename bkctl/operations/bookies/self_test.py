@@ -86,8 +86,8 @@ async def self_test(
 ) -> None:
     """Run the tests with the client's timeouts. Each finished test is added to `result` at once."""
     cases = result.cases
-    writable = order(await client.metadata.registration.writable())
-    readonly = order(await client.metadata.registration.readonly())
+    listed = await client.metadata.registration.sets()
+    writable, readonly = order(listed.writable), order(listed.readonly - listed.writable)
     lost = order({*await client.metadata.cookies.list()}.difference(writable, readonly))
     cases += [SelfTestCase(b, "ro", error="it is read-only", bookies=[b]) for b in readonly]
     cases += [SelfTestCase(b, "lost", error="it is not registered", bookies=[b]) for b in lost]
