@@ -1,7 +1,8 @@
 """The nodes that record bookies in maintenance and the progress of a rolling restart.
 
 Both are JSON objects whose keys are the field names below. Times are on the metadata store's clock, in ms
-since 1970. Unknown keys are ignored.
+since 1970. Unknown keys are ignored, and keys with a default may be missing. Earlier releases drop the keys
+that they do not know when they rewrite a node, so the kind of a reservation is part of its token.
 """
 
 import json
@@ -14,13 +15,14 @@ from bkctl.formats.bounded_json import parse_json
 from bkctl.types import BookieId
 
 NODE_BYTES_MAX = 1_000_000  # ZooKeeper's default limit is slightly higher
+OPERATION_PREFIX = "operation:"  # of the token of a reservation that is not a maintenance
 _DELAY_S_MAX = 999_999_999  # the limit of lostBookieRecoveryDelay's format
 
 T = TypeVar("T")
 
 
 class Reservation(NamedTuple):
-    """The maintenance of one bookie.
+    """The maintenance of one bookie, or its reservation by `disk offline` or a decommission.
 
     Attributes:
         bookie_id: The bookie that may be stopped.
@@ -38,6 +40,19 @@ class Reservation(NamedTuple):
     reason: str
     token: str
 
+    @property
+    def is_maintenance(self) -> bool:
+        """Whether the bookie may be down without counting as lost."""
+        return not self.token.startswith(OPERATION_PREFIX)
+
+
+class Absence(NamedTuple):
+    """A period in which a bookie may have missed adds."""
+
+    bookie_id: BookieId
+    since_ms: int
+    until_ms: int
+
 
 class RaisedDelay(NamedTuple):
     """Records that maintenance has changed lostBookieRecoveryDelay from `previous_s` to `raised_s`."""
@@ -47,10 +62,16 @@ class RaisedDelay(NamedTuple):
 
 
 class MaintenanceState(NamedTuple):
-    """All reservations of a cluster, including expired ones that have not been removed yet."""
+    """All reservations of a cluster, including expired ones that have not been removed yet.
+
+    `unchecked` are the ended maintenances whose ledgers the auditor has yet to check. `epoch` changes with
+    every grant, but not with a renewal or a release.
+    """
 
     reservations: tuple[Reservation, ...] = ()
     delay: RaisedDelay | None = None
+    unchecked: tuple[Absence, ...] = ()
+    epoch: int | None = None
 
     def active(self, now_ms: int) -> dict[BookieId, Reservation]:
         return {each.bookie_id: each for each in self.reservations if each.until_ms > now_ms}
@@ -63,13 +84,20 @@ class MaintenanceState(NamedTuple):
 class RestartStep(NamedTuple):
     """A bookie whose restart command may have run, with its registration before that.
 
-    `failed` is set if the command is known to have failed, so that a resumed run must repeat it.
+    Attributes:
+        failed: The command is known to have failed, so a resumed run must repeat it.
+        process: Identifies the command's process, or is empty.
+        exited: That process is known to have ended.
+        detached: It failed in a way that its remote part may have survived.
     """
 
     bookie_id: BookieId
     session: int
     writable: bool
     failed: bool = False
+    process: str = ""
+    exited: bool = False
+    detached: bool = False
 
 
 class RestartRecord(NamedTuple):
@@ -85,7 +113,12 @@ class RestartRecord(NamedTuple):
 def encode_state(state: MaintenanceState) -> bytes:
     delay = None if state.delay is None else state.delay._asdict()
     return json.dumps(
-        {"reservations": [each._asdict() for each in state.reservations], "delay": delay}
+        {
+            "reservations": [each._asdict() for each in state.reservations],
+            "delay": delay,
+            "unchecked": [each._asdict() for each in state.unchecked],
+            "epoch": state.epoch,
+        }
     ).encode()
 
 
@@ -97,7 +130,9 @@ def decode_state(data: bytes) -> MaintenanceState:
         delay = None if document["delay"] is None else _record(RaisedDelay, document["delay"])
         if max(delay or [0]) > _DELAY_S_MAX:
             raise ValueError("the delay is too large")
-        return MaintenanceState(reservations, delay)
+        unchecked = tuple(_record(Absence, each) for each in _list(document.get("unchecked", [])))
+        epoch = None if document.get("epoch") is None else _value(int, document["epoch"])
+        return MaintenanceState(reservations, delay, unchecked, epoch)
 
     return _decode(data, build)
 
@@ -134,7 +169,8 @@ def _decode(data: bytes, build: Callable[[Any], T]) -> T:
 
 
 def _record(kind: type[T], document: Any) -> T:
-    return kind(*(_value(hint, document[name]) for name, hint in kind.__annotations__.items()))
+    fields = vars(kind)["_field_defaults"] | document
+    return kind(*(_value(hint, fields[name]) for name, hint in kind.__annotations__.items()))
 
 
 def _list(value: Any) -> list[Any]:

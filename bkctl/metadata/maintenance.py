@@ -1,4 +1,4 @@
-"""Stores which bookies are in maintenance, and keeps lostBookieRecoveryDelay in step with that.
+"""Stores which bookies are reserved, and keeps lostBookieRecoveryDelay in step with that.
 
     timeline/maintenance            all reservations (`formats.maintenance`)
     timeline/keepers/SESSION        ephemeral: an autorecovery process that honours and expires them
@@ -16,6 +16,8 @@ Invariants:
    because rewriting the same value is the request for an audit.
 5. The delay's node is never created, which would override the auditors' configuration, or deleted, which
    makes Apache BookKeeper's auditor fail.
+6. A grant fails if another one was made since its check began, even if that has been released again.
+7. The write that ends a maintenance records it for the auditor's check of the ledgers that were open.
 
 The nodes are below `timeline`, so backups omit them and undo does not revert them.
 """
@@ -35,7 +37,7 @@ from bkctl.errors import (
     RefusedError,
 )
 from bkctl.formats import maintenance as fmt
-from bkctl.formats.maintenance import MaintenanceState, RaisedDelay, Reservation
+from bkctl.formats.maintenance import Absence, MaintenanceState, RaisedDelay, Reservation
 from bkctl.formats.underreplication import decode_recovery_delay, encode_recovery_delay
 from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree, Node, Op, SetOp, Watcher
 from bkctl.metadata.flat_store import apply_in_order
@@ -44,9 +46,14 @@ from bkctl.metadata.watcher import WatchTasks
 from bkctl.types import BookieId
 
 _CLOCK_VALID_S = 60.0  # how long a reading of the store's clock is extrapolated
+_UNCHECKED_MAX = 1_000  # only an auditor of bkctl removes them, and the cluster may have none
 
 Change = Callable[[dict[BookieId, Reservation], int], Collection[Reservation]]
 """Gets the active reservations and the store's time, and returns the new reservations. It may run again."""
+
+
+class StaleCheckError(Exception):
+    """The reservations have changed in a way that the caller's check did not cover."""
 
 
 def delay_path(root: str) -> str:
@@ -84,8 +91,19 @@ class MaintenanceManager:
         return await self._active(await self.state())
 
     async def reserved(self) -> frozenset[BookieId]:
-        """Return the bookies in maintenance, according to `state_or_empty`."""
+        """Return the bookies with any reservation, according to `state_or_empty`."""
         return frozenset(await self._active(await self.state_or_empty()))
+
+    async def excused(self) -> frozenset[BookieId]:
+        """Return the bookies in maintenance, which may be down without counting as lost."""
+        active = await self._active(await self.state_or_empty())
+        return frozenset(bookie_id for bookie_id, each in active.items() if each.is_maintenance)
+
+    async def snapshot(self) -> tuple[dict[BookieId, Reservation], int]:
+        """Return the active reservations, and the epoch for `update`. Raises CorruptDataError."""
+        await self._tree.sync(self._timeline)
+        state = self._decoded(node := await self._node(self._path))
+        return await self._active(state), _epoch(state, node)
 
     async def _active(self, state: MaintenanceState) -> dict[BookieId, Reservation]:
         return state.active(await self.now_ms()) if state.reservations else {}
@@ -110,10 +128,11 @@ class MaintenanceManager:
         await self._tree.delete(path, ANY_VERSION)
         return now_ms
 
-    async def update(self, change: Change) -> None:
+    async def update(self, change: Change, checked_epoch: int | None = None) -> None:
         """Apply `change` atomically, remove expired reservations, and raise or restore the delay.
 
-        Raises CorruptDataError, and the errors of `change`.
+        A grant passes the epoch at which its check began. Raises StaleCheckError if that is not the current
+        one, CorruptDataError, and the errors of `change`.
         """
         while True:
             await self._tree.sync(self._timeline)
@@ -121,8 +140,15 @@ class MaintenanceManager:
             old, now_ms = self._decoded(node), await self._read_clock()
             reservations = tuple(sorted(change(old.active(now_ms), now_ms)))
             raised, ops = self._adjust_delay(old, reservations, delay, now_ms)
-            if (new := MaintenanceState(reservations, raised)) == old and not ops:
+            if (reservations, raised) == (old.reservations, old.delay) and not ops:
                 return
+            epoch = _epoch(old, node)
+            is_grant = checked_epoch is not None and not set(reservations) <= set(old.reservations)
+            if is_grant and checked_epoch != epoch:
+                raise StaleCheckError
+            if is_grant or node is None:
+                epoch = 0 if node is None else node.stat.version + 1
+            new = MaintenanceState(reservations, raised, _unchecked(old, reservations, now_ms), epoch)
             if len(data := fmt.encode_state(new)) > fmt.NODE_BYTES_MAX:
                 raise RefusedError("too many bookies would be in maintenance; end the maintenance of some")
             write = CreateOp(self._path, data) if node is None else SetOp(self._path, data, node.stat.version)
@@ -156,6 +182,7 @@ class MaintenanceManager:
         except CorruptDataError:
             return None, []
         previous_s = old.configured_delay_s(stored_s)
+        reservations = [each for each in reservations if each.is_maintenance]
         added = [each.until_ms - now_ms for each in reservations if each not in old.reservations]
         # The extra second distinguishes the value from the round numbers that operators set.
         needed_s = max(added) // 1000 + 1 if added else 0
@@ -168,6 +195,16 @@ class MaintenanceManager:
     async def remove_expired(self) -> None:
         """Remove the expired reservations. Raises CorruptDataError."""
         await self.update(lambda active, _: active.values())
+
+    async def remove_checked(self, checked: Collection[Absence]) -> None:
+        """Remove ended maintenances whose ledgers have been checked. Raises CorruptDataError."""
+        while (node := await self._node(self._path)) is not None:
+            old = self._decoded(node)
+            new = old._replace(unchecked=tuple(each for each in old.unchecked if each not in checked))
+            with suppress(BadVersionError, NoNodeError):
+                if new != old:
+                    await self._tree.set(self._path, fmt.encode_state(new), node.stat.version)
+                return
 
     async def discard_corrupt(self) -> bool:
         """Replace a corrupt node with an empty state, and return whether it was corrupt."""
@@ -230,3 +267,21 @@ class MaintenanceManager:
             return await self._tree.get(path)
         except NoNodeError:
             return None
+
+
+def _epoch(state: MaintenanceState, node: Node | None) -> int:
+    """Return the node's epoch. Earlier releases store none, so each of their writes counts as a grant."""
+    if node is None:
+        return -1
+    return node.stat.version if state.epoch is None else state.epoch
+
+
+def _unchecked(old: MaintenanceState, kept: Collection[Reservation], now_ms: int) -> tuple[Absence, ...]:
+    """Return the unchecked absences, one for each bookie, including the maintenances that end now."""
+    absences = {each.bookie_id: each for each in old.unchecked}
+    continuing = {(each.bookie_id, each.since_ms) for each in kept}
+    for each in old.reservations:
+        if each.is_maintenance and (each.bookie_id, each.since_ms) not in continuing:
+            first = absences.pop(each.bookie_id, each)
+            absences[each.bookie_id] = Absence(each.bookie_id, first.since_ms, now_ms)
+    return tuple(absences.values())[-_UNCHECKED_MAX:]

@@ -78,6 +78,13 @@ class RestartProgress:
         if stat is not None and stat.owner == self._tree.session_id:
             await self._tree.delete(self._lock_path, ANY_VERSION)
 
+    async def require_current(self) -> None:
+        """Take the lock. Raises ConflictError if another process has continued the rolling restart."""
+        await self.lock()
+        found = await self._node(self._path)
+        if found != self._seen and (None if found is None else found.data) != self._sent:
+            raise _taken_over()
+
     async def write(self, record: RestartRecord | None) -> None:
         """Replace the record that was last read or written; None deletes it. Raises ConflictError."""
         await self.lock()

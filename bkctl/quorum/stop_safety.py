@@ -13,16 +13,23 @@ the same after they have stopped. Only write sets that include such a bookie are
 - SHARED_QUORUM: A write set also has a bookie in maintenance, and would lose an ack quorum or keep none.
 - RECOVERY: While the bookies are down, a recovery could not determine the end of the ledger.
 
+An acknowledged entry may be on an ack quorum only. If fewer than Qw - Qa + 1 bookies of a write set remain,
+the metadata therefore proves no replica, and `find_uncovered` needs the entries that these bookies have.
+
 Apache BookKeeper has no such check.
 """
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import pairwise
 
 from bkctl.errors import IncorrectParameterError
+from bkctl.formats.availability import Availability
+from bkctl.formats.entry_set import EntrySet, step_of
+from bkctl.formats.loss_record import LossRecord
 from bkctl.placement.hosts import NO_HOSTS, Hosts
+from bkctl.quorum.gaps import Stripe, gaps_of
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerMetadata, MetadataState, Segment
 
@@ -105,6 +112,53 @@ def assess_stop(
             if known is None or finding.left < known.left:
                 worst[finding.reason] = finding
     return tuple(sorted(worst.values(), key=lambda finding: not finding.blocks))
+
+
+def bookies_to_verify(
+    metadata: LedgerMetadata, bookies: StopScenario, missing: frozenset[BookieId]
+) -> set[BookieId]:
+    """Return the remaining bookies of the write sets that would lose an ack quorum. Raises as above."""
+    return {bookie_id for *_, left in _thin_write_sets(metadata, bookies, missing) for bookie_id in left}
+
+
+def find_uncovered(
+    metadata: LedgerMetadata,
+    bookies: StopScenario,
+    missing: frozenset[BookieId],
+    end: EntryId,
+    stored: Mapping[BookieId, Availability | None],
+) -> tuple[StopFinding, list[BookieId]] | None:
+    """Find an entry that no remaining bookie has, and return the finding with the bookies that lack it.
+
+    `stored` has the entries of `bookies_to_verify`, where None means all. `end` is the last entry that may
+    have been acknowledged. Raises CorruptDataError if a list is invalid.
+    """
+    schedule, step = RoundRobinSchedule.of(metadata), step_of(metadata)
+    for segment, first, segment_end, left in _thin_write_sets(metadata, bookies, missing):
+        last = end if segment_end is None else segment_end
+        if last < first:
+            continue
+        lacking = EntrySet(step, [(first, last)]) - LossRecord.of(metadata).entries
+        for bookie_id in left:
+            stripe = Stripe(schedule, BookieIndex(segment.ensemble.index(bookie_id)), first, last)
+            has = stored[bookie_id]
+            lacking &= stripe.entries(() if has is None else gaps_of(has, stripe, stripe.entry_count).gaps)
+        if lacking:
+            return StopFinding(StopRisk.LAST_COPY, True, segment.first_entry_id, 0, 1), left
+    return None
+
+
+def _thin_write_sets(
+    metadata: LedgerMetadata, bookies: StopScenario, missing: frozenset[BookieId]
+) -> Iterator[tuple[Segment, int, EntryId | None, list[BookieId]]]:
+    """Yield the segment, first entry, segment end and remaining bookies of each write set to verify."""
+    schedule, readable = RoundRobinSchedule.of(metadata), bookies.left - missing
+    for segment, last in _segments(metadata):
+        for first, members in enumerate(_write_sets(schedule, segment, last), segment.first_entry_id):
+            left = [member for member in members if member in readable]
+            is_thin = 0 < len(left) <= len(members) - schedule.ack_quorum_size
+            if is_thin and not bookies.stopping.isdisjoint(members):
+                yield segment, first, last, left
 
 
 def _segments(metadata: LedgerMetadata) -> Iterator[tuple[Segment, EntryId | None]]:

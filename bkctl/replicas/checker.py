@@ -104,17 +104,113 @@ class LedgerCheckResult:
     """The missing fragments of a ledger, up to its `confirmed` entry.
 
     `unknown_error` is set if a bookie lost data and does not know what it has. `fragments` then covers only
-    the other bookies.
+    the other bookies, and `unknown` has all fragments of such bookies. `offline` are the running bookies
+    whose directory for the ledger is offline.
     """
 
     metadata: LedgerMetadata
     confirmed: EntryId
     fragments: list[LedgerFragment]
     unknown_error: DataUnknownError | None = None
+    unknown: tuple[LedgerFragment, ...] = ()
+    offline: frozenset[BookieId] = frozenset()
 
 
-class LedgerChecker:
-    """Checks ledgers. What it learns about a bookie's failures applies to all ledgers."""
+class UnknownReplicasError(DataUnknownError):
+    """A bookie does not know what it has of a ledger. `found` has its fragments, as `unknown`."""
+
+    def __init__(self, found: LedgerCheckResult) -> None:
+        super().__init__(str(found.unknown_error))
+        self.found = found
+
+
+class ReplicaLister:
+    """Queries single bookies. What it learns about a bookie's failures applies to all ledgers."""
+
+    def __init__(
+        self,
+        pool: BookiePool,
+        lists: BookiePool,
+        read_timeout_ms: int,
+        read_share: float = 0,
+        backoff: Backoff = REPEATED_CHECKS,
+    ) -> None:
+        self._lists = lists
+        self._read_timeout_ms = read_timeout_ms
+        self._backoff = backoff
+        self._reads = ReplicaSampler(pool, read_share)
+        self._listing: set[BookieId] = set()  # bookies that have provided a list
+        self._no_lists: dict[BookieId, tuple[float, _NoList]] = {}  # until when not to request one
+        self._silent: dict[BookieId, tuple[float, str]] = {}  # the end of the back-off, and its reason
+        self._turns: defaultdict[BookieId, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(_REQUESTS_PER_BOOKIE)
+        )
+
+    async def stored(
+        self,
+        ledger_id: LedgerId,
+        metadata: LedgerMetadata,
+        confirmed: EntryId,
+        seed: int,
+        bookie_id: BookieId,
+    ) -> Availability | DataUnknownError | _Offline | None:
+        """Return the bookie's entries, or None if it has all. An unresponsive bookie starts a back-off."""
+        clock = asyncio.get_running_loop().time
+        async with self._turns[bookie_id]:
+            until_s, why = self._silent.get(bookie_id, (0.0, ""))
+            if clock() < until_s:
+                raise RequestTimeoutError(why)
+            try:
+                return await self._ask(ledger_id, metadata, confirmed, seed, bookie_id)
+            except DataUnknownError as error:
+                return error
+            except WriteOnReadOnlyBookieError:
+                return _Offline()
+            except (RequestTimeoutError, BookieHandleNotAvailableError) as error:
+                self._silent[bookie_id] = clock() + self._backoff.unresponsive_s, str(error)
+                raise
+
+    async def _ask(
+        self,
+        ledger_id: LedgerId,
+        metadata: LedgerMetadata,
+        confirmed: EntryId,
+        seed: int,
+        bookie_id: BookieId,
+    ) -> Availability | None:
+        try:
+            listed = await self._list(ledger_id, confirmed, bookie_id)
+        except NEGATIVE:
+            return Availability()
+        read = await self._reads.stored(
+            ledger_id, metadata, confirmed, bookie_id, listed=not isinstance(listed, _NoList), seed=seed
+        )
+        return listed if read is None and not isinstance(listed, _NoList) else read
+
+    async def _list(self, ledger_id: LedgerId, confirmed: int, bookie_id: BookieId) -> Availability | _NoList:
+        """Request a bookie's list of entries. Raises BookKeeperError."""
+        now_s, deadline_s = asyncio.get_running_loop().time(), None
+        if (known := self._no_lists.get(bookie_id)) is not None and now_s < known[0]:
+            return known[1]
+        if self._backoff.no_list_s:
+            deadline_s = list_timeout_ms(self._read_timeout_ms, confirmed + 1) / 1000
+        try:
+            async with asyncio.timeout(deadline_s):
+                listed = await self._lists.channel(bookie_id).list_entries(ledger_id)
+        except (*NEGATIVE, DataUnknownError, WriteOnReadOnlyBookieError):  # it lists other ledgers, or will
+            raise
+        except (TimeoutError, BookKeeperError) as error:
+            if bookie_id in self._listing:  # it is only busy or unavailable
+                raise RequestTimeoutError(f"bookie {bookie_id} does not list its entries now") from None
+            no_list = _NoList(str(error))
+            self._no_lists[bookie_id] = now_s + self._backoff.no_list_s, no_list
+            return no_list
+        self._listing.add(bookie_id)
+        return listed
+
+
+class LedgerChecker(ReplicaLister):
+    """Compares the replicas of ledgers with their metadata."""
 
     def __init__(
         self, client: BookKeeper, lists: BookiePool, read_share: float = 0, backoff: Backoff = REPEATED_CHECKS
@@ -123,17 +219,9 @@ class LedgerChecker:
 
         `read_share` is the fraction of entries that `check` always reads, to detect corruption.
         """
+        super().__init__(client.pool, lists, client.settings.read_timeout_ms, read_share, backoff)
         self._client = client
-        self._lists = lists
-        self._backoff = backoff
         self._reader = ReplicaReader(client.pool.channel)
-        self._reads = ReplicaSampler(client.pool, read_share)
-        self._listing: set[BookieId] = set()  # bookies that have provided a list
-        self._no_lists: dict[BookieId, tuple[float, _NoList]] = {}  # until when not to request one
-        self._silent: dict[BookieId, tuple[float, str]] = {}  # the end of the back-off, and its reason
-        self._turns: defaultdict[BookieId, asyncio.Semaphore] = defaultdict(
-            lambda: asyncio.Semaphore(_REQUESTS_PER_BOOKIE)
-        )
 
     async def check(
         self,
@@ -158,7 +246,7 @@ class LedgerChecker:
         if until is not None:
             confirmed = min(confirmed, until)
         members = sorted({b for segment in metadata.segments for b in segment.ensemble if b in registered})
-        ask = partial(self._stored, ledger_id, metadata, confirmed, seed)
+        ask = partial(self.stored, ledger_id, metadata, confirmed, seed)
         results = await asyncio.gather(*map(ask, members))
         unknown_error = next((result for result in results if isinstance(result, DataUnknownError)), None)
         stored = {
@@ -175,9 +263,15 @@ class LedgerChecker:
                 or fragment.entries - given_up
                 or await self._has_source(ledger_id, metadata, fragment, fragments)
             ]
-        if unknown_error is not None and not (fragments and metadata.closed):
-            raise unknown_error
-        return LedgerCheckResult(metadata, confirmed, fragments, unknown_error)
+        offline = frozenset(members).difference(stored)
+        found = LedgerCheckResult(metadata, confirmed, fragments, unknown_error, offline=offline)
+        if unknown_error is not None:
+            in_doubt = {b for b, a in zip(members, results, strict=True) if isinstance(a, DataUnknownError)}
+            every = find_missing_fragments(metadata, confirmed, {})
+            found = replace(found, unknown=tuple(each for each in every if each.bookie_id in in_doubt))
+            if not (fragments and metadata.closed):
+                raise UnknownReplicasError(replace(found, fragments=[]))
+        return found
 
     async def _has_source(
         self,
@@ -267,68 +361,6 @@ class LedgerChecker:
                 elif isinstance(response, BookKeeperError):
                     unknown, error = unknown + 1, str(response)
         return StripeReport(found.end(), unknown=unknown, error=error)
-
-    async def _stored(
-        self,
-        ledger_id: LedgerId,
-        metadata: LedgerMetadata,
-        confirmed: EntryId,
-        seed: int,
-        bookie_id: BookieId,
-    ) -> Availability | DataUnknownError | _Offline | None:
-        """Return the bookie's entries, or None if it has all. An unresponsive bookie starts a back-off."""
-        clock = asyncio.get_running_loop().time
-        async with self._turns[bookie_id]:
-            until_s, why = self._silent.get(bookie_id, (0.0, ""))
-            if clock() < until_s:
-                raise RequestTimeoutError(why)
-            try:
-                return await self._ask(ledger_id, metadata, confirmed, seed, bookie_id)
-            except DataUnknownError as error:
-                return error
-            except WriteOnReadOnlyBookieError:
-                return _Offline()
-            except (RequestTimeoutError, BookieHandleNotAvailableError) as error:
-                self._silent[bookie_id] = clock() + self._backoff.unresponsive_s, str(error)
-                raise
-
-    async def _ask(
-        self,
-        ledger_id: LedgerId,
-        metadata: LedgerMetadata,
-        confirmed: EntryId,
-        seed: int,
-        bookie_id: BookieId,
-    ) -> Availability | None:
-        try:
-            listed = await self._list(ledger_id, confirmed, bookie_id)
-        except NEGATIVE:
-            return Availability()
-        read = await self._reads.stored(
-            ledger_id, metadata, confirmed, bookie_id, listed=not isinstance(listed, _NoList), seed=seed
-        )
-        return listed if read is None and not isinstance(listed, _NoList) else read
-
-    async def _list(self, ledger_id: LedgerId, confirmed: int, bookie_id: BookieId) -> Availability | _NoList:
-        """Request a bookie's list of entries. Raises BookKeeperError."""
-        now_s, deadline_s = asyncio.get_running_loop().time(), None
-        if (known := self._no_lists.get(bookie_id)) is not None and now_s < known[0]:
-            return known[1]
-        if self._backoff.no_list_s:
-            deadline_s = list_timeout_ms(self._client.settings.read_timeout_ms, confirmed + 1) / 1000
-        try:
-            async with asyncio.timeout(deadline_s):
-                listed = await self._lists.channel(bookie_id).list_entries(ledger_id)
-        except (*NEGATIVE, DataUnknownError, WriteOnReadOnlyBookieError):  # it lists other ledgers, or will
-            raise
-        except (TimeoutError, BookKeeperError) as error:
-            if bookie_id in self._listing:  # it is only busy or unavailable
-                raise RequestTimeoutError(f"bookie {bookie_id} does not list its entries now") from None
-            no_list = _NoList(str(error))
-            self._no_lists[bookie_id] = now_s + self._backoff.no_list_s, no_list
-            return no_list
-        self._listing.add(bookie_id)
-        return listed
 
 
 def _compare(listed: Availability, stripes: Sequence[Stripe], last_entry_id: int) -> list[StripeReport]:

@@ -206,6 +206,21 @@ SECTIONS = {
             "No live entry is deleted.",
         ),
     },
+    "Maintenance": {
+        "F63": (
+            "Operators take replicas out of service at the same time, or a command is killed",
+            "Only a safe set of operations is granted. A command with an unknown outcome keeps its"
+            " reservation until it has ended, expires or is released.",
+        ),
+        "F64": (
+            "A bookie misses entries during its maintenance",
+            "The stop check does not count them as replicas, and autorecovery copies them afterwards.",
+        ),
+        "F65": (
+            "A bookie reports a loss during its maintenance, or keeps rejecting its missing entries",
+            "Its ledgers are re-replicated.",
+        ),
+    },
     "Requests": {
         "F35": (
             "A frame has an invalid length",

@@ -75,7 +75,8 @@ def offline(
     autorecovery re-replicates the directory's ledgers. No file is deleted.
 
     This first applies the rules of `bookie ok-to-stop` to the directory's ledgers. The exit code is 4 if an
-    entry would lose its last replica, or a writer could not continue.
+    entry would lose its last replica, or a writer could not continue. The bookie is reserved meanwhile, as by
+    `bookie maintenance start`, so concurrent commands cannot take all replicas of an entry.
     """
     from bkctl.operations.bookies.directories import require_no_objections
 

@@ -3,7 +3,7 @@
 Invariants:
 
 1. The bookie is made read-only only after a fresh check has found that the other bookies can take its
-   replicas.
+   replicas and its writers. That check also reserves it, until the run ends.
 2. The cookie is deleted only after a complete scan, during which the bookie was not writable, has found no
    ledger that names it and no ledger with corrupt metadata.
 3. The ledgers are scanned again after the deletion, and the cookie is restored if one names the bookie.
@@ -19,6 +19,7 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.config.security import admin_access
@@ -40,6 +41,8 @@ from bkctl.operations.bookies.recover import (
     open_evacuation,
     require_known,
 )
+from bkctl.operations.bookies.reservations import Lease, describe_conflict, lease_token
+from bkctl.operations.bookies.stop_check import check_stop
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import Hosts
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX
@@ -48,6 +51,7 @@ from bkctl.types import BookieId, LedgerId
 
 _PAUSE_S = 2.0  # before another attempt at the ledgers that could not be moved
 _RETURN_POLL_S = 1.0
+_OPERATION = "decommission"
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +113,8 @@ async def plan_decommission(
     """Find the bookie's ledgers, and check that the other bookies can take their replicas."""
     store = client.metadata
     reserved = await store.maintenance.active()
-    others = frozenset(await store.registration.writable()).difference([bookie_id], reserved)
+    reservation, writable = reserved.pop(bookie_id, None), frozenset(await store.registration.writable())
+    others = writable.difference([bookie_id], reserved)
     hosts = await client.chooser.hosts()
     found = await find_affected_ledgers(
         store, frozenset([bookie_id]), others=others, progress=progress, streamed=streamed, hosts=hosts
@@ -117,15 +122,19 @@ async def plan_decommission(
     if not found.count:
         await require_known(store, frozenset([bookie_id]))
     refusal: str | None
-    if reservation := reserved.get(bookie_id):
+    if reservation and reservation.is_maintenance:
         refusal = (
             f"{reservation.holder} has put it into maintenance, so it is expected to stay; if it is not, run"
             f" 'bkctl bookie maintenance stop {bookie_id}'"
         )
+    elif reservation and reservation.token != lease_token(bookie_id, _OPERATION):
+        refusal = describe_conflict(reservation)
     elif only_if_down and bookie_id in await registered_bookies(store):
         refusal = "it is running, and only a bookie that is down was to be removed"
     else:
         refusal = await _lack_of_capacity(client, found, others, hosts) if found.count else None
+        if not refusal and bookie_id in writable:
+            refusal = await _lack_of_ack_quorum(client, bookie_id, frozenset(reserved), progress)
         if refusal and reserved:
             refusal += f", or wait for the maintenance of {', '.join(sorted(reserved))}"
     return DecommissionPlan(bookie_id, found, refusal, only_if_down=only_if_down)
@@ -148,6 +157,30 @@ async def _lack_of_capacity(
         needed = format_bytes(found.size_bytes)
         return (
             f"the other bookies have {format_bytes(free)} free, but its ledgers need {needed}; add capacity"
+        )
+    return None
+
+
+async def _lack_of_ack_quorum(
+    client: BookKeeper, bookie_id: BookieId, reserved: frozenset[BookieId], progress: ProgressCallback | None
+) -> str | None:
+    """Check the writers only, because a read-only bookie serves its replicas until they have moved."""
+    check = await check_stop(
+        client.metadata,
+        client.pool.credentials,
+        frozenset([bookie_id]),
+        for_restart=False,
+        ensemble_size=None,
+        trust_registration=False,
+        listed_max=0,
+        progress=without_notices(progress),
+        reserved=reserved,
+        writers_only=True,
+    )
+    if count := sum(each.ledgers for each in check.reasons if each.reason == "ack_quorum"):
+        return (
+            f"the writers of {count_of(count, 'open ledger')} would lose their ack quorum (see 'bkctl bookie"
+            f" ok-to-stop {bookie_id}'); add a bookie, or close the ledgers with 'bkctl ledger recover'"
         )
     return None
 
@@ -195,7 +228,8 @@ async def plan_loss(
                     except BookKeeperError as error:
                         notify(progress, f"cannot determine what ledger {ledger_id} has lost: {error}")
     down = {bookie_id for loss in losses.values() for bookie_id in loss.down}
-    if returning := sorted(down.intersection(await client.metadata.maintenance.active())):
+    active = await client.metadata.maintenance.active()
+    if returning := sorted(b for b in down if b in active and active[b].is_maintenance):
         raise RefusedError(
             f"nothing is given up while bookies in maintenance may have the entries ({', '.join(returning)});"
             " run the command again after their return"
@@ -222,16 +256,20 @@ class Decommission:
         self._result = result
         self._progress = progress
         self._failed = 0  # ledgers, in the current round
+        self._lease = Lease(client.metadata, plan.bookie_id, _OPERATION, self._check)
 
     async def run(self) -> None:
         """Work until no ledger needs the bookie, or until none of the remaining ones can be moved."""
+        async with self._lease.hold(self._progress):
+            self._result.removed, self._result.remaining = False, {}
+            while not self._result.removed and not self._result.remaining:
+                await self._empty_and_remove()
+
+    async def _check(self, _reserved: frozenset[BookieId]) -> None:
         current = await plan_decommission(
             self._client, self._bookie_id, without_notices(self._progress), only_if_down=self._only_if_down
         )
         current.require_possible()
-        self._result.removed, self._result.remaining = False, {}
-        while not self._result.removed and not self._result.remaining:
-            await self._empty_and_remove()
 
     async def _empty_and_remove(self) -> None:
         store, result = self._client.metadata, self._result
@@ -242,7 +280,7 @@ class Decommission:
                         f"the decommission stopped, because bookie {self._bookie_id} is running again;"
                         " it keeps its cookie and its remaining ledgers"
                     )
-                await _make_read_only(self._client, self._bookie_id)
+                await self._lease.send(partial(_make_read_only, self._client, self._bookie_id))
             found = await find_affected_ledgers(store, self._evacuating, progress=self._progress)
             result.remaining = found.sizes | dict.fromkeys(found.corrupt, 0)
             result.errors |= {ledger_id: str(error) for ledger_id, error in found.corrupt.items()}

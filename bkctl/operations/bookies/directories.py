@@ -1,17 +1,20 @@
 """Operations on the ledger directories of running bookies."""
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
-from bkctl.errors import RefusedError
+from bkctl.errors import CorruptDataError, MetadataAccessError, RefusedError
 from bkctl.operations.base import BlockingAdminBase, blocking
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.operations.bookies.control import call_own_bookie
 from bkctl.operations.bookies.methods import BookieOperations
-from bkctl.operations.progress import ProgressCallback
+from bkctl.operations.progress import ProgressCallback, notify
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.admin.v1 import admin_pb2 as pb
+    from bkctl.formats.maintenance import Reservation
     from bkctl.operations.bookies.stop_check import StopCheck
 
 _LISTED_MAX = 20
@@ -125,9 +128,19 @@ class DirectoryOperations(BookieOperations):
             RefusedError: It is the bookie's last directory in service, or it also holds a journal.
             BookieHandleNotAvailableError, NotFoundError: As for `list_directories`.
         """
+        directory = await self._take_offline(bookie_id, path, "", dry_run=True)
+        return await self._plan_offline(bookie_id, directory, force, progress)
+
+    async def _plan_offline(
+        self,
+        bookie_id: str,
+        directory: LedgerDirectory,
+        force: bool,
+        progress: ProgressCallback | None,
+        reserved: frozenset[BookieId] | None = None,
+    ) -> OfflinePlan:
         from bkctl.operations.bookies.stop_check import check_stop
 
-        directory = await self._take_offline(bookie_id, path, "", dry_run=True)
         if force or directory.state == "offline":
             return OfflinePlan(directory, None)
         check = await check_stop(
@@ -139,6 +152,7 @@ class DirectoryOperations(BookieOperations):
             trust_registration=False,
             listed_max=_LISTED_MAX,
             progress=progress,
+            reserved=reserved,
             concerns=lambda ledger_id: ledger_id % directory.count == directory.number,
         )
         return OfflinePlan(directory, check)
@@ -155,6 +169,7 @@ class DirectoryOperations(BookieOperations):
         """Take a ledger directory out of service, also across restarts. No file is deleted.
 
         The bookie marks the directory's ledgers as under-replicated, and autorecovery re-replicates them.
+        The check also reserves the bookie until it has responded, so concurrent operations count it as gone.
 
         Args:
             bookie_id: The bookie.
@@ -167,13 +182,33 @@ class DirectoryOperations(BookieOperations):
             The directory's new state.
 
         Raises:
-            RefusedError: The check has objections, or as for `plan_directory_offline`.
+            RefusedError: The check has objections, another operation has reserved the bookie, or as for
+                `plan_directory_offline`.
             BadInputError, BookieHandleNotAvailableError, NotFoundError: As for `plan_directory_offline`.
         """
-        require_no_objections(
-            await self.plan_directory_offline(bookie_id, path, force=force, progress=progress)
-        )
-        return await self._take_offline(bookie_id, path, reason, dry_run=False)
+        from bkctl.operations.bookies.reservations import RESTART_TOKEN, Lease
+
+        directory = await self._take_offline(bookie_id, path, "", dry_run=True)
+        request = partial(self._take_offline, bookie_id, path, reason, dry_run=False)
+
+        async def check(reserved: frozenset[BookieId]) -> None:
+            require_no_objections(await self._plan_offline(bookie_id, directory, force, progress, reserved))
+
+        def shares(found: "Reservation") -> bool:
+            """Accept an operator's maintenance. Any other reservation may be released at any moment."""
+            unchecked = force or directory.state == "offline"
+            return unchecked or (found.is_maintenance and found.token != RESTART_TOKEN)
+
+        operation = f"disk offline, directory {directory.number}"
+        lease = Lease(self._store, parse_bookie_id(bookie_id), operation, check, shares)
+        try:
+            async with lease.hold(progress):
+                return await lease.send(request)
+        except (CorruptDataError, MetadataAccessError) as error:
+            if not force:
+                raise
+            notify(progress, f"continuing without a reservation: {error}")
+            return await request()
 
     async def _take_offline(
         self, bookie_id: str, path: str, reason: str, *, dry_run: bool
@@ -230,8 +265,10 @@ def require_no_objections(plan: OfflinePlan) -> None:
         examples = "".join(
             f", for example ledger {each.ledger_id}" for each in plan.check.blocking_ledgers[:1]
         )
+        reserved = ", ".join(plan.check.in_maintenance)
+        wait = f"wait until the reservation of {reserved} has ended, " if reserved else ""
         raise RefusedError(
-            f"{plan.directory.path} stays in service: {'; '.join(plan.objections)}{examples}; move its"
+            f"{plan.directory.path} stays in service: {'; '.join(plan.objections)}{examples}; {wait}move its"
             " replicas with 'bkctl bookie recover', add a bookie, or use --force"
         )
 

@@ -1,33 +1,24 @@
-"""Starts and ends the maintenance of bookies.
+"""Starts and ends the maintenance of bookies. `reservations` makes the check and the grant atomic."""
 
-A request is granted only if the stop check has passed with every other reservation taken as a stopped bookie.
-If another bookie is reserved during the check, the compare-and-set notices it and the check is repeated.
-"""
-
-import getpass
-import os
 import secrets
-import socket
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from functools import partial
 from typing import TYPE_CHECKING
 
 from bkctl.client.transport.handshake import Credentials
 from bkctl.errors import BadInputError, ConflictError, NotFoundError, RefusedError
 from bkctl.formats.maintenance import Reservation
-from bkctl.metadata.retry import RetryPolicy
+from bkctl.metadata.maintenance import StaleCheckError
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.arguments import string_list
 from bkctl.operations.bookies.common import count_of, registered_bookies
+from bkctl.operations.bookies.reservations import Active, acquire, caller_name, describe_conflict, release
 from bkctl.operations.bookies.stop_check import REASONS, StopCheck, check_stop
-from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
-    from bkctl.metadata.maintenance import Change
     from bkctl.operations.bookies.stop_cache import SettledLedgers
 
 DURATION_S_MAX = 7 * 86_400
@@ -35,7 +26,6 @@ REASON_CHARS_MAX = 200
 
 _IGNORABLE = tuple(reason for reason in REASONS if reason not in ("changed", "few_copies"))
 _LISTED_MAX = 20
-_OUTAGE_MS = 30_000  # how long a write is retried
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,21 +80,19 @@ class MaintenanceRequest:
         """Return the names of the reasons that forbid this request."""
         return [each.reason for each in check.reasons if each.blocks and each.reason not in self.ignored]
 
-    def others(self, active: Mapping[BookieId, Reservation]) -> dict[BookieId, Reservation]:
+    def others(self, active: Active) -> dict[BookieId, Reservation]:
         """Return the reservations of other requests. Raises ConflictError if one is for the same bookie."""
         others = {bookie_id: each for bookie_id, each in active.items() if each.token != self.token}
-        if not self.extend and (taken := sorted(self.bookies & others.keys())):
-            found = others[taken[0]]
-            raise ConflictError(
-                f"{found.holder} has already put bookie {found.bookie_id} into maintenance until"
-                f" {iso_time(found.until_ms)}; 'bkctl bookie maintenance start --extend' changes the expiry,"
-                " and 'stop' ends it"
-            )
+        for found in (others[bookie_id] for bookie_id in sorted(self.bookies & others.keys())):
+            if not found.is_maintenance:
+                raise ConflictError(describe_conflict(found))
+            if not self.extend:
+                raise ConflictError(
+                    f"{found.holder} has already put bookie {found.bookie_id} into maintenance until"
+                    f" {iso_time(found.until_ms)}; 'bkctl bookie maintenance start --extend' changes the"
+                    " expiry, and 'stop' ends it"
+                )
         return others
-
-
-class _StaleCheckError(Exception):
-    """The reservations have changed in a way that the last check did not cover."""
 
 
 def parse_ignored(names: Iterable[str]) -> frozenset[str]:
@@ -115,25 +103,18 @@ def parse_ignored(names: Iterable[str]) -> frozenset[str]:
     return ignored
 
 
-def caller_name() -> str:
-    """Return `user@host` for this process."""
-    try:
-        user = getpass.getuser()
-    except (KeyError, OSError):  # the user has no name, as in many containers
-        user = str(os.getuid())
-    return f"{user}@{socket.gethostname()}"[:REASON_CHARS_MAX]
-
-
 async def check_request(
     store: MetadataStore,
     credentials: Credentials,
     request: MaintenanceRequest,
     progress: ProgressCallback | None,
     settled: "SettledLedgers | None" = None,
+    active: Active | None = None,
 ) -> StopCheck | None:
     """Run the stop check for a request, or return None if it only extends reservations."""
-    await store.tree.sync(store.root)
-    others = request.others(await store.maintenance.active())
+    if active is None:
+        active, _ = await store.maintenance.snapshot()
+    others = request.others(active)
     if request.bookies <= others.keys():
         return None
     return await check_stop(
@@ -156,50 +137,31 @@ async def reserve(
     request: MaintenanceRequest,
     progress: ProgressCallback | None,
     settled: "SettledLedgers | None" = None,
+    precondition: Callable[[], Awaitable[None]] | None = None,
 ) -> MaintenanceResult:
-    """Check a request, and store its reservations if the check passes."""
-    granted: dict[BookieId, Reservation] = {}
-    holder = caller_name()
+    """Check a request, and store its reservations if the check passes. `precondition` precedes each check."""
+    check: StopCheck | None = None
 
-    def change(
-        check: StopCheck | None, active: dict[BookieId, Reservation], now_ms: int
-    ) -> list[Reservation]:
+    async def passes(active: Active) -> bool:
+        nonlocal check
+        if precondition is not None:
+            await precondition()
+        check = await check_request(store, credentials, request, progress, settled, active)
+        return check is None or not request.objections(check)
+
+    def grant(active: Active, now_ms: int) -> list[Reservation]:
         others = request.others(active)
         if check is None and not request.bookies <= others.keys():
-            raise _StaleCheckError
-        if check is not None and not request.bookies.union(check.in_maintenance).issuperset(others):
-            raise _StaleCheckError
-        until_ms = now_ms + round(request.duration_s * 1000)
-        for bookie_id in sorted(request.bookies):
-            base = active.get(bookie_id) or Reservation(bookie_id, now_ms, 0, holder, "", request.token)
-            granted[bookie_id] = base._replace(until_ms=until_ms, reason=request.reason or base.reason)
-        return [*(others | granted).values()]
+            raise StaleCheckError
+        until_ms, holder = now_ms + round(request.duration_s * 1000), caller_name()
+        bases = (
+            active.get(bookie_id) or Reservation(bookie_id, now_ms, 0, holder, "", request.token)
+            for bookie_id in sorted(request.bookies)
+        )
+        return [base._replace(until_ms=until_ms, reason=request.reason or base.reason) for base in bases]
 
-    while True:
-        check = await check_request(store, credentials, request, progress, settled)
-        if check is not None and request.objections(check):
-            return MaintenanceResult((), check)
-        try:
-            await _update(store, partial(change, check))
-        except _StaleCheckError:
-            continue
-        return MaintenanceResult(tuple(granted.values()), check)
-
-
-async def release(
-    store: MetadataStore, bookies: Collection[BookieId] | None, token: str | None = None
-) -> None:
-    """Remove the reservations of `bookies`, or of all bookies, that have `token` if it is given."""
-
-    def ends(each: Reservation) -> bool:
-        return (bookies is None or each.bookie_id in bookies) and token in (None, each.token)
-
-    await _update(store, lambda active, _: [each for each in active.values() if not ends(each)])
-
-
-async def _update(store: MetadataStore, change: "Change") -> None:
-    with without_undo(store):  # an undo would bring back the raised delay
-        await RetryPolicy(store.tree, _OUTAGE_MS).call(partial(store.maintenance.update, change))
+    granted = await acquire(store, request.token, passes, grant)
+    return MaintenanceResult(tuple(granted), check)
 
 
 async def list_maintenance(store: MetadataStore) -> MaintenanceList:
@@ -222,7 +184,8 @@ async def stop_maintenance(
             raise NotFoundError(f"no bookie {bookie_id}; see 'bkctl bookie list'")
         notify(progress, f"bookie {bookie_id} is not in maintenance")
     if stored:
-        await release(store, [each.bookie_id for each in ended])
+        listed = {(each.bookie_id, each.token) for each in ended}  # not those that are granted meanwhile
+        await release(store, lambda each: (each.bookie_id, each.token) in listed)
     for each in ended:
         if each.bookie_id not in registered:
             notify(progress, f"bookie {each.bookie_id} is still down, so autorecovery treats it as lost")
@@ -258,7 +221,8 @@ async def warn_of_apache(
             f" {state.delay.raised_s} s until you run 'bkctl bookie maintenance stop'",
         )
     processes = await store.underreplication.processes()
-    if len(state.reservations) > 1 and not any(p.is_auditor and p.session in keepers for p in processes):
+    several = sum(each.is_maintenance for each in state.reservations) > 1
+    if several and not any(p.is_auditor and p.session in keepers for p in processes):
         notify(
             progress,
             f"the auditor {auditor[0]} waits for one bookie only, and re-replicates at once if two are down;"
@@ -284,6 +248,7 @@ def refusal(request: MaintenanceRequest, check: StopCheck) -> RefusedError:
     for label, bookie_ids in (
         ("in maintenance", check.in_maintenance),
         ("not responding", check.unresponsive),
+        ("lacking entries", check.incomplete),
     ):
         if bookie_ids:
             reasons.append(f"{label}: {', '.join(bookie_ids)}")

@@ -198,7 +198,8 @@ class MaintenanceOperations(BookieOperations):
         """Put each bookie into maintenance, restart it, and confirm that it is healthy. Stop at a failure.
 
         A cancellation waits for a running command, because ending it could leave the bookie stopped. After a
-        failure or an interruption, plan and call again to resume.
+        failure or an interruption, plan and call again to resume. That call first waits while the earlier
+        command may still stop its bookie, until its maintenance expires or `stop_maintenance` ends it.
 
         Args:
             plan: A result of `plan_rolling_restart`.
@@ -213,7 +214,8 @@ class MaintenanceOperations(BookieOperations):
             A result that is true if all bookies were restarted. Otherwise its `error` has the reason.
 
         Raises:
-            ConflictError: Another rolling restart is running, or has run since the plan was made.
+            ConflictError: Another rolling restart is running, or has run since the plan was made, or the
+                outcome of its command stays unknown.
         """
         from bkctl.operations.bookies.maintenance import parse_ignored
         from bkctl.operations.bookies.rolling_restart import (

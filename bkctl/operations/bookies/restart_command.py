@@ -12,8 +12,9 @@ import re
 import shlex
 import signal
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import IO
 
 from bkctl.errors import BadInputError, RefusedError, RestartError
@@ -29,6 +30,12 @@ _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"[;&|<>`$\n]")
 _OUTPUT_BYTES, _OUTPUT_LINES = 2_000, 5  # of the end of the output, for an error message
 _TERMINATION_S = 5.0
+_TIMEOUT_CODE = 124  # of timeout(1)
+_SIGNAL_CODES = 128  # a shell reports a signal above this, and ssh a lost connection as 255
+
+
+class UnknownOutcomeError(RestartError):
+    """A restart command was cut off, so its remote part may still be running."""
 
 
 def parse_command(text: str) -> tuple[str, ...]:
@@ -77,11 +84,16 @@ def expand_command(words: Sequence[str], bookie_id: BookieId, address: Address) 
     return tuple(_PLACEHOLDER.sub(substitute, word) for word in words)
 
 
-async def run_command(words: Sequence[str], timeout_s: float, progress: ProgressCallback | None) -> None:
+async def run_command(
+    words: Sequence[str],
+    timeout_s: float,
+    progress: ProgressCallback | None,
+    on_start: Callable[[str], Awaitable[None]] | None = None,
+) -> None:
     """Run a command without a terminal or input. Raises RestartError unless it exits with 0 in time.
 
     A command that is ended halfway may leave its bookie stopped, so the first cancellation waits for it. A
-    second one, or the timeout, terminates its process group.
+    second one, or the timeout, terminates its process group. `on_start` gets the name for `has_exited`.
     """
     # A file instead of a pipe, because a bookie that the command starts may inherit it and keep it open.
     with tempfile.TemporaryFile() as output:
@@ -94,6 +106,8 @@ async def run_command(words: Sequence[str], timeout_s: float, progress: Progress
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s
         try:
+            if on_start is not None:
+                await on_start(f"{process.pid}@{_pid_namespace()}")
             await _wait(process, deadline_s)
         except asyncio.CancelledError:
             notify(progress, "waiting for the restart command to finish; interrupt again to end it")
@@ -107,10 +121,36 @@ async def run_command(words: Sequence[str], timeout_s: float, progress: Progress
                         os.killpg(process.pid, number)
                     await _wait(process, loop.time() + _TERMINATION_S)
         if timed_out:
-            raise RestartError(f"the restart command did not finish within {timeout_s:g} s{_tail(output)}")
+            raise UnknownOutcomeError(
+                f"the restart command did not finish within {timeout_s:g} s{_tail(output)}"
+            )
         if code := process.returncode:
             how = f"exited with code {code}" if code > 0 else f"was ended by signal {-code}"
-            raise RestartError(f"the restart command {how}{_tail(output)}")
+            is_known = 0 < code <= _SIGNAL_CODES and code != _TIMEOUT_CODE
+            kind = RestartError if is_known else UnknownOutcomeError
+            raise kind(f"the restart command {how}{_tail(output)}")
+
+
+def has_exited(process: str) -> bool:
+    """Return whether a command's process is known to have ended, which only its own machine can show."""
+    pid, _, namespace = process.partition("@")
+    if not pid.isdecimal() or not namespace or namespace != _pid_namespace():
+        return False
+    try:
+        os.kill(int(pid), 0)
+        # An orphan stays a zombie in a container whose first process reaps no children.
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].startswith(b"Z")
+    except (OSError, OverflowError, ValueError) as error:
+        return isinstance(error, ProcessLookupError)
+
+
+def _pid_namespace() -> str:
+    """Return a unique name of the scope of this machine's process ids, or "" if the system has none."""
+    try:
+        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        return f"{boot_id}/{Path('/proc/self/ns/pid').stat().st_ino}"
+    except OSError:
+        return ""
 
 
 async def _wait(process: asyncio.subprocess.Process, deadline_s: float) -> None:

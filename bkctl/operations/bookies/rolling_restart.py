@@ -7,10 +7,13 @@ Invariants:
 2. A bookie counts as restarted only when another session has registered it, it responds, it is writable if it
    was before, and it reports no lost entries. The command's exit code alone proves nothing.
 3. One transaction replaces a bookie's reservation with the next one's. lostBookieRecoveryDelay is therefore
-   restored only once, which matters because a restored delay of 0 starts an audit.
+   restored only once, which matters because a restored delay of 0 starts an audit. A run that waits for a
+   repair releases the previous bookie first, because the repair may depend on that.
 4. The auditor's bookie is last. If Apache BookKeeper may provide its successor, which audits at once,
    re-replication is paused for that step by a node that ends with this process's session.
 5. After a failure or an interruption, a bookie that may be down keeps its reservation until it expires.
+6. While a command may still stop its bookie, no run replaces or releases that reservation, or runs a command.
+   The outcome is known if the command has reported a failure, or has exited and the bookie's session is gone.
 """
 
 import asyncio
@@ -22,6 +25,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, TypeVar
 
+from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.client.transport.handshake import Credentials
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import (
@@ -35,27 +39,35 @@ from bkctl.errors import (
     RefusedError,
     RestartError,
 )
-from bkctl.formats.maintenance import RestartRecord, RestartStep
-from bkctl.inspection.incomplete import find_incomplete_bookies
+from bkctl.formats.maintenance import Reservation, RestartRecord, RestartStep
+from bkctl.inspection.incomplete import LedgerSample, find_incomplete_bookies
+from bkctl.metadata.decommissioned import first_decommissioned
 from bkctl.metadata.registration import READONLY_PARENT, WRITABLE_PARENT
 from bkctl.metadata.restart_progress import RestartProgress
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
 from bkctl.metadata.store import MetadataStore
-from bkctl.operations.bookies import maintenance
+from bkctl.operations.bookies import maintenance, reservations
 from bkctl.operations.bookies.common import notify_stray, registered_bookies, require_registered_bookies
 from bkctl.operations.bookies.maintenance import MaintenanceRequest
 from bkctl.operations.bookies.probe import require_response
-from bkctl.operations.bookies.restart_command import expand_command, parse_command, run_command
+from bkctl.operations.bookies.reservations import RESTART_TOKEN
+from bkctl.operations.bookies.restart_command import (
+    UnknownOutcomeError,
+    expand_command,
+    has_exited,
+    parse_command,
+    run_command,
+)
 from bkctl.operations.bookies.stop_cache import SettledLedgers
 from bkctl.operations.bookies.stop_check import StopCheck
 from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.connection_errors import strip_bookie_prefix
-from bkctl.types import BookieId
+from bkctl.runtime.timestamps import iso_time
+from bkctl.types import BookieId, LedgerMetadata
 
 Restart = str | Callable[[BookieId], Awaitable[object]]
 
-_TOKEN = "rolling-restart"  # shared by all runs, so that a resumed run owns the reservation of a killed one
 _RESUMABLE_MS = 86_400_000
 _POLL_S, _CHECK_AGAIN_S = 0.5, 5.0
 _PROBE_MS = 3_000
@@ -266,7 +278,7 @@ class RestartOptions:
     def request(self, bookie_id: BookieId) -> MaintenanceRequest:
         duration_s = self.timeout_s + self.pause_s
         return MaintenanceRequest(
-            frozenset([bookie_id]), duration_s, "rolling restart", self.ignored, token=_TOKEN
+            frozenset([bookie_id]), duration_s, "rolling restart", self.ignored, token=RESTART_TOKEN
         )
 
 
@@ -306,7 +318,7 @@ class RollingRestart:
         self._options = options
         self._result = result
         self._progress = progress
-        self._stored = RestartProgress(store.tree, store.root, maintenance.caller_name())
+        self._stored = RestartProgress(store.tree, store.root, reservations.caller_name())
         self._settled = SettledLedgers()
         new = RestartRecord("", 0, tuple(step.bookie_id for step in plan.steps))
         self._record = (plan.resumed or new)._replace(command=_digest(plan.restart))
@@ -325,6 +337,7 @@ class RollingRestart:
         try:
             if await _read_record(self._stored, start_over=True) != self._plan._replaces:
                 raise ConflictError("another rolling restart ran after this one was planned; run it again")
+            await self._await_earlier_command()
             self._running = (await registered_bookies(self._store)).union(self._result.bookies)
             await self._save(self._record)
             try:
@@ -333,6 +346,39 @@ class RollingRestart:
                 await self._clean_up(self._release)
         finally:
             await self._clean_up(self._stored.unlock)
+
+    async def _await_earlier_command(self) -> None:
+        """Wait while the command of an earlier run may still stop its bookie. Raises ConflictError."""
+        record, reported = self._plan._replaces, False
+        deadline_s = self._clock() + self._options.timeout_s + self._options.pause_s + _CHECK_AGAIN_S
+        while held := await self._retry(self._own_reservations):
+            # Without a record, which --start-over accepts if it is corrupt, nothing is known of the command.
+            if record is not None and not await self._retry(partial(self._may_still_stop, record.current)):
+                return
+            text = (
+                f"the command of an earlier run may still stop bookie {held[0].bookie_id}, which is reserved"
+                f" until {iso_time(held[0].until_ms)}; if that command has ended, run"
+                f" 'bkctl bookie maintenance stop {held[0].bookie_id}'"
+            )
+            if self._clock() >= deadline_s:
+                raise ConflictError(text)
+            if not reported:
+                notify(self._progress, f"waiting: {text}")
+                reported = True
+            await asyncio.sleep(_POLL_S)
+
+    async def _own_reservations(self) -> list[Reservation]:
+        active, _ = await self._store.maintenance.snapshot()
+        return [each for each in active.values() if each.token == RESTART_TOKEN]
+
+    async def _may_still_stop(self, step: RestartStep | None) -> bool:
+        """Return whether the outcome of a step's command is unknown."""
+        if step is None or (step.failed and not step.detached):
+            return False
+        if not step.exited and not has_exited(step.process):
+            return True
+        now = await self._registration(step.bookie_id)
+        return now is not None and now.session == step.session
 
     async def _restart_all(self) -> None:
         steps = [step for step in self._plan.steps if not step.done]
@@ -344,19 +390,28 @@ class RollingRestart:
                 outcome = await self._restart(step, place)
             except BkctlError as error:
                 outcome = BookieRestart(step.bookie_id, RestartOutcome.FAILED, error=error)
+            if outcome is None:
+                notify(self._progress, f"{step.bookie_id} ({place}): skipped, because it is decommissioned")
+                del self._result.bookies[step.bookie_id]
+                continue
             self._result.bookies[step.bookie_id] = outcome
             if outcome.error is not None:
                 return
         await self._save(None)
 
-    async def _restart(self, step: PlannedRestart, place: str) -> BookieRestart:
+    async def _restart(self, step: PlannedRestart, place: str) -> BookieRestart | None:
+        """Restart one bookie, or return None if it is decommissioned."""
         bookie_id, before = step.bookie_id, self._record.current
         if before is not None and before.bookie_id == bookie_id and not await self._must_repeat(before, step):
             notify(self._progress, f"{bookie_id} ({place}): confirming the restart of the interrupted run")
             await self._retry_scan(partial(self._sample_ledgers, bookie_id))
             await self._confirm(before, self._clock() + self._options.timeout_s)
             return BookieRestart(bookie_id, RestartOutcome.EARLIER)
+        if await self._is_decommissioned(bookie_id):
+            return None
         check = await self._gate(bookie_id)
+        if await self._is_decommissioned(bookie_id):  # while the gate was waiting
+            return None
         started_s = self._clock()
         if (before := await self._retry(partial(self._registration, bookie_id))) is None:
             raise RestartError(f"bookie {bookie_id} went down before its restart; start it")
@@ -368,17 +423,20 @@ class RollingRestart:
                 await self._retry(self._store.underreplication.pause)
             await self._save(self._record._replace(current=before))
             notify(self._progress, f"{bookie_id} ({place}): restarting")
-            try:
-                await self._execute(step)
-            except Exception:
-                await self._save(self._record._replace(current=before._replace(failed=True)))
-                raise
+            await self._execute_and_record(step, before)
             await self._confirm(before, started_s + self._options.timeout_s)
         finally:
             await self._clean_up(self._store.underreplication.end_pause)
         seconds = round(self._clock() - started_s, 1)
         notify(self._progress, f"{bookie_id} ({place}): healthy after {seconds:g} s")
         return BookieRestart(bookie_id, RestartOutcome.RESTARTED, seconds, check.ledgers)
+
+    async def _is_decommissioned(self, bookie_id: BookieId) -> bool:
+        """Return whether the bookie could not start again. Raises RefusedError if the plan has no other."""
+        found = await self._retry(partial(first_decommissioned, self._store, [bookie_id])) is not None
+        if found and len(self._result.bookies) == 1:
+            raise RefusedError(f"bookie {bookie_id} is decommissioned and cannot start again; shut it down")
+        return found
 
     async def _sample_ledgers(self, bookie_id: BookieId) -> None:
         """Run the scan that a stop check would have run, because `_confirm` needs its sample of ledgers."""
@@ -398,9 +456,34 @@ class RollingRestart:
             return False
         return bool(step.command) or not isinstance(self._plan.restart, str)
 
-    async def _execute(self, step: PlannedRestart) -> None:
+    async def _execute_and_record(self, step: PlannedRestart, before: RestartStep) -> None:
+        """Run the command, and record what a later run needs to determine its outcome."""
+
+        async def record(current: RestartStep) -> None:
+            self._record = self._record._replace(current=current)
+            await self._save(self._record)
+
+        async def on_start(process: str) -> None:
+            await self._clean_up(partial(record, before._replace(process=process)))
+
+        exited, duration_s = before._replace(exited=True), self._options.request(step.bookie_id).duration_s
+        try:
+            # An outage of the metadata store may have used up the time since the grant.
+            if not await reservations.renew(self._store, step.bookie_id, RESTART_TOKEN, duration_s):
+                raise RefusedError(f"the maintenance of {step.bookie_id} ended too early; run this again")
+            await self._execute(step, on_start)
+        except asyncio.CancelledError:
+            await self._clean_up(partial(record, exited))
+            raise
+        except Exception as error:
+            detached = isinstance(error, UnknownOutcomeError | TimeoutError | ConnectionError)
+            await record(exited._replace(failed=True, detached=detached))
+            raise
+        await record(exited)
+
+    async def _execute(self, step: PlannedRestart, on_start: Callable[[str], Awaitable[None]]) -> None:
         if isinstance(self._plan.restart, str):
-            await run_command(step.command, self._options.timeout_s, self._progress)
+            await run_command(step.command, self._options.timeout_s, self._progress, on_start)
             return
         try:
             async with asyncio.timeout(self._options.timeout_s) as limit:
@@ -408,7 +491,9 @@ class RollingRestart:
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise RestartError(f"the restart did not finish within {self._options.timeout_s:g} s") from None
+            raise UnknownOutcomeError(
+                f"the restart did not finish within {self._options.timeout_s:g} s"
+            ) from None
 
     async def _gate(self, bookie_id: BookieId) -> StopCheck:
         """Reserve the bookie. This waits for other bookies that are down, incomplete or in maintenance."""
@@ -426,6 +511,7 @@ class RollingRestart:
                     request,
                     self._progress,
                     self._settled,
+                    self._stored.require_current,
                 )
                 result = await self._retry_scan(reserve)
                 check = result.check
@@ -433,7 +519,9 @@ class RollingRestart:
                 if result:
                     return check
                 error = maintenance.refusal(request, check)
-                passing = check.unresponsive or check.incomplete or check.in_maintenance
+                if repairing := await self._retry(partial(self._awaits_repair, check)):
+                    await self._retry(self._release_own)
+                passing = repairing or check.unresponsive or check.in_maintenance
                 if not passing and "changed" not in request.objections(check):
                     raise error
             if self._clock() >= deadline_s:
@@ -442,10 +530,17 @@ class RollingRestart:
                 notify(self._progress, f"waiting: {(reported := str(error))}")
             await asyncio.sleep(_CHECK_AGAIN_S)
 
+    async def _awaits_repair(self, check: StopCheck) -> bool:
+        """Return whether a bookie, a writer or autorecovery may restore the replicas that a check missed."""
+        marked = any(each.reason == "under_replicated" for each in check.reasons)
+        return bool(check.incomplete) or (marked and await self._store.underreplication.auditor() is not None)
+
     async def _find_down(self) -> str:
         """Describe a bookie that ran at the start and is down without a maintenance, or return ""."""
         registered = await registered_bookies(self._store)
-        reserved = {b for b, each in (await self._store.maintenance.active()).items() if each.token != _TOKEN}
+        reserved = {
+            b for b, each in (await self._store.maintenance.active()).items() if each.token != RESTART_TOKEN
+        }
         expected = sorted((self._running & registered.union(await self._store.registration.all())) - reserved)
         if missing := [bookie_id for bookie_id in expected if bookie_id not in registered]:
             return f"bookie {missing[0]} is down"
@@ -482,13 +577,24 @@ class RollingRestart:
         )
         try:
             await require_response(pool.channel(bookie_id))
-            if entries and await find_incomplete_bookies(pool, self._settled.sample_of([bookie_id])):
+            if entries and await self._lacks_entries(pool, bookie_id):
                 return "is still restoring entries that it lost; see 'bkctl health'"
         except BookKeeperError as error:
             return f"does not respond: {strip_bookie_prefix(str(error), bookie_id)}"
         finally:
             await pool.close()
         return ""
+
+    async def _lacks_entries(self, pool: BookiePool, bookie_id: BookieId) -> bool:
+        """Return whether the bookie reports a loss in a ledger that has not moved to other bookies."""
+        sample, current = self._settled.sample_of([bookie_id]), LedgerSample()
+        if not await find_incomplete_bookies(pool, sample):
+            return False
+        async for group in self._store.ledgers.read_many(sorted(set(sample.by_bookie[bookie_id]))):
+            for ledger_id, found in group:
+                if isinstance(found, LedgerMetadata):
+                    current.add(ledger_id, ledger_bookies(found) & {bookie_id})
+        return bool(await find_incomplete_bookies(pool, current))
 
     async def _registration(self, bookie_id: BookieId) -> RestartStep | None:
         await self._store.tree.sync(self._store.root)
@@ -507,14 +613,17 @@ class RollingRestart:
 
     async def _release(self) -> None:
         """End this run's reservation, unless its bookie may be stopping or another run has taken over."""
-        await self._stored.lock()
         if (current := self._record.current) is not None:
             now = await self._registration(current.bookie_id)
-            may_stop = now is not None and now.session == current.session and not current.failed
-            if now is None or may_stop or await self._fault(current.bookie_id):
+            if now is None or await self._may_still_stop(current) or await self._fault(current.bookie_id):
                 notify(self._progress, f"bookie {current.bookie_id} stays in maintenance until that expires")
                 return
-        await maintenance.release(self._store, None, _TOKEN)
+        await self._release_own()
+
+    async def _release_own(self) -> None:
+        held = await self._own_reservations()
+        await self._stored.require_current()
+        await reservations.release(self._store, lambda each: each in held)
 
     async def _clean_up(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run a step that only anticipates an expiry, so that its failure must not hide another error."""

@@ -1,9 +1,9 @@
 """Lets the repeated stop checks of a rolling restart skip the ledgers that cannot forbid a restart.
 
 Under the rules for a restart, a closed ledger forbids the stop of one bookie only if an entry has no other
-replica. That is impossible for a *settled* ledger (closed, with a write quorum of two or more, and on running
+replica. That is impossible for a *settled* ledger (closed, with an ack quorum of two or more, and on running
 bookies) unless another bookie is down or incomplete, or the ledger is marked as under-replicated. It stays
-impossible if replicas move, because the write quorum never changes and the new bookie has a cookie.
+impossible if replicas move, because the ack quorum never changes and the new bookie has a cookie.
 
 Each check therefore lists all ledger ids, and reads the ledgers that are new, marked or not settled. It reads
 all ledgers if a bookie with a cookie is down or incomplete, or if another one is in maintenance. A ledger
@@ -65,7 +65,7 @@ class SettledLedgers:
         self._sample.add(ledger_id, bookie_ids)
         return (
             metadata.closed
-            and 2 <= metadata.write_quorum_size <= metadata.ensemble_size
+            and 2 <= metadata.ack_quorum_size <= metadata.write_quorum_size <= metadata.ensemble_size
             and {len(ensemble) for ensemble in ensembles} == {metadata.ensemble_size}
             and bookie_ids <= running
         )

@@ -1,8 +1,9 @@
 """Checks whether stopping some bookies would block writers or make entries unavailable.
 
 The verdict is yes only after every ledger was checked, and only if the bookies that the check relied on are
-still registered at its end. `quorum.stop_safety` contains the rules for one ledger. Other bookies in
-maintenance count as stopping too, and then the lenient rules for a restart do not apply.
+still registered at its end. `quorum.stop_safety` contains the rules for one ledger, and `stop_evidence` the
+requests to its bookies. Other reserved bookies count as stopping too, and then the lenient rules for a
+restart do not apply.
 """
 
 import asyncio
@@ -28,13 +29,15 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import notify_stray
 from bkctl.operations.bookies.probe import require_response
 from bkctl.operations.bookies.stop_cache import SettledLedgers
+from bkctl.operations.bookies.stop_evidence import StopEvidence
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import Hosts
 from bkctl.placement.selection import hosts_suffice
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.quorum.stop_safety import StopFinding, StopScenario, assess_stop
+from bkctl.quorum.stop_safety import StopFinding, StopRisk, StopScenario, assess_stop, bookies_to_verify
+from bkctl.replicas.checker import LIST_TIMEOUT_MS, ReplicaLister
 from bkctl.runtime.connection_errors import strip_bookie_prefix
-from bkctl.types import BookieId, LedgerId, LedgerMetadata
+from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 _BOOKIES_AT_ONCE = 32
 _TIMEOUT_MS = 3_000
@@ -54,7 +57,7 @@ REASONS = {  # in the order in which they are reported
     "incomplete": "not every ledger could be listed",
 }
 
-_Ledger = tuple[LedgerMetadata, frozenset[BookieId]]  # with the bookies that lack some of its entries
+_Findings = tuple[StopFinding, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +106,8 @@ class StopCheck:
         bookies: The bookies that would stop.
         not_registered: Those among them that are not registered. They are treated as running.
         unresponsive: Other registered bookies that did not respond, with the reason. They count as down.
-        incomplete: Other bookies that are still copying back entries that they lost.
+        incomplete: Other bookies that are still copying back entries that they lost, or that lack an entry
+            whose last replica would stop.
         for_restart: Whether the more lenient rules for a short restart were applied.
         complete: Whether all ledgers could be listed.
         problem: Details of the reasons "incomplete" and "changed".
@@ -115,7 +119,7 @@ class StopCheck:
         ensemble_size: The number of writable bookies that a new ledger needs.
         reasons: All reasons, the blocking ones first.
         blocking_ledgers: The first of the ledgers that forbid the stop.
-        in_maintenance: The other bookies in maintenance. They count as stopping too.
+        in_maintenance: The other reserved bookies. They count as stopping too.
     """
 
     bookies: list[BookieId]
@@ -154,6 +158,8 @@ class _Scan:
     listed_max: int
     unresponsive: Mapping[BookieId, str]  # registered, but not part of `scenario`
     pool: BookiePool
+    evidence: StopEvidence | None  # None if the registrations are trusted
+    writers_only: bool
     incomplete: frozenset[BookieId] = frozenset()  # these are queried for each ledger
     concerns: Callable[[int], bool] | None = None  # selects the ledgers to check
     sample: LedgerSample = field(default_factory=LedgerSample)  # of the remaining bookies
@@ -166,18 +172,29 @@ class _Scan:
     reasons: Counter[tuple[str, bool]] = field(default_factory=Counter)  # (reason, blocks) -> ledgers
     listed: list[BlockingLedger] = field(default_factory=list)
 
-    def add(self, ledger_id: LedgerId, read: _Ledger | BkctlError) -> None:
-        """Check one more ledger. A ledger that cannot be assessed forbids the stop."""
+    def needs_evidence(self, metadata: LedgerMetadata) -> bool:
+        """Return whether the bookies must be asked about a ledger, even if none is known to lack entries."""
+        if self.evidence is None or (
+            metadata.closed and metadata.ack_quorum_size == metadata.write_quorum_size
+        ):
+            return False
+        try:
+            return not metadata.closed or bool(bookies_to_verify(metadata, self.scenario, _NO_BOOKIES))
+        except BkctlError:  # `add` reports it
+            return False
+
+    def add(self, ledger_id: LedgerId, read: LedgerMetadata | BkctlError, found: _Findings | None) -> None:
+        """Count a ledger, and assess it unless that is done. One that cannot be assessed forbids the stop."""
         self.ledgers += 1
         try:
             if isinstance(read, BkctlError):
                 raise read
-            self._assess(ledger_id, *read)
+            self._assess(ledger_id, read, found)
         except BkctlError:
             self.reasons["unreadable", True] += 1
             self._block(BlockingLedger(ledger_id, None, "unreadable"))
 
-    def _assess(self, ledger_id: LedgerId, metadata: LedgerMetadata, missing: frozenset[BookieId]) -> None:
+    def _assess(self, ledger_id: LedgerId, metadata: LedgerMetadata, found: _Findings | None) -> None:
         self.newest_sizes = metadata.ensemble_size, metadata.write_quorum_size
         if not metadata.closed:
             self.open_sizes = max(self.open_sizes or self.newest_sizes, self.newest_sizes)
@@ -185,7 +202,8 @@ class _Scan:
             return
         self.affected += 1
         self.sample.add(ledger_id, ledger_bookies(metadata) & self.scenario.left)
-        found = assess_stop(metadata, self.scenario, missing, for_restart=self.for_restart)
+        if found is None:
+            found = assess_stop(metadata, self.scenario, for_restart=self.for_restart)
         for finding in found:
             self.reasons[finding.reason.value, finding.blocks] += 1
         if found and found[0].blocks:
@@ -222,12 +240,13 @@ async def check_stop(
     reserved: frozenset[BookieId] | None = None,
     settled: SettledLedgers | None = None,
     concerns: Callable[[int], bool] | None = None,
+    writers_only: bool = False,
 ) -> StopCheck:
     """Run the check that `BookKeeperAdmin.check_stop` describes.
 
     A caller that is about to reserve the bookies passes the others in maintenance as `reserved`, and verifies
     them afterwards. `settled` carries knowledge from one check of a single bookie's restart to the next.
-    With `concerns`, only those ledgers are checked.
+    With `concerns`, only those ledgers are checked, and with `writers_only`, only the open ones.
     """
     advisory = reserved is None
     if reserved is None:
@@ -243,6 +262,12 @@ async def check_stop(
         read_timeout_ms=_TIMEOUT_MS,
         credentials=credentials,
     )
+    lists = BookiePool(
+        store.addresses.resolve,
+        connect_timeout_ms=_TIMEOUT_MS,
+        read_timeout_ms=LIST_TIMEOUT_MS,
+        credentials=credentials,
+    )
     try:
         try:
             scenario = await _read_scenario(store, stopping, reserved)
@@ -252,12 +277,15 @@ async def check_stop(
         registered, writable = scenario.registered.difference(down), scenario.writable.difference(down)
         hosts = await _read_hosts(store, scenario)
         scenario = replace(scenario, registered=registered, writable=writable, hosts=hosts)
-        scan = _Scan(scenario, for_restart, listed_max, down, pool, concerns=concerns)
+        lister = ReplicaLister(pool, lists, _TIMEOUT_MS)
+        evidence = None if trust_registration else StopEvidence(scenario, pool, lister)
+        new_scan = partial(_Scan, scenario, for_restart, listed_max, down, pool, evidence, writers_only)
+        scan = new_scan(_NO_BOOKIES, concerns)
         try:
             await _scan_ledgers(store, scan, progress, settled)
             sample = scan.sample if settled is None else settled.sample_of(scenario.left)
             if not trust_registration and (incomplete := await find_incomplete_bookies(pool, sample)):
-                scan = _Scan(scenario, for_restart, listed_max, down, pool, incomplete, concerns)
+                scan = new_scan(incomplete, concerns)
                 await _scan_ledgers(store, scan, progress, None)
             if advisory:
                 reserved = frozenset(await store.maintenance.active())
@@ -269,6 +297,7 @@ async def check_stop(
             raise MetadataUnreachableError(f"not every ledger could be checked: {error}") from error
     finally:
         await pool.close()
+        await lists.close()
     if left_meanwhile:
         scan.reasons["changed", True] = 1
         return _summarize(scan, ensemble_size, problem=f"left: {', '.join(sorted(left_meanwhile))}")
@@ -293,9 +322,8 @@ async def _read_scenario(
     store: MetadataStore, stopping: frozenset[BookieId], reserved: frozenset[BookieId]
 ) -> StopScenario:
     """Read the registrations. Raises NotFoundError for a bookie that the cluster does not know."""
-    readonly = await store.registration.readonly()
-    writable = frozenset(await store.registration.writable())
-    registered = writable.union(readonly)
+    listed = await store.registration.sets()
+    registered, writable = listed.registered, listed.writable - listed.readonly
     for bookie_id in sorted(stopping - registered):
         if await store.cookies.read_bytes(bookie_id) is None:
             raise NotFoundError(f"no bookie {bookie_id}; see 'bkctl bookie list'")
@@ -334,10 +362,11 @@ async def _scan_ledgers(
     """Add all ledgers to `scan`. After MetadataStoreError or CorruptDataError, some were not checked."""
     any_marked = await store.underreplication.any_marked()
 
-    async def with_missing(ledger_id: LedgerId, metadata: LedgerMetadata) -> _Ledger | BkctlError:
+    async def query(ledger_id: LedgerId, metadata: LedgerMetadata) -> _Findings | BkctlError:
         try:
             missing = await _marked_missing(store, ledger_id) if any_marked else frozenset()
-            return metadata, missing | await _still_incomplete(scan, ledger_id, metadata)
+            missing |= await _still_incomplete(scan, ledger_id, metadata)
+            return await _assess_with_evidence(store, scan, ledger_id, metadata, missing)
         except MetadataStoreError:
             raise
         except BkctlError as error:
@@ -352,21 +381,45 @@ async def _scan_ledgers(
     with report_step(progress, "ledgers", None) as update:
         async for every in groups:
             group = every if scan.concerns is None else [each for each in every if scan.concerns(each[0])]
-            queried = {}
-            if any_marked or scan.incomplete:
-                affected = {
-                    ledger_id: found
-                    for ledger_id, found in group
-                    if isinstance(found, LedgerMetadata) and _names_any(found, scan.scenario.stopping)
-                }
-                results = await asyncio.gather(*starmap(with_missing, affected.items()))
-                queried = dict(zip(affected, results, strict=True))
+            if scan.writers_only:
+                group = [
+                    (i, m)
+                    for i, m in group
+                    if isinstance(m, LedgerMetadata) and m.state is MetadataState.OPEN
+                ]
+            affected = {
+                ledger_id: found
+                for ledger_id, found in group
+                if isinstance(found, LedgerMetadata)
+                and _names_any(found, scenario.stopping)
+                and (any_marked or scan.incomplete or scan.needs_evidence(found))
+            }
+            results = await asyncio.gather(*starmap(query, affected.items()))
+            queried = dict(zip(affected, results, strict=True))
             for ledger_id, found in group:
-                if isinstance(found, LedgerMetadata):
-                    scan.add(ledger_id, queried.get(ledger_id, (found, _NO_BOOKIES)))
-                elif not isinstance(found, NoSuchLedgerOnMetadataServerError):  # deleted since it was listed
-                    scan.add(ledger_id, found)
+                result = queried.get(ledger_id)
+                read, findings = (result, None) if isinstance(result, BkctlError) else (found, result)
+                if not isinstance(read, NoSuchLedgerOnMetadataServerError):  # deleted since it was listed
+                    scan.add(ledger_id, read, findings)
             update(scan.ledgers, f"{scan.ledgers:,} checked, {scan.blocking:,} block")
+
+
+async def _assess_with_evidence(
+    store: MetadataStore,
+    scan: _Scan,
+    ledger_id: LedgerId,
+    metadata: LedgerMetadata,
+    missing: frozenset[BookieId],
+) -> _Findings:
+    evidence = scan.evidence
+    scenario = scan.scenario if evidence is None else await evidence.writer_scenario(ledger_id, metadata)
+    found = assess_stop(metadata, scenario, missing, for_restart=scan.for_restart)
+    if evidence is None or scan.writers_only or any(each.reason is StopRisk.LAST_COPY for each in found):
+        return found
+    if (last_copy := await evidence.find_last_copy(ledger_id, metadata, missing)) is None:
+        return found
+    await store.ledgers.read(ledger_id)  # fails if the entries are gone because the ledger was deleted
+    return last_copy, *found
 
 
 async def _marked_missing(store: MetadataStore, ledger_id: LedgerId) -> frozenset[BookieId]:
@@ -394,11 +447,15 @@ def _summarize(
     if complete and not hosts_suffice(scenario.hosts, scenario.writable_left, quorums):
         scan.reasons["new_ledgers", not scan.for_restart or writable_left == 0] = 0
     found = sorted(scan.reasons.items(), key=lambda item: (not item[0][1], list(REASONS).index(item[0][0])))
+    unresponsive, incomplete = dict(scan.unresponsive), scan.incomplete
+    if scan.evidence is not None:
+        unresponsive |= {b: why for b, why in scan.evidence.unresponsive.items() if b in scenario.left}
+        incomplete |= scan.evidence.lacking
     return StopCheck(
         bookies=sorted(scenario.stopping - scenario.reserved),
         not_registered=sorted(scenario.stopping - scenario.reserved - scenario.registered),
-        unresponsive=dict(sorted(scan.unresponsive.items())),
-        incomplete=sorted(scan.incomplete),
+        unresponsive=dict(sorted(unresponsive.items())),
+        incomplete=sorted(incomplete),
         for_restart=scan.for_restart,
         complete=complete,
         problem=problem,

@@ -273,13 +273,16 @@ def test_replicas_that_a_bookie_lost_and_still_copies_back_are_not_counted_on(bk
     """Bookie b got an empty disk. It has ledger 2 again, and not yet ledger 1."""
     with scripted_cluster(uri, 4) as cluster:
         for ledger_id in (1, 2):
-            cluster.ledger(ledger_id, sizes=(2, 2, 1))
+            cluster.ledger(ledger_id, sizes=(2, 2, 2))
         restart = ("bookie", "ok-to-stop", "a", "--for-restart", "-u", uri)
         assert verdict(bkctl(*restart, "-o", "json"), 0)["incomplete"] == []
         cluster["b"].limbo = True
         del cluster["b"].entries[1]
         row = verdict(bkctl(*restart, "-o", "json"), 10)
-        assert (row["incomplete"], reasons(row)) == (["b"], {"last_copy": True, "under_replicated": False})
+        assert (row["incomplete"], reasons(row)) == (
+            ["b"],
+            {"last_copy": True, "under_replicated": False, "few_copies": False},
+        )
         assert [ledger["ledger_id"] for ledger in row["blocking_ledgers"]] == [1]
         assert "b may lack entries that it lost" in bkctl(*restart).out
         assert cluster.changes == []

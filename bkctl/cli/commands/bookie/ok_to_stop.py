@@ -109,6 +109,7 @@ def ok_to_stop(
 
     It reads the metadata of every ledger. It also checks that the other bookies respond, because a killed
     bookie stays registered for some seconds, and whether they are still restoring the entries of a lost disk.
+    Where the stop leaves no bookie that must have acknowledged an entry, it asks them for their entries.
     The verdict is no (exit code 10) if no new ledger could be created, a writer could not continue, entries
     would have no replica left, or an under-replicated ledger would lose another replica. The verdict is yes
     (0) only after everything was checked. Exit code 6: the metadata store cannot be reached.
@@ -180,7 +181,7 @@ def _show(row: Mapping[str, Any], explain: bool) -> None:
     if row["silent"] and explain:
         print("    if only this machine cannot reach it: --trust-registration")
     for bookie_id in row["incomplete"]:
-        print(f"  {bookie_id} may lack entries that it lost: it does not count where it does")
+        print(f"  {bookie_id} may lack entries that it lost or missed: it does not count where it does")
     for reason in row["reasons"]:
         print(f"{status_symbol('problem' if reason['blocks'] else 'warning')} {_words(row, reason)}")
         if explain:

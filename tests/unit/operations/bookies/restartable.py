@@ -1,18 +1,19 @@
 """Scripted bookies that can stop and start, each with a metadata session of its own, on any driver."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
 from bkctl.formats import service_info
+from bkctl.formats.entry import HEADER
 from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
 from bkctl.formats.underreplication import encode_bookie
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations import BookKeeperAdmin
-from bkctl.operations.bookies import rolling_restart, stop_check
+from bkctl.operations.bookies import rolling_restart, stop_check, stop_evidence
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.conformance.tree_drivers import Driver
 from tests.unit.inspection.scripted_cluster import ScriptedBookie
@@ -25,6 +26,7 @@ def poll_quickly(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(rolling_restart, "_POLL_S", 0.01)
     patch.setattr(rolling_restart, "_CHECK_AGAIN_S", 0.01)
     patch.setattr(rolling_restart, "_PROBE_MS", 60_000)
+    patch.setattr(stop_evidence, "_IN_FLIGHT_S", 0.01)
     patch.setattr(stop_check, "_TIMEOUT_MS", 60_000)
 
 
@@ -89,6 +91,10 @@ class RestartableCluster:
         metadata = metadata.with_closed(EntryId(9), 100) if closed else metadata
         ledger_id = None if at is None else LedgerId(at)
         return (await self.store.ledgers.create(metadata, ledger_id, creator_token=7))[0]
+
+    def store_entries(self, name: str, ledger_id: int, entry_ids: Iterable[int]) -> None:
+        """Give a bookie exactly these entries, of which only the headers are valid."""
+        self.bookies[name].entries[ledger_id] = {e: HEADER.pack(ledger_id, e, e - 1, 0) for e in entry_ids}
 
     async def vote(self, name: str, *, keeper: bool = False) -> None:
         """Add a candidate for auditor: Apache BookKeeper's, or with `keeper` one of bkctl."""

@@ -126,7 +126,8 @@ async def test_a_running_bookie_that_cannot_be_made_read_only_stays(cluster: Sma
         before = cluster.nodes()
         with pytest.raises(RefusedError, match="read-only"):
             await admin.decommission(await admin.plan_decommission("c"))
-        assert cluster.nodes() == before
+        assert {path: data for path, data in cluster.nodes().items() if path in before} == before
+        assert (await admin.list_maintenance()).reservations == ()
 
 
 async def test_a_decommission_gives_up_only_the_planned_loss(cluster: SmallCluster) -> None:

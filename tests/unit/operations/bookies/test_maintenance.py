@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -20,6 +21,7 @@ from bkctl.metadata.drivers import memory
 from bkctl.metadata.generations import timeline_path
 from bkctl.metadata.maintenance import delay_path
 from bkctl.operations import MaintenanceResult, Notice, Progress
+from bkctl.operations.bookies import decommission
 from tests.conformance.tree_drivers import Driver, MemoryDriver
 from tests.unit.operations.bookies.restartable import poll_quickly, restartable_cluster
 
@@ -218,3 +220,37 @@ async def test_the_limits_of_apache_auditors_are_reported() -> None:
         assert "lostBookieRecoveryDelay stays at 1801 s" in stays
         assert "waits for one bookie only" in two
         assert successor.startswith("b0 is the auditor")
+
+
+@pytest.mark.fault("F64")
+@pytest.mark.parametrize("closed", [True, False])
+@pytest.mark.parametrize(
+    ("quorums", "on_b1", "on_b2", "safe"),
+    [
+        ((3, 2), range(10), None, True),
+        ((3, 2), range(9), None, False),
+        ((3, 1), range(5), range(5, 10), True),
+        ((3, 1), range(5), range(6, 10), False),
+        ((2, 1), [0, 3, 6, 9], [2, 5, 8], True),
+        ((2, 1), [0, 3, 6, 9], [2, 8], False),
+    ],
+)
+async def test_a_thin_margin_counts_only_the_replicas_that_exist(closed, quorums, on_b1, on_b2, safe):
+    async with restartable_cluster(MemoryDriver(), 5) as cluster:
+        ledger_id = await cluster.ledger(["b0", "b1", "b2"], quorums, closed=closed)
+        for name, entry_ids in ("b0", range(10)), ("b1", on_b1), ("b2", on_b2 or ()):
+            cluster.store_entries(name, ledger_id, entry_ids)
+        if on_b2 is None:
+            await cluster.stop("b2")
+        result = await (await cluster.admin()).start_maintenance("b0")
+        assert result if safe else objections(result) == ["last_copy"]
+
+
+async def test_a_bookie_that_cannot_serve_a_ledger_is_no_replacement(monkeypatch):
+    async with restartable_cluster(MemoryDriver(), 3) as cluster:
+        await cluster.ledger(["b0", "b1"], (2, 2), closed=False)
+        cluster.bookies["b2"].limbo = True
+        monkeypatch.setattr(decommission, "_free_bytes", AsyncMock(return_value=None))
+        admin = await cluster.admin()
+        assert objections(await admin.start_maintenance("b0")) == ["ack_quorum"]
+        assert "ack quorum" in (await admin.plan_decommission("b0")).refusal

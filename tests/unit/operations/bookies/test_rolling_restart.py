@@ -1,6 +1,7 @@
 """Rolling restarts of scripted bookies: the gate, the proof of a restart, failures and resuming."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any
@@ -8,11 +9,12 @@ from typing import Any
 import pytest
 
 from bkctl.errors import ConflictError, NotFoundError, RefusedError, RestartError
+from bkctl.formats.maintenance import RestartStep
 from bkctl.metadata import restart_progress
 from bkctl.metadata.drivers import memory
 from bkctl.metadata.maintenance import delay_path
 from bkctl.operations import Notice, Progress, RollingRestartResult
-from bkctl.operations.bookies import rolling_restart
+from bkctl.operations.bookies import restart_command, rolling_restart
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, EntryId, LedgerId, Segment
 from tests.conformance.tree_drivers import Driver, MemoryDriver
@@ -168,6 +170,8 @@ async def test_a_bookie_that_is_not_proved_healthy_stops_the_run(
         assert message in str(result.error)
         assert outcomes(result)[-2:] == ["pending", "pending"]
         assert await cluster.reserved() == (["b0"] if fault in ("nothing happens", "stays down") else [])
+        if fault == "nothing happens":
+            await (await cluster.admin()).stop_maintenance("b0")
         if fault != "crashes another":
             again = await roll(cluster, restart, progress=on_event)
             assert (message in str(again.error), outcomes(again)[0]) == (True, "failed")
@@ -209,6 +213,8 @@ async def test_an_interrupted_run_resumes_without_restarting_a_bookie_twice(stop
         assert (await cluster.reserved(), await cluster.delay_s()) == (["b1"], 901)
         if stopped:
             await cluster.start("b1")
+        else:
+            await (await cluster.admin()).stop_maintenance("b1")
         result = await roll(cluster)
         assert outcomes(result) == [
             "earlier",
@@ -310,3 +316,83 @@ async def test_a_plan_rejects_commands_that_are_ambiguous_or_unsafe() -> None:
         with pytest.raises(RefusedError, match="misinterpret"):
             await admin.plan_rolling_restart("ssh {host} restart {port}")
         assert (await admin.plan_rolling_restart("restart {bookie}")).steps[3].command == ("restart", "b3")
+
+
+@pytest.mark.fault("F63")
+@pytest.mark.parametrize("end", ["restart", "expiry", "release"])
+@pytest.mark.parametrize("start_over", [False, True])
+async def test_no_run_continues_beside_a_command_with_an_unknown_outcome(monkeypatch, start_over, end):
+    async with four_bookies() as cluster:
+        admin = await cluster.admin()
+        assert not await admin.rolling_restart(await admin.plan_rolling_restart("sh -c 'exit 255' {port}"))
+        plan = await admin.plan_rolling_restart(cluster.restart, start_over=start_over)
+        with monkeypatch.context() as patch, pytest.raises(ConflictError, match="may still stop bookie b0"):
+            await admin.rolling_restart(plan, progress=expire_when_waiting(patch))
+        assert (await cluster.reserved(), cluster.restarted) == (["b0"], [])
+        if end == "restart":
+            await cluster.restart("b0")
+        elif end == "release":
+            await admin.stop_maintenance("b0")
+        else:
+            now_ms = memory._now_ms()
+            monkeypatch.setattr(memory, "_now_ms", lambda: now_ms + 1_000_000)
+        assert await (await cluster.admin()).rolling_restart(plan, pause_s=0)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the scope of process ids")
+async def test_a_restart_by_hand_does_not_prove_that_a_command_has_ended(monkeypatch):
+    async with four_bookies() as cluster:
+        progress = restart_progress.RestartProgress(cluster.store.tree, "/ledgers", "")
+        process = await asyncio.create_subprocess_exec("cat", stdin=asyncio.subprocess.PIPE)
+        assert not await roll(cluster, "sh -c 'exit 255' {port}")
+        record, name = await progress.read(), f"{process.pid}@{restart_command._pid_namespace()}"
+        await progress.write(record._replace(current=RestartStep(*record.current[:3], process=name)))
+        await progress.unlock()
+        await cluster.restart("b0")
+        with monkeypatch.context() as patch, pytest.raises(ConflictError, match="may still stop bookie b0"):
+            await roll(cluster, progress=expire_when_waiting(patch))
+        await process.communicate(b"\n")
+        assert not restart_command.has_exited(f"{process.pid}@another-machine")
+        assert outcomes(await roll(cluster)) == ["earlier", *["restarted"] * 3]
+
+
+async def test_a_bookie_that_is_decommissioned_meanwhile_is_skipped():
+    async with four_bookies() as cluster:
+
+        async def decommission():
+            await cluster.stop("b4")
+            await cluster.start("b4", parent="available/readonly")
+            await cluster.store.tree.delete("/ledgers/cookies/b4", -1)
+
+        await cluster.add("b4")
+        assert await roll(cluster, after(cluster, "b0", decommission))
+        assert cluster.restarted == ALL
+
+
+@pytest.mark.fault("F65")
+async def test_the_run_releases_the_previous_bookie_while_it_waits_for_its_missed_entries():
+    async with four_bookies() as cluster:
+        ledger_id, waiting = await cluster.ledger(["b0", "b1"], (2, 1)), asyncio.Event()
+        cluster.store_entries("b1", ledger_id, range(10))
+        running = asyncio.create_task(
+            roll(cluster, progress=lambda event: "lacking entries: b0" in str(event) and waiting.set())
+        )
+        await waiting.wait()
+        assert (cluster.restarted, await cluster.reserved()) == (["b0"], [])
+        cluster.store_entries("b0", ledger_id, range(10))
+        assert await running
+
+
+@pytest.mark.fault("F65")
+async def test_a_loss_no_longer_delays_the_run_once_its_ledger_has_moved():
+    async with restartable_cluster(MemoryDriver(), 4) as cluster:
+        ledger_id, waiting = await cluster.ledger(["b0", "b1"], (2, 2)), asyncio.Event()
+        cluster.bookies["b0"].limbo = True
+        running = asyncio.create_task(
+            roll(cluster, progress=lambda event: "restoring entries" in repr(event) and waiting.set())
+        )
+        await waiting.wait()
+        found = await cluster.store.ledgers.read(ledger_id)
+        moved = found.value.with_segments((Segment(0, ("b2", "b1")),))
+        await cluster.store.ledgers.write(ledger_id, moved, found.version)
+        assert await running
