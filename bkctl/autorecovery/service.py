@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from bkctl.autorecovery.auditor.absence_check import AbsenceCheck
 from bkctl.autorecovery.auditor.adherence import Placement
 from bkctl.autorecovery.auditor.auditor import Auditor
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
@@ -79,7 +80,13 @@ async def run_autorecovery(
         delay_s = min(max(0, settings.lost_bookie_delay_s), _DELAY_S_MAX)
         checks = _checks(settings, client, bookie_check, checker, placement)
         auditor = Auditor(
-            client, bookie_check, name, delay_s=delay_s, period_s=settings.audit_interval_s, checks=checks
+            client,
+            bookie_check,
+            name,
+            delay_s=delay_s,
+            period_s=settings.audit_interval_s,
+            checks=checks,
+            absences=AbsenceCheck(client, bookie_check),
         )
         replicator = LedgerReplicator(
             client,

@@ -10,6 +10,7 @@ Source: upstream Auditor, AuditorElector. Upstream's auditor continues until its
 import asyncio
 import logging
 
+from bkctl.autorecovery.auditor.absence_check import AbsenceCheck
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.auditor.lost_bookies import OUTAGE_GRACE_S, LostBookieTracker
 from bkctl.autorecovery.auditor.schedule import CheckSchedule
@@ -37,8 +38,9 @@ class Auditor:
         delay_s: int,
         period_s: float,
         checks: CheckSchedule | None = None,
+        absences: AbsenceCheck | None = None,
     ) -> None:
-        """`bookie_id` is the name in the election, and `checks` run while this auditor is active.
+        """`bookie_id` is the name in the election. `checks` and `absences` run while this auditor is active.
 
         `delay_s` is stored as lostBookieRecoveryDelay if the cluster has none yet.
         """
@@ -46,6 +48,7 @@ class Auditor:
         self._underreplication = client.metadata.underreplication
         self._bookie_check = bookie_check
         self._checks = checks
+        self._absences = absences
         self._bookie_id = bookie_id
         self._delay_s = delay_s
         self._losses = LostBookieTracker(period_s, asyncio.get_running_loop().time())
@@ -84,6 +87,8 @@ class Auditor:
                 group.create_task(self._sweep())
                 if self._checks is not None:
                     group.create_task(self._checks.run())
+                if self._absences is not None:
+                    group.create_task(self._absences.run())
         except ExceptionGroup as errors:  # the other tasks were cancelled
             raise errors.exceptions[0] from None
 
@@ -127,7 +132,9 @@ class Auditor:
         registered = await self._bookie_check.registered()
         back = self._losses.see(registered, await registration.all(), now_s)
         maintenance = await self._store.maintenance.state_or_empty()  # the keeper removes what has expired
-        self._losses.reserve([each.bookie_id for each in maintenance.reservations])
+        self._losses.reserve([each.bookie_id for each in maintenance.reservations if each.is_maintenance])
+        if self._absences is not None:
+            self._absences.observe(registered, maintenance.unchecked)
         delay_s = maintenance.configured_delay_s(self._delay.seconds or 0)
         self.statistics.waiting(bool(self._losses.spared(delay_s, now_s)), back=back)
         if not self._on:

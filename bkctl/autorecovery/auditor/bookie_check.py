@@ -67,9 +67,7 @@ class BookieCheck:
             if self._refreshes == refreshes or self._registered is None:
                 self._refreshes, self._registered = self._refreshes + 1, None
                 await self._client.metadata.tree.sync(self._client.metadata.root)
-                # A bookie enters its new list before it leaves the old one, perhaps between two reads.
-                found = [*await self._registration.writable(), *await self._registration.readonly()]
-                self._registered = frozenset([*found, *await self._registration.writable()])
+                self._registered = (await self._registration.sets()).registered
             return self._registered
 
     async def mark(
@@ -93,7 +91,7 @@ class BookieCheck:
             log.warning("no bookie is registered, so the list of bookies may be wrong; no ledger is marked")
             return 0
         if lacking:
-            for bookie_id in lacking.keys() & await self._client.metadata.maintenance.reserved():
+            for bookie_id in lacking.keys() & await self._client.metadata.maintenance.excused():
                 on_reserved(bookie_id)
                 del lacking[bookie_id]
         for bookie_id, of_bookie in list(lacking.items()):

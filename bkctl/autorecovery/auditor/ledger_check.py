@@ -80,6 +80,13 @@ class AllLedgersCheck:
             log.warning("%d ledgers could not be checked because their bookies did not respond", self._silent)
         return not self._silent
 
+    async def check_ledgers(self, ledger_ids: list[LedgerId]) -> list[LedgerId]:
+        """Check some ledgers instead of a round. Return those that could not be checked."""
+        unchecked = []
+        for start in range(0, len(ledger_ids), _LEDGERS_AT_ONCE):
+            unchecked += await self._check(ledger_ids[start : start + _LEDGERS_AT_ONCE])
+        return unchecked
+
     async def _drawn(self) -> LedgerId:
         """Choose a ledger uniformly at random."""
         drawn, count, chance = LedgerId(0), 0, random.Random(now_ms())
@@ -97,22 +104,23 @@ class AllLedgersCheck:
             if len(wanted) < len(ledger_ids):
                 return
 
-    async def _check(self, ledger_ids: list[LedgerId]) -> None:
-        """Mark the ledgers that lack entries, and then pause."""
+    async def _check(self, ledger_ids: list[LedgerId]) -> list[LedgerId]:
+        """Mark the ledgers that lack entries, and then pause. Return those that could not be checked."""
         while await self._underreplication.disabled_stat() is not None:
             await asyncio.sleep(_OFF_S)
         began_s, registered = asyncio.get_running_loop().time(), await self._bookie_check.registered()
         checked_ms = now_ms()
         lacking = await asyncio.gather(*(self._lacking(i, registered, checked_ms) for i in ledger_ids))
-        found = [each for each in zip(ledger_ids, lacking, strict=True) if each[1]]
+        found = [(i, bookie_ids) for i, bookie_ids in zip(ledger_ids, lacking, strict=True) if bookie_ids]
         self._marked += await self._bookie_check.mark_underreplicated(found, checked_ms)
         took_s = asyncio.get_running_loop().time() - began_s
         await asyncio.sleep(min(_PAUSE_FACTOR * took_s, _PAUSE_S_MAX))
+        return [i for i, bookie_ids in zip(ledger_ids, lacking, strict=True) if bookie_ids is None]
 
     async def _lacking(
         self, ledger_id: LedgerId, registered: Collection[BookieId], seed: int
-    ) -> list[BookieId]:
-        """Return the registered bookies that lack entries of the ledger."""
+    ) -> list[BookieId] | None:
+        """Return the registered bookies that lack entries of the ledger, or None if that is unknown."""
         try:
             metadata = (await self._ledgers.read(ledger_id)).value
             found = await self._checker.check(ledger_id, metadata, registered, seed=seed)
@@ -140,7 +148,7 @@ class AllLedgersCheck:
         except BkctlError as error:
             log.info("ledger %d cannot be checked now: %s", ledger_id, error)
             self._silent += 1
-            return []
+            return None
         if lacking := _registered_bookies(found.fragments):
             log.info("ledger %d lacks entries on %s", ledger_id, ", ".join(lacking))
         return lacking

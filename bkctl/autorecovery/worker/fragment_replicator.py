@@ -11,7 +11,8 @@ Invariants:
    same write records the entries that were given up.
 4. An entry without an intact replica does not stop the others. In a closed ledger the segment is split, so
    that only the ranges with such entries keep the old bookie.
-5. A bookie in maintenance does not join an ensemble, because it may stop at any time.
+5. A reserved bookie does not join an ensemble, because it may stop at any time.
+6. A bookie that keeps rejecting its missing entries is replaced.
 
 Source: upstream LedgerFragmentReplicator.
 """
@@ -31,17 +32,20 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.repair.entry_copier import EntryCopier, Salvage
 from bkctl.errors import (
+    BookieHandleNotAvailableError,
     BookKeeperError,
     ConflictError,
     MetadataVersionError,
     NotEnoughBookiesError,
     ReadError,
+    WriteError,
     WriteOnReadOnlyBookieError,
 )
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.ledger_metadata import is_same_ledger
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.decommissioned import first_decommissioned
+from bkctl.quorum.gaps import Gap
 from bkctl.replicas.fragments import (
     LedgerFragment,
     current_fragment,
@@ -56,12 +60,18 @@ _BATCHES_AT_ONCE = 8  # for one fragment
 _READS_MAX, _READ_AGAIN_S = 3, 1.0  # for an entry, while a source does not respond
 _VERIFICATIONS_MAX = 20  # of one target; each concurrent change of the metadata costs one
 _BLOCKED_MAX = 10_000  # fragments that are remembered
+_REJECTION_PAUSES_S = (1.0, 4.0)  # between the attempts to give a bookie its missing entries
+_REJECTING_S = 60.0  # for this long after they all failed, the bookie gets one attempt for each fragment
 
 log = logging.getLogger(__name__)
 
 
 class UnreadableEntriesError(ReadError):
     """Some entries have no intact replica on a registered bookie. All others were copied where possible."""
+
+
+class OpenFragmentRejectedError(WriteError):
+    """A bookie keeps rejecting its entries, and cannot be replaced while their segment is open."""
 
 
 class Candidates(NamedTuple):
@@ -90,6 +100,7 @@ class FragmentReplicator:
         self._throttle = throttle
         self.statistics = WorkerStatistics()
         self._evacuating = evacuating
+        self._rejecting_until_s: dict[BookieId, float] = {}
         self._blocked: dict[
             tuple[LedgerId, LedgerFragment, bool], EntrySet
         ] = {}  # fragments of which nothing can move
@@ -130,21 +141,20 @@ class FragmentReplicator:
         fragment: LedgerFragment,
         given_up: EntrySet | None = None,
     ) -> None:
-        """Copy the missing entries to the fragment's bookie, or to another if it is gone or read-only.
+        """Copy the missing entries to the fragment's bookie, or to another if it is gone or rejects them.
 
         `given_up` are entries whose loss an operator accepts if they have no intact replica. Raises
-        UnreadableEntriesError if there are other such entries.
+        UnreadableEntriesError if there are other such entries, or OpenFragmentRejectedError.
         """
         if not fragment.gone:
             try:
-                unreadable = await self._copy(ledger_id, metadata, fragment, fragment.bookie_id)
+                unreadable = await self._copy_back(ledger_id, metadata, fragment)
                 if blocked := unreadable - LossRecord.of(metadata).entries:
                     raise await self._unreadable(ledger_id, metadata, fragment, blocked)
                 return
             except _TargetRejectedError as error:
-                may_change = metadata.closed or fragment.segment != metadata.last_segment
-                if not may_change or not isinstance(error.reason, WriteOnReadOnlyBookieError):
-                    raise error.reason from None
+                if not metadata.closed and fragment.segment == metadata.last_segment:
+                    raise OpenFragmentRejectedError(str(error)) from None
             fragment = fragment.as_gone()
         metadata = (await self._read_again(ledger_id, metadata)).value
         if (full_fragment := current_fragment(metadata, fragment)) is None:
@@ -154,6 +164,36 @@ class FragmentReplicator:
         await self._require_progress(ledger_id, metadata, full_fragment, excused)
         target, unreadable = await self._copy_to_another(ledger_id, metadata, full_fragment, excused)
         await self._replace_bookie(ledger_id, metadata, full_fragment, target, unreadable, given_up)
+
+    async def rejects(self, ledger_id: LedgerId, metadata: LedgerMetadata, fragment: LedgerFragment) -> bool:
+        """Return whether a bookie keeps rejecting the first and the last entry of a fragment with gaps."""
+        ends = sorted({fragment.gaps[0].first, fragment.gaps[-1].last})
+        probe = replace(fragment, gaps=tuple(Gap(end, end, 1) for end in ends))
+        try:
+            await self._copy_back(ledger_id, metadata, probe)
+        except (_TargetRejectedError, BookKeeperError) as error:
+            return isinstance(error, _TargetRejectedError)
+        return False
+
+    async def _copy_back(
+        self, ledger_id: LedgerId, metadata: LedgerMetadata, fragment: LedgerFragment
+    ) -> EntrySet:
+        """Copy to the fragment's own bookie like `_copy`, but retry unless the rejection is permanent."""
+        bookie_id, clock = fragment.bookie_id, asyncio.get_running_loop().time
+        pauses_s = iter(() if clock() < self._rejecting_until_s.get(bookie_id, 0) else _REJECTION_PAUSES_S)
+        while True:
+            try:
+                return await self._copy(ledger_id, metadata, fragment, bookie_id)
+            except _TargetRejectedError as error:
+                if isinstance(error.reason, BookieHandleNotAvailableError):  # the auditor handles an absence
+                    raise error.reason from None
+                if isinstance(error.reason, WriteOnReadOnlyBookieError):
+                    raise
+                if (pause_s := next(pauses_s, None)) is None:
+                    log.warning("ledger %d: %s keeps rejecting its entries: %s", ledger_id, bookie_id, error)
+                    self._rejecting_until_s[bookie_id] = clock() + _REJECTING_S
+                    raise
+            await asyncio.sleep(pause_s)
 
     async def _require_progress(
         self, ledger_id: LedgerId, metadata: LedgerMetadata, full_fragment: LedgerFragment, excused: EntrySet

@@ -5,6 +5,8 @@ Invariants:
 1. Replicas and metadata change only as `fragment_replicator` describes.
 2. A writer is fenced only if it is idle, and if a replacement for the lost bookie exists.
 3. With `honour_maintenance`, the fragments of a bookie in maintenance wait, and the ledger keeps its marker.
+   That excuses only its absence: a loss that the running bookie reports is repaired.
+4. A bookie that does not know what it has is left to restore its entries, unless it rejects them.
 
 After a crash at any step the ledger has at least as many replicas as before, and another worker starts again.
 
@@ -14,23 +16,26 @@ back, whereas upstream replaces it. Upstream does not check whether a writer is 
 
 import asyncio
 import logging
+from collections import Counter
 from dataclasses import replace
 from itertools import groupby
 
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.worker.fragment_replicator import (
     FragmentReplicator,
+    OpenFragmentRejectedError,
     UnreadableEntriesError,
     run_concurrently,
 )
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.errors import BkctlError, MetadataStoreError, ReadError
-from bkctl.replicas.checker import LedgerCheckResult
+from bkctl.errors import BkctlError, DataUnknownError, MetadataStoreError, ReadError
+from bkctl.replicas.checker import LedgerCheckResult, UnknownReplicasError
 from bkctl.replicas.fragments import LedgerFragment
-from bkctl.types import EntryId, LedgerId, LedgerMetadata, MetadataState
+from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
 
 _ROUNDS_MAX = 5  # while other processes change the ledger
+_COPIES_MAX = 2  # to a bookie that accepts its entries and still lacks them
 _SEGMENTS_AT_ONCE = 8
 _MAINTENANCE_POLL_S = 30.0
 
@@ -62,24 +67,31 @@ class LedgerReplicator:
 
         Returns None when it is done, or the seconds to wait for the ledger's writer or for a maintenance.
         """
+        copies, rejecting = Counter[LedgerFragment](), set[BookieId]()
         for _ in range(_ROUNDS_MAX):
-            found = await self._bookie_check.settle(ledger_id)
+            found = await self._check(ledger_id, rejecting)
             if found is None:
                 self._waiting.pop(ledger_id, None)
                 return None
+            copies.update(f for f in found.fragments if not f.gone)
+            rejecting.update(f.bookie_id for f in found.fragments if copies[f] > _COPIES_MAX)
+            fragments = [f.as_gone() if f.bookie_id in rejecting else f for f in found.fragments]
+            found = replace(found, fragments=fragments)
             if self._honour_maintenance and found.fragments:
-                reserved = await self._client.metadata.maintenance.reserved()
-                found = replace(found, fragments=[f for f in found.fragments if f.bookie_id not in reserved])
+                excused = await self._client.metadata.maintenance.excused() - found.offline - rejecting
+                due = [f for f in fragments if not f.gone or f.bookie_id not in excused]
+                found = replace(found, fragments=due)
                 if not found.fragments:
                     return _MAINTENANCE_POLL_S
             last = found.metadata.last_segment
             at_end = [fragment for fragment in found.fragments if fragment.gone and fragment.segment == last]
             if found.metadata.closed:
                 at_end = []
-            if not at_end:  # its writer has replaced them
+            if all(fragment.segment != last for fragment in found.fragments):  # its writer has replaced them
                 self._waiting.pop(ledger_id, None)
             try:
-                await self._fill(ledger_id, found.metadata, [h for h in found.fragments if h not in at_end])
+                fillable = [fragment for fragment in found.fragments if fragment not in at_end]
+                await self._fill(ledger_id, found.metadata, fillable, rejecting)
             except UnreadableEntriesError:
                 # The end of an open ledger, or the parts of a split segment, may still need other bookies.
                 current = await self._client.metadata.ledgers.read(ledger_id)
@@ -89,10 +101,40 @@ class LedgerReplicator:
                 return wait_s
         raise ReadError("the ledger's metadata keeps changing; try again later")
 
+    async def _check(self, ledger_id: LedgerId, rejecting: set[BookieId]) -> LedgerCheckResult | None:
+        """Settle the ledger. A bookie that neither lists nor accepts its entries lacks all of them.
+
+        Such a bookie is added to `rejecting`.
+        """
+        try:
+            found = await self._bookie_check.settle(ledger_id)
+        except UnknownReplicasError as error:
+            found = error.found
+        if found is None or found.unknown_error is None:
+            return found
+        for bookie_id in sorted({f.bookie_id for f in found.unknown} - rejecting):
+            probe = next((f for f in found.unknown if f.bookie_id == bookie_id and f.gaps), None)
+            if probe is None:
+                if found.metadata.closed:  # it holds no entry, so its replacement costs nothing
+                    rejecting.add(bookie_id)
+            elif await self._fragment_replicator.rejects(ledger_id, found.metadata, probe):
+                rejecting.add(bookie_id)
+        fragments = [*found.fragments, *(f for f in found.unknown if f.bookie_id in rejecting)]
+        if not fragments:
+            raise DataUnknownError(str(found.unknown_error))
+        return replace(found, fragments=sorted(fragments, key=lambda f: f.segment.first_entry_id))
+
     async def _fill(
-        self, ledger_id: LedgerId, metadata: LedgerMetadata, fragments: list[LedgerFragment]
+        self,
+        ledger_id: LedgerId,
+        metadata: LedgerMetadata,
+        fragments: list[LedgerFragment],
+        rejecting: set[BookieId],
     ) -> None:
-        """Re-replicate as many fragments as possible, and then raise the first error."""
+        """Re-replicate as many fragments as possible, and then raise the first error.
+
+        A bookie that rejects the entries of an open segment is added to `rejecting`.
+        """
         failed: list[BkctlError] = []
         segments = groupby(
             fragments, lambda fragment: fragment.segment
@@ -105,6 +147,8 @@ class LedgerReplicator:
                         await self._fragment_replicator.fill(ledger_id, metadata, fragment)
                     except MetadataStoreError:
                         raise
+                    except OpenFragmentRejectedError:
+                        rejecting.add(fragment.bookie_id)
                     except BkctlError as error:
                         store, no_source = self._client.metadata, isinstance(error, ReadError)
                         if not (
