@@ -106,6 +106,7 @@ class LiveSource:
         maintenance = {
             each.bookie_id: Maintenance(each.since_ms, each.until_ms, each.holder, each.reason)
             for each in (await self._store.maintenance.state_or_empty()).reservations
+            if each.is_maintenance
         }
         return [replace(member, maintenance=maintenance.get(member.bookie_id)) for member in members]
 
