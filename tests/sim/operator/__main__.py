@@ -16,7 +16,7 @@ from functools import partial
 
 from tests.sim.operator.mutants import MUTANTS, seeds_needed
 from tests.sim.operator.plans import PROFILES, Plan, plan_of
-from tests.sim.operator.story import run
+from tests.sim.operator.runner import run
 from tests.sim.story import StoryError, ViolationError
 
 _CHUNK_SEEDS = 100

@@ -129,7 +129,7 @@ class _BookieProcess(Process):
 class SimBookie:
     """A machine with a bookie's directories. `server` is None while no bookie serves there."""
 
-    def __init__(self, machines: Machines, name: str, directory: Path) -> None:
+    def __init__(self, machines: Machines, name: str, directory: Path, ledger_directories: int = 1) -> None:
         self.name = name
         self.bookie_id = BookieId(f"{name}:{_PORT}")
         self.process: _BookieProcess | None = None
@@ -146,7 +146,7 @@ class SimBookie:
             metadata_uri=URI,
             advertised_address=name,
             journal_directories=(str(self._directory / "journal"),),
-            ledger_directories=(str(self._directory / "ledgers"),),
+            ledger_directories=tuple(str(self._directory / f"ledgers{n}") for n in range(ledger_directories)),
             journal_piece_bytes_min=0,
             read_share_min=1,
             scrub_enabled=False,  # the oracle's reads would repair what a story corrupts
@@ -226,13 +226,15 @@ class SimBookie:
     @property
     def has_ledgers(self) -> bool:
         assert self.server is not None
-        return bool(self.server.storage.directories[0].ledgers or self.server.guard.history.handed_off.size)
+        stores = any(directory.ledgers for directory in self.server.storage.directories)
+        return stores or bool(self.server.guard.history.handed_off.size)
 
     def _keys(self) -> list[tuple[int, int]]:
         assert self._listening is not None
-        (directory,) = self._listening.storage.directories
         return [
             (ledger_id, entry_id)
+            for directory in self._listening.storage.directories
+            if not directory.offline
             for ledger_id in (*directory.ledger_ids().tolist(), *directory.retained)
             for entry_id in directory.load_entry_ids(ledger_id).tolist()
         ]
@@ -241,7 +243,7 @@ class SimBookie:
         """Return the stored replica of an entry, intact or not."""
         if (server := self._listening) is None:
             return self._stored.get((ledger_id, entry_id))
-        (directory,) = server.storage.directories
+        directory = server.storage.directory_for(ledger_id)
         if ledger_id not in directory.ledgers and ledger_id not in directory.retained:
             return None
         found = directory.cached(entry_key(ledger_id, entry_id))

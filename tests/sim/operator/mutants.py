@@ -3,18 +3,25 @@
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
+from bkctl.autorecovery.auditor.absence_check import AbsenceCheck
 from bkctl.autorecovery.worker import fragment_replicator
+from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.inspection import restorable
 from bkctl.metadata.generations import Generations
+from bkctl.metadata.maintenance import MaintenanceManager
 from bkctl.operations.bookies import decommission
+from bkctl.operations.bookies.directories import DirectoryOperations
+from bkctl.operations.bookies.rolling_restart import RollingRestart
+from bkctl.operations.bookies.stop_evidence import StopEvidence
 from bkctl.operations.metadata import steps
+from bkctl.quorum.failed_bookies import FailedBookies
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.server.gc.replica_check import ReplicaCheck
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.store_history import StoreHistory
 from tests.sim.mutant import Mutant, edited, together
 from tests.sim.operator.plans import plan_of
-from tests.sim.operator.story import run
+from tests.sim.operator.runner import run
 from tests.sim.story import ViolationError
 
 
@@ -26,6 +33,11 @@ async def _create_at_version_0(tree: Any, path: str, data: bytes, *_version: Any
 async def _delete_cookie(store, bookie_id, cookie, _progress) -> bool:
     await store.cookies.delete(bookie_id, cookie.version)
     return True
+
+
+async def _check_then_take_offline(self, bookie_id, path):
+    if not (await self.plan_directory_offline(bookie_id, path)).objections:
+        await self._take_offline(bookie_id, path, "", dry_run=False)
 
 
 MUTANTS = [
@@ -122,6 +134,64 @@ MUTANTS = [
         "a bookie deletes acknowledged entries that the recovery of a restored ledger could not find",
         lambda: patch.object(StoreGuard, "predates_a_restore", lambda *_: False),
         "restore after a move",
+        400,
+    ),
+    Mutant(
+        "O13",
+        "a writer gives up without trying the bookies that have returned",
+        lambda: edited(FailedBookies, "end_change", ("(set(), untried & earlier, untried)", "(set(),)")),
+        "rolling restart",
+        400,
+    ),
+    Mutant(
+        "O14",
+        "the stop check takes membership of the ensemble for a replica",
+        lambda: patch.object(StopEvidence, "find_last_copy", AsyncMock(return_value=None)),
+        "missed entries",
+        400,
+    ),
+    Mutant(
+        "O15",
+        "disk offline reserves nothing",
+        lambda: patch.object(DirectoryOperations, "take_directory_offline", _check_then_take_offline),
+        "two operators",
+        400,
+    ),
+    Mutant(
+        "O16",
+        "a resumed rolling restart runs beside its earlier command",
+        lambda: patch.object(RollingRestart, "_await_earlier_command", AsyncMock()),
+        "rolling restart",
+        400,
+    ),
+    Mutant(
+        "O17",
+        "the ledgers that were open during a maintenance are not checked",
+        lambda: patch.object(AbsenceCheck, "_scan", AsyncMock()),
+        "missed entries",
+        400,
+    ),
+    Mutant(
+        "O18",
+        "maintenance excuses a loss that the running bookie reports",
+        lambda: edited(LedgerReplicator, "replicate", (" - found.offline", "")),
+        "obstructed repair",
+        400,
+    ),
+    Mutant(
+        "O19",
+        "a bookie that rejects its entries is never replaced",
+        lambda: patch.object(
+            fragment_replicator.FragmentReplicator, "rejects", AsyncMock(return_value=False)
+        ),
+        "obstructed repair",
+        400,
+    ),
+    Mutant(
+        "O20",
+        "a grant ignores those that were made during its check",
+        lambda: edited(MaintenanceManager, "update", ("checked_epoch != epoch", "False")),
+        "two operators",
         400,
     ),
 ]

@@ -69,6 +69,7 @@ class Oracle:
         self._bookies = {bookie.bookie_id: bookie for bookie in bookies}
         self.ledgers: dict[str, Ledger] = {}
         self.deletions = 0  # of ledgers, so far
+        self._wiped: set[BookieId] = set()  # by a fault
         self._store.begin_session(self._changed)
 
     def add_bookie(self, bookie: SimBookie) -> None:
@@ -216,6 +217,7 @@ class Oracle:
                 ledger.protected = False
 
     def disks_lost(self, bookie: SimBookie) -> None:
+        self._wiped.add(bookie.bookie_id)
         for ledger in self.ledgers.values():
             ledger.end_in_doubt = True
             stored = [e for e in range(ledger.sent) if self.has(bookie.bookie_id, ledger, e)]
@@ -261,6 +263,9 @@ class Oracle:
 
     def check_unrecoverable(self, ledger: Ledger, error: Exception) -> None:
         excused = not ledger.protected or ledger.required is not None or ledger.end_in_doubt or ledger.hit
+        # A lost bookie stays registered for a moment, so a ledger that is created afterwards can name it.
+        wiped = self._wiped.intersection(ledger.metadata.last_segment.ensemble if ledger.metadata else ())
+        excused = excused or any(self._bookies[bookie_id].retired for bookie_id in wiped)
         assert excused, f"I14: {ledger.name} cannot be recovered: {error}"
 
     def check_read(self, ledger: Ledger, entry_id: int, result: bytes | Exception) -> None:

@@ -42,24 +42,34 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """`lost_replies`: the share of metadata writes whose reply is lost."""
+    """`lost_replies`: the share of metadata writes whose reply is lost.
+
+    `maintenance`: the steps are those of `MaintenanceStory`.
+    """
 
     seed: int
     bookies: int
     lost_replies: float
     steps: tuple[Step, ...]
     profile: str = "scenario"
+    maintenance: bool = False
 
     @classmethod
     def parse(cls, text: str) -> "Plan":
         """Read what `str` writes. Lines that begin with `#` are comments."""
         head, *lines = (line for line in map(str.strip, text.splitlines()) if line and line[0] != "#")
-        _, seed, _, bookies, _, lost_replies = head.split()
-        return cls(int(seed), int(bookies), float(lost_replies), tuple(map(Step.parse, lines)))
+        _, seed, _, bookies, _, lost_replies, *flags = head.split()
+        return cls(
+            int(seed),
+            int(bookies),
+            float(lost_replies),
+            tuple(map(Step.parse, lines)),
+            maintenance="maintenance" in flags,
+        )
 
     def __str__(self) -> str:
         head = f"seed {self.seed} bookies {self.bookies} lost-replies {self.lost_replies}"
-        return "\n".join([head, *map(str, self.steps)])
+        return "\n".join([head + " maintenance" * self.maintenance, *map(str, self.steps)])
 
 
 class _Generator:
@@ -199,7 +209,58 @@ class _Generator:
         return steps
 
 
-PROFILES: dict[str, Callable[[_Generator], list[str]]] = {
+class _MaintenanceGenerator(_Generator):
+    """Its operators stop a bookie only with permission, so its stories have stricter invariants."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.quorums = self.one("3/3/2", "3/3/2", "3/3/2", "2/2/2", "2/2/2", "2/2/1", "3/2/2", "3/2/1")
+        spares = self.one(1, 1, 2) if self.quorums.endswith("2/2") else self.one(0, 0, 1, 2)
+        self.bookies = int(self.quorums[0]) + spares
+
+    def stream(self) -> str:
+        return f"stream A {self.quorums}"
+
+    def removal(self, bookie: str) -> str:
+        restart, offline = f"maintain {bookie} {self.one(200, 2500)}", f"offline {bookie} A"
+        return self.one(restart, restart, offline, offline, f"decommission {bookie}")
+
+    def anything(self) -> str:
+        removal = self.removal(self.one(self.member(), self.bookie()))
+        return self.one(
+            removal, removal, removal, "roll 0 200", "close A", "abandon A", "autorecovery",
+            "release", "expire", "interrupt", "sleep 1500",
+        )  # fmt: skip
+
+    def two_operators(self) -> list[str]:
+        ledger = self.one([self.stream()], [self.write(), "close A"])
+        first = f"{self.removal('A.0')} {self.one('overlap=0', f'hold={self.random.randrange(70)}')}"
+        killed = self.one([], [], [f"sleep {self.random.randrange(150)}", "interrupt"])
+        return [*ledger, first, *killed, self.removal(self.one("A.1", "A.1", self.bookie())), "release"]
+
+    def rolling_restart(self) -> list[str]:
+        if self.one(0, 1):
+            return [self.stream(), f"roll 0 {self.one(200, 4500, 8500, 33_000)}", self.anything()]
+        first = f"roll {self.random.randrange(7000)} 1500 overlap={self.random.randrange(1500)}"
+        again = f"roll 0 1500 {self.one('resume', 'resume', 'start-over')}"
+        return [self.stream(), first, self.one("interrupt", "interrupt", "expire"), again]
+
+    def missed_entries(self) -> list[str]:
+        away = ["maintain A.0 3000 overlap=2500", self.one("close A", "close A", "abandon A", "sleep 1")]
+        auditor = self.one([], ["autorecovery"])  # one that starts later checks all ledgers anyway
+        return [self.stream(), *auditor, *away, "wait", self.one("lose A.2", "sleep 1"), self.removal("A.1")]
+
+    def obstructed_repair(self) -> list[str]:
+        if self.one(0, 1):
+            return [self.stream(), self.one("close A", "sleep 1"), "reserve A.0", "fail_disk A.0 A"]
+        return [self.write(), "close A", "retain A.0 A"]
+
+    def varied(self, lines: list[str]) -> list[Step]:
+        """Let the first step finish, because no check can cover a ledger that is created after it."""
+        return [Step.parse(lines[0]), *super().varied(lines[1:])]
+
+
+PROFILES: dict[str, Callable[..., list[str]]] = {
     make.__name__.replace("_", " "): make
     for make in (
         _Generator.undo_during_a_move,
@@ -211,13 +272,18 @@ PROFILES: dict[str, Callable[[_Generator], list[str]]] = {
         _Generator.older_store,
         _Generator.corrupt_and_lost,
         _Generator.random_commands,
+        _MaintenanceGenerator.two_operators,
+        _MaintenanceGenerator.rolling_restart,
+        _MaintenanceGenerator.missed_entries,
+        _MaintenanceGenerator.obstructed_repair,
     )
 }
 
 
 def plan_of(seed: int, profile: str | None = None) -> Plan:
     """Generate the plan of a seed. Without `profile`, the seed selects one."""
-    generator = _Generator(seed)
     profile = profile or list(PROFILES)[seed % len(PROFILES)]
+    maintenance = PROFILES[profile] in vars(_MaintenanceGenerator).values()
+    generator = (_MaintenanceGenerator if maintenance else _Generator)(seed)
     steps = generator.varied(PROFILES[profile](generator))
-    return Plan(seed, generator.bookies, generator.one(0, 0, 0, 0.05), tuple(steps), profile)
+    return Plan(seed, generator.bookies, generator.one(0, 0, 0, 0.05), tuple(steps), profile, maintenance)

@@ -78,6 +78,12 @@ class Process(SimLoop):
         self._arrives_at = 0
         machines.processes.append(self)
 
+    def call_soon(self, callback: Callable[..., Any], *args: Any, context: Any = None) -> Any:
+        """Run each task in its own context, because concurrent commands keep their undo scopes there."""
+        if context is None:
+            return super().call_soon(callback, *args)
+        return super().call_soon(context.run, callback, *args)
+
     def call(self, work: Coroutine[Any, Any, Any]) -> None:
         """Run a coroutine. It may fail with an error of bkctl's; any other exception ends the story."""
 

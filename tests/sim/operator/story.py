@@ -3,7 +3,6 @@
 import asyncio
 import os
 import random
-import shutil
 import tempfile
 import time
 from collections.abc import Callable, Coroutine, Iterator
@@ -13,15 +12,12 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-import click
-
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.autorecovery.components import replication_components
 from bkctl.autorecovery.metrics import AutorecoveryMetrics
 from bkctl.autorecovery.service import run_autorecovery
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.cli.context import client_to_change, metadata_store
-from bkctl.cli.options import GlobalOptions
 from bkctl.client import bookkeeper
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.factory import client_settings
@@ -32,7 +28,6 @@ from bkctl.errors import BkctlError, RefusedError
 from bkctl.formats import cookie
 from bkctl.metadata import copying, generations
 from bkctl.metadata.drivers import memory
-from bkctl.metadata.recording_tree import NodeChange
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.bookies import decommission
@@ -40,27 +35,25 @@ from bkctl.operations.bookies.accept_loss import LossAcceptance
 from bkctl.operations.bookies.rebalance import RebalancePlan
 from bkctl.operations.bookies.recover import AffectedLedgers
 from bkctl.operations.bookies.relocation import replicas_by_bookie
-from bkctl.operations.metadata import restore, undo, undo_log
+from bkctl.operations.metadata import restore, undo
 from bkctl.operations.metadata.backup_file import open_backup
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.placement.balance import BalancePlan, ReplicaMove
 from bkctl.server import store_guard
 from bkctl.types import BookieId, EntryId
-from tests.sim.operator.bookie import SimBookie, simulated_bookies
+from tests.sim.operator.bookie import SimBookie
 from tests.sim.operator.oracle import NAME_KEY, Ledger, Oracle
 from tests.sim.operator.plans import Plan, Step
 from tests.sim.operator.processes import URI, Machines, Process, Session, Snapshot, Store
-from tests.sim.story import StoryError, ViolationError, _breaks_invariant
 from tests.sim.world import MS, S, World
 
 _EPOCH_S = 1_800_000_000
 _STEP_US_MAX = 3 * S  # after that the next step begins, and the command goes on beside it
 _END_US_MAX = 120 * S
 _POLL_US = 10 * MS
-_GRACE_S = 0.2
 _SESSION_S = 0.2  # by then the sessions of all killed processes have ended
 _IDS_SKIPPED_MIN = 20  # by a restore; a story creates fewer ledgers, and each id costs two store operations
-_MEMORY_DIRECTORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+
 
 # These two are pure, and would take a tenth of a story's time.
 _check_path, _decode_cookie = lru_cache(1000)(memory.check_path), lru_cache(100)(cookie.decode)
@@ -74,31 +67,21 @@ class Command(Process):
         self.changes: list[RecordedChange] = []
 
 
-class _UndoRecord:
-    """Replaces the file in which a command records what it changes."""
-
-    name = None
-
-    def __init__(self, *_where: object) -> None:
-        command = asyncio.get_running_loop()
-        assert isinstance(command, Command)
-        self._changes = command.changes
-
-    async def keep(self, change: NodeChange) -> None:
-        self._changes.append(RecordedChange.of(change))
-
-    def close(self) -> None: ...
-
-
 class Story:
     """A plan being run. Each verb is a method `do_…`, which does nothing if its subject does not exist."""
+
+    grace_s = 0.2  # after which an idle writer may be fenced
+    ledger_directories = 1
 
     def __init__(self, plan: Plan, world: World, directory: Path) -> None:
         self.plan = plan
         self.world = world
         self._directory = directory
         self.machines = Machines(world)
-        self.bookies = [SimBookie(self.machines, f"b{number}", directory) for number in range(plan.bookies)]
+        self.bookies = [
+            SimBookie(self.machines, f"b{number}", directory, self.ledger_directories)
+            for number in range(plan.bookies)
+        ]
         self.oracle = Oracle(self.machines, self.bookies)
         self._writers: dict[str, tuple[Process, LedgerWriter]] = {}
         self._commands: list[Command] = []
@@ -211,7 +194,7 @@ class Story:
             self._call(process, self._writers[name][1].close())
 
     def do_autorecovery(self) -> None:
-        settings = BookieSettings(metadata_uri=URI, open_ledger_grace_ms=int(_GRACE_S * 1000))
+        settings = BookieSettings(metadata_uri=URI, open_ledger_grace_ms=int(self.grace_s * 1000))
         process = Process(self.machines, "autorecovery")
         process.hold_at = self._hold_at
         process.call(run_autorecovery(settings, BookieId("autorecovery:3181"), AutorecoveryMetrics(60)))
@@ -282,7 +265,7 @@ class Story:
     async def _move(self, leaving: frozenset[BookieId], client: BookKeeper) -> None:
         admin = BookKeeperAdmin.from_client(client)
         await admin.recover_bookies(
-            await admin.plan_recovery(leaving), grace_s=_GRACE_S, on_ledger=self._settled
+            await admin.plan_recovery(leaving), grace_s=self.grace_s, on_ledger=self._settled
         )
 
     def _settled(self, ledger_id: int, outcome: str, error: BkctlError | None) -> None:
@@ -311,7 +294,7 @@ class Story:
     async def _decommission(self, bookie: SimBookie, client: BookKeeper) -> None:
         """As `bookie decommission`, with a plan from before the first ledger: the run must not rely on it."""
         plan = decommission.DecommissionPlan(bookie.bookie_id, AffectedLedgers())
-        if (await BookKeeperAdmin.from_client(client).decommission(plan, grace_s=_GRACE_S)).removed:
+        if (await BookKeeperAdmin.from_client(client).decommission(plan, grace_s=self.grace_s)).removed:
             self.world.covered["bookie decommissioned"] += 1
             self._decommissioned.append(bookie)
 
@@ -564,42 +547,3 @@ def simulated_surroundings(world: World) -> Iterator[None]:
         ):
             patches.enter_context(replaced)
         yield
-
-
-@contextmanager
-def _simulated(world: World, story: Story) -> Iterator[None]:
-    """Also replace what commands and bookies take from their surroundings."""
-    with (
-        simulated_surroundings(world),
-        patch.object(undo_log, "UndoLogWriter", _UndoRecord),
-        patch.object(decommission, "_make_read_only", story.make_read_only),
-        click.Context(click.Command("operator"), obj=GlobalOptions(quiet=True)),
-        simulated_bookies(),
-    ):
-        yield
-
-
-def run(plan: Plan, *, trace: bool = False) -> Story:
-    """Run `plan`. Raises ViolationError if an invariant is broken, StoryError for any other failure."""
-    world = World(plan.seed, trace=trace)
-    directory = Path(tempfile.mkdtemp(prefix="bkctl-sim-", dir=_MEMORY_DIRECTORY))
-    story = Story(plan, world, directory)
-    failures: list[BaseException] = []
-    with _simulated(world, story):
-        try:
-            story.tell()
-        except Exception as error:
-            failures.append(error)
-        finally:
-            for bookie in story.bookies:
-                bookie.power_off()
-            for loop in reversed(world.loops):
-                loop.end()
-            shutil.rmtree(directory)
-    failures += [loop.failure for loop in world.loops if loop.failure is not None]
-    if not failures:
-        return story
-    defects = [error for error in failures if not _breaks_invariant(error)]
-    error = (defects or failures)[0]
-    told = f"\n{world.story()}\n{plan}" if trace else f", profile {plan.profile}, seed {plan.seed}"
-    raise (StoryError if defects else ViolationError)(f"{error!r}{told}") from error

@@ -7,7 +7,7 @@ import pytest
 
 from tests.sim.operator.mutants import MUTANTS, seeds_needed
 from tests.sim.operator.plans import PROFILES, Plan, plan_of
-from tests.sim.operator.story import run
+from tests.sim.operator.runner import run
 from tests.sim.story import ViolationError
 
 _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
@@ -25,6 +25,7 @@ def test_no_invariant_breaks(profile):
     [
         pytest.param(235579, "undo during a move", id="the target stores entries while it registers"),
         pytest.param(245270, "moves back and forth", id="a loss is accepted after a session has expired"),
+        pytest.param(1165, "random commands", id="a new ledger names a bookie that was just lost"),
     ],
 )
 def test_no_invariant_breaks_in_a_rare_story(seed, profile):
@@ -47,6 +48,8 @@ def test_the_stories_reach_every_operation():
         *("bookie refuses to start", "retained ledgers released", "bookie decommissioned", "entry corrupted"),
         *("process held", "metadata reply lost", "move failed", "recovery fails", "entry read"),
         *("entry given up", "end given up"),
+        *("maintenance granted", "maintenance refused", "rolling restart finished", "directory offline"),
+        *("ledger retained", "repair awaited"),
     }
     covered = Counter()
     for seed in range(1000):
