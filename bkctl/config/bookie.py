@@ -193,6 +193,10 @@ class BookieSettings(SecuritySettings):
     """
     directory_timeout_s: int = _setting("bkctl.directoryTimeoutSeconds", 120, low=1)
     """The seconds after which a ledger directory whose flush has not finished goes offline."""
+    journal_timeout_s: int = _setting("bkctl.journalTimeoutSeconds", 15, low=3)
+    """The seconds after which a journal that syncs none of its waiting records is stuck. The bookie is then
+    read-only until the journal has caught up.
+    """
     integrity_bytes_per_s: int = _setting("bkctl.integrityBytesPerSecond", 50 * MIB, low=1024)
     """The bytes per second at which a bookie restores lost entries, and verifies other replicas before it
     deletes its own.

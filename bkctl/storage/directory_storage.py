@@ -108,6 +108,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self.directory = settings.ledger_dir
         self._fs = fs
         self._writer = EntryLogWriter(settings.ledger_dir, fs, log_bytes_max=settings.entry_log_bytes_max)
+        self.log_syncs = self._writer.syncs
         self._reader = EntryLogReader(settings.ledger_dir, fs)
         self.journal_logs: JournalLogs | None = None
         if settings.journal_directory is not None:

@@ -9,6 +9,7 @@ empty log is left behind.
 
 import errno
 import os
+import time
 from bisect import bisect_left
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
@@ -23,6 +24,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
 from bkctl.formats import small_files
 from bkctl.native import loop
+from bkctl.runtime.histogram import Histogram
 from bkctl.storage.entry_log import (
     SIZE_BYTES_MAX,
     log_ids,
@@ -53,6 +55,7 @@ class EntryLogWriter:
         self._log: _NewLog | None = None
         self._unforced: list[_NewLog] = []
         self.page_cache = PageCacheWindow(directory, fs)
+        self.syncs = Histogram()  # any thread may read it
 
     def append(
         self,
@@ -104,8 +107,13 @@ class EntryLogWriter:
             self._fs.write_all(log.fd, _pieces(arena, positions[first:end], sizes[first:end]), log.position)
             log.position, first = offsets[end - 1], end
             if log.position - log.synced_position >= step_bytes:
-                self._fs.fdatasync(log.fd)
+                self._timed(self._fs.fdatasync, log)
                 log.synced_position = log.position
+
+    def _timed(self, sync: Callable[[int], None], log: "_NewLog") -> None:
+        started_ns = time.monotonic_ns()
+        sync(log.fd)
+        self.syncs.record(time.monotonic_ns() - started_ns)
 
     def force(self) -> None:
         """Make all appended records durable. Raises OSError, after which they must be appended again."""
@@ -113,7 +121,7 @@ class EntryLogWriter:
             return
         try:
             for log in self._unforced:
-                self._fs.fsync(log.fd)
+                self._timed(self._fs.fsync, log)
             self._fs.fsync_dir(self._directory)
         except BaseException:
             self._abandon()

@@ -118,6 +118,7 @@ class Journal:
         self._group_bytes_max = min(settings.group_bytes_max, settings.size_bytes_max)
         self._mark: tuple[int, int] = ZERO_MARK
         self._unsynced = False  # data was written after the mark
+        self._unsynced_appends = 0
         self._synced_s = 0.0  # monotonic time of the last sync
         self._appended_bytes = 0  # each of these counters has a single writing thread
         self._done_bytes = 0
@@ -125,6 +126,8 @@ class Journal:
         self.ending = False  # roll the file after the next group, whatever its size
         self.appended = 0  # calls of `append`
         self.written = 0  # appends that are in the file, so that their buffers may be reused
+        self.synced = 0  # appends that are durable
+        self.waits_for_space = False
 
     @property
     def directory(self) -> Path:
@@ -265,6 +268,7 @@ class Journal:
                 if token is not None:
                     tokens.append(token)
             self.written += len(appends)
+            self.synced += len(appends)
             self._done_bytes += size_bytes
             self._mark = file.journal_id, end
             self._synced_s = synced_ns / 10**9
@@ -325,6 +329,10 @@ class Journal:
             file.sync()
             self._synced(file, started_ns)
         self._done_bytes += size_bytes
+        self._unsynced_appends += len(group)
+        if not self._unsynced:
+            self.synced += self._unsynced_appends
+            self._unsynced_appends = 0
         if group:
             self._completed(late)
         if not self._unsynced:
@@ -381,7 +389,6 @@ class Journal:
         The journal copies their bytes, updating `group` in place. This releases the callers' buffers, so that
         checkpoints can proceed and possibly free space.
         """
-        stalled = False
         while True:
             try:
                 work()
@@ -389,10 +396,10 @@ class Journal:
             except OSError as error:
                 if error.errno not in NO_SPACE:
                     raise
-                if not stalled:
+                if not self.waits_for_space:
                     log.error("no room for the journal in %s: %s", self._settings.directory, error)
                     self._stalled([])
-                stalled, self.ending = True, False
+                self.waits_for_space, self.ending = True, False
             group[:] = self._copied(group)
             try:
                 append = _get_within(self._queue, _NO_SPACE_RETRY_S)
@@ -401,7 +408,8 @@ class Journal:
             if append is None:
                 return False
             self._held += self._copied([append])
-        if stalled:
+        if self.waits_for_space:
+            self.waits_for_space = False
             self._resumed()
         return True
 

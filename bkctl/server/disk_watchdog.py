@@ -1,0 +1,146 @@
+"""Detects stuck journals, and tracks the sync latency of journal and ledger directories.
+
+The watchdog samples counters once a second on the event loop, so it costs nothing per entry and never waits
+for a disk. Two rules prevent a cascade of read-only bookies:
+
+- A journal is *stuck* only if it syncs nothing at all while records wait. An overloaded one makes progress,
+  however long its queue is. Latencies are only reported; `monitoring.disk_health` compares them.
+- Time is counted in samples, so a pause of the process or its machine counts as one second.
+
+Source: none. Upstream stays writable.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from weakref import WeakKeyDictionary
+
+from bkctl.config.bookie import BookieSettings
+from bkctl.server.disk_monitor import DirectoryRole
+from bkctl.server.read_only import ReadOnlyPolicy
+from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.flush_throttle import STEP_BYTES_MAX
+from bkctl.storage.journal.writer import Journal
+from bkctl.storage.ledger_storage import LedgerStorage
+
+_SAMPLE_S = 1
+_REPUBLISH_S = 5
+_BACKLOG_SAMPLES_MAX = 3600
+# Writers leave a slow bookie after about six seconds, so that many samples must decide the median.
+_LATENCY_SAMPLES_MIN, _LATENCY_SAMPLES_MAX = 6, 11
+_LATENCY_EXPIRY_S = 900
+
+
+class SyncLatency:
+    """The typical duration of a disk's syncs: the median over the last seconds in which it completed any."""
+
+    def __init__(self) -> None:
+        self._samples: deque[tuple[int, float]] = deque(maxlen=_LATENCY_SAMPLES_MAX)  # time, mean in ms
+        self._totals = 0, 0, 0
+
+    @property
+    def median_ms(self) -> float | None:
+        """The median, or None if there were too few recent syncs."""
+        means = sorted(mean_ms for _, mean_ms in self._samples)
+        return means[(len(means) - 1) // 2] if len(means) >= _LATENCY_SAMPLES_MIN else None
+
+    def sample(self, now_s: int, syncs: int, busy_ns: int, size_bytes: int = 0) -> None:
+        """Record the totals. A large sync counts as several, so that a busy disk does not seem slow."""
+        old_syncs, old_ns, old_bytes = self._totals
+        if syncs > old_syncs:
+            count = max(syncs - old_syncs, (size_bytes - old_bytes) / STEP_BYTES_MAX)
+            self._samples.append((now_s, (busy_ns - old_ns) / count / 1e6))
+            self._totals = syncs, busy_ns, size_bytes
+        while self._samples and now_s - self._samples[0][0] > _LATENCY_EXPIRY_S:
+            self._samples.popleft()
+
+
+class JournalProgress:
+    """The progress of one journal. `unsynced_age_s` is the age of its oldest unsynced record, or 0."""
+
+    def __init__(self, journal: Journal, timeout_s: int) -> None:
+        self._journal = journal
+        self._timeout_s = timeout_s
+        self._backlog: deque[tuple[int, int]] = deque()  # a value of `appended`, and when it was first seen
+        self._synced = self._progress_s = 0
+        self.latency = SyncLatency()
+        self.unsynced_age_s = 0
+        self.stuck = False
+
+    def sample(self, now_s: int) -> None:
+        journal, backlog = self._journal, self._backlog
+        synced, totals = journal.synced, journal.statistics
+        if synced > self._synced or not backlog or journal.waits_for_space:
+            self._synced, self._progress_s = synced, now_s
+        while backlog and backlog[0][0] <= synced:
+            backlog.popleft()
+        if journal.appended > (backlog[-1][0] if backlog else synced) and len(backlog) < _BACKLOG_SAMPLES_MAX:
+            backlog.append((journal.appended, now_s))
+        self.unsynced_age_s = now_s - backlog[0][1] if backlog else 0
+        # A stuck journal must also clear its old records, because new adds would wait behind them.
+        waited_s = self.unsynced_age_s if self.stuck else now_s - self._progress_s
+        self.stuck = waited_s >= self._timeout_s and not journal.waits_for_space
+        self.latency.sample(
+            now_s, totals.sync.count, totals.write.sum_ns + totals.sync.sum_ns, totals.size_bytes
+        )
+
+
+class DiskWatchdog:
+    """Samples the disks of one bookie. `journals` has the progress of each journal, by configured path."""
+
+    def __init__(
+        self,
+        settings: BookieSettings,
+        journals: Sequence[Journal],
+        storage: LedgerStorage,
+        policy: ReadOnlyPolicy,
+    ) -> None:
+        self._settings = settings
+        self._storage = storage
+        self._policy = policy
+        self._now_s = 0
+        self._mode_outdated = asyncio.Event()
+        # A replaced disk has a new storage object, and therefore inherits no samples.
+        self._ledgers = WeakKeyDictionary[DirectoryStorage, SyncLatency]()
+        self.journals = {
+            path: JournalProgress(journal, settings.journal_timeout_s)
+            for path, journal in zip(settings.journal_directories, journals, strict=True)
+        }
+
+    def sync_ms(self, role: DirectoryRole, path: str) -> float | None:
+        """Return the typical sync latency of a configured directory, or None if it is unknown."""
+        if role is DirectoryRole.JOURNAL:
+            return self.journals[path].latency.median_ms
+        if role is DirectoryRole.LEDGERS:
+            directory = self._storage.directories[self._settings.ledger_directories.index(path)]
+            if directory in self._ledgers:
+                return self._ledgers[directory].median_ms
+        return None
+
+    async def run(self, apply_mode: Callable[[], None]) -> None:
+        """Sample until cancelled, and call `apply_mode` whenever a read-only reason has changed."""
+        while True:
+            await asyncio.sleep(_SAMPLE_S)
+            self._now_s += _SAMPLE_S
+            self._sample_ledger_directories()
+            for path, journal in self.journals.items():
+                journal.sample(self._now_s)
+                reason = f"the journal in {path} is stuck" if journal.stuck else None
+                changed = self._policy.set_reason(f"stuck {path}", reason)
+                # The tasks that usually retry a failed publication may be waiting for the same disk.
+                if changed or (journal.stuck and self._now_s % _REPUBLISH_S == 0):
+                    apply_mode()
+                    self._mode_outdated.set()
+
+    async def publish_changes(self, publish_mode: Callable[[], Awaitable[None]]) -> None:
+        """Publish the mode until cancelled. As a separate task, it lets no metadata outage delay `run`."""
+        while True:
+            await self._mode_outdated.wait()
+            self._mode_outdated.clear()
+            await publish_mode()
+
+    def _sample_ledger_directories(self) -> None:
+        for directory in self._storage.directories:
+            if not directory.offline:
+                latency, syncs = self._ledgers.setdefault(directory, SyncLatency()), directory.log_syncs
+                latency.sample(self._now_s, syncs.count, syncs.sum_ns)
