@@ -46,6 +46,7 @@ from bkctl.server.directories.startup import (
     without_offline,
 )
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryState, DiskMonitor, disk_space
+from bkctl.server.disk_watchdog import DiskWatchdog
 from bkctl.server.fence_check import FenceCheck
 from bkctl.server.fence_lookup import FenceLookup
 from bkctl.server.gc.collector import GarbageCollector
@@ -160,6 +161,7 @@ class BookieServer:
         self.reads: ReadProcessor
         self.storage: LedgerStorage
         self.journals: Sequence[Journal]
+        self.watchdog: DiskWatchdog
         self.directories: DirectoryManager
         self.checkpointer: Checkpointer
         self.listener: Listener
@@ -234,6 +236,8 @@ class BookieServer:
             self._spawn(self.fence_lookup.list_old_ledgers())
         self._spawn(self._checkpoint_regularly())
         self._spawn(self._watch_disks())
+        self._spawn(self.watchdog.run(self._apply_read_only))
+        self._spawn(self.watchdog.publish_changes(self._publish_mode))
         await self.directories.start()
         self.serving = True
         if self._component is not None:
@@ -345,6 +349,7 @@ class BookieServer:
             )
         self.storage.flush_all()
         self.journals = journals
+        self.watchdog = DiskWatchdog(self.settings, journals, self.storage, self._disks)
         self._apply_disk_reports(self._monitor.check())
         self._drop_journal_backups()
         for number, journal in enumerate(journals):
