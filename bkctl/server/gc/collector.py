@@ -139,6 +139,7 @@ class GcStatus:
     error: str | None
     retained_ledgers: int = 0  # see server.store_guard
     skipped: str | None = None
+    kept_logs: tuple[str, ...] = ()  # a warning for each directory; see storage.gc.unindexed
 
 
 @dataclass(slots=True)
@@ -336,6 +337,7 @@ class GarbageCollector:
             logs=list(self._closed_logs.values()),
             error=self._error,
             skipped=self._skipped,
+            kept_logs=tuple(filter(None, (each.unindexed.warning for each in self._directories))),
             retained_ledgers=sum(len(each.retained) for each in self._bookie.storage.directories),
         )
 
@@ -561,8 +563,9 @@ class GarbageCollector:
                 if garbage.size:
                     cleared.update(garbage)
                     await step()
+        unindexed.warning = ""
         if obstacle and collector.usage is not None:
-            message = (
+            unindexed.warning = message = (
                 f"{collector.directory}: {len(unindexed.kept)} entry logs are kept because the index does not"
                 f" account for all their entries ({obstacle}); if this persists, check the mount of the index"
                 " directory, or run 'bkctl index rebuild'"

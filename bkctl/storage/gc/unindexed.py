@@ -40,6 +40,7 @@ class UnindexedRecords:
         self._fs = fs
         self._is_cleared = is_cleared
         self.kept: dict[int, NDArray[np.int64]] = {}
+        self.warning = ""  # why logs were still kept at the end of the last collection
 
     def keep_for(self, log_id: int, ledger_ids: Iterable[int]) -> bool:
         """Keep the log, and return True, unless all of these ledgers are cleared."""
