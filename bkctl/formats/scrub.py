@@ -5,6 +5,7 @@ from dataclasses import dataclass
 IDLE, SCRUBBING, PAUSED, DISABLED = "idle", "scrubbing", "paused", "disabled"
 LEDGERS_MAX = 100  # in `ScrubStatus.unrepaired`
 ENTRY_IDS_MAX = 20  # in `UnrepairedEntries.entry_ids`
+INCIDENT_DAYS = 30  # how long corruption counts against a disk
 _ENTRY_IDS_SHOWN = 5
 
 

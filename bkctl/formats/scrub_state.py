@@ -8,11 +8,15 @@ Apache BookKeeper ignores it. Integers are big-endian.
     kind 1  a corrupt entry log
     kind 2  a suspect range of the log: its first and last position
     kind 3  an unrepaired entry in the log: its ledger id and entry id
+    kind 4  an incident of corruption, with log id 0: its time and its number of entries
+
+Readers skip rows of other kinds.
 """
 
 import zlib
 from dataclasses import astuple, dataclass, field, fields
 from struct import Struct
+from typing import NamedTuple
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats.entry_set import Range
@@ -21,7 +25,7 @@ NAME = "bkctl-scrub"
 BYTES_MAX = 64 << 20
 
 _MAGIC = b"BKS1"
-_CORRUPT_LOG, _RANGE, _ENTRY = 1, 2, 3
+_CORRUPT_LOG, _RANGE, _ENTRY, _INCIDENT = 1, 2, 3, 4
 _ROW = Struct(">4q")
 _KEY = Struct(">qq")
 
@@ -56,6 +60,13 @@ class ScrubProgress:
 _HEAD = Struct(f">4s{len(fields(ScrubProgress))}q")
 
 
+class Incident(NamedTuple):
+    """Corrupt entries that were found together, starting at `time_ms` since 1970."""
+
+    time_ms: int
+    entries: int
+
+
 @dataclass(slots=True)
 class ScrubState:
     """The content of the file. `unrepaired` maps each entry key to its log id."""
@@ -64,12 +75,14 @@ class ScrubState:
     corrupt_logs: set[int] = field(default_factory=set)
     ranges: dict[int, list[Range]] = field(default_factory=dict)
     unrepaired: dict[bytes, int] = field(default_factory=dict)
+    incidents: list[Incident] = field(default_factory=list)
 
 
 def encode(state: ScrubState) -> bytes:
     rows = [_ROW.pack(_CORRUPT_LOG, log_id, 0, 0) for log_id in sorted(state.corrupt_logs)]
     rows += [_ROW.pack(_RANGE, log_id, *each) for log_id, ranges in state.ranges.items() for each in ranges]
     rows += [_KEY.pack(_ENTRY, log_id) + key for key, log_id in state.unrepaired.items()]
+    rows += [_ROW.pack(_INCIDENT, 0, *each) for each in state.incidents]
     body = _HEAD.pack(_MAGIC, *astuple(state.progress)) + b"".join(rows)
     return body + zlib.crc32(body).to_bytes(4)
 
@@ -90,4 +103,6 @@ def decode(data: bytes) -> ScrubState:
             state.ranges.setdefault(log_id, []).append((first, second))
         elif kind == _ENTRY:
             state.unrepaired[_KEY.pack(first, second)] = log_id
+        elif kind == _INCIDENT:
+            state.incidents.append(Incident(first, second))
     return state

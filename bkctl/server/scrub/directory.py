@@ -21,6 +21,7 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.index import ledger_key
 from bkctl.formats.scrub_state import ScrubState
 from bkctl.server.scrub.environment import ScrubEnvironment
+from bkctl.server.scrub.history import CorruptionHistory
 from bkctl.server.scrub.index_markers import IndexMarkers
 from bkctl.server.scrub.repair import EntryRepair
 from bkctl.server.scrub.throttle import ScrubThrottle, wait_for
@@ -65,7 +66,8 @@ class DirectoryScrubber:
         self.progress, self._ranges = state.progress, state.ranges
         reports.unrepaired.update(state.unrepaired)
         reports.corrupt_logs.update(state.corrupt_logs)
-        self.repair = EntryRepair(environment, self._storage, self.progress)
+        self.history = CorruptionHistory(state, environment.now_ms)
+        self.repair = EntryRepair(environment, self._storage, self.progress, self.history)
         self._markers, self._index_reported = IndexMarkers(environment, self._storage), asyncio.Event()
         self._to_scan = set(state.corrupt_logs)  # corrupt logs that must be scanned before their rewrite
         self._scanning: list[int] = []
@@ -449,7 +451,13 @@ class DirectoryScrubber:
         """Store the state. If that fails, as on a full disk, a restart only repeats more work."""
         async with self._saving:
             reports = self._reports
-            state = ScrubState(self.progress, reports.corrupt_logs.copy(), self._ranges, reports.unrepaired)
+            state = ScrubState(
+                self.progress,
+                reports.corrupt_logs.copy(),
+                self._ranges,
+                reports.unrepaired,
+                self.history.recent(),
+            )
             try:
                 await self._environment.in_thread(self._write, scrub_state.encode(state))
             except OSError as error:

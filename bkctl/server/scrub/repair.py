@@ -32,6 +32,7 @@ from bkctl.formats.scrub import ENTRY_IDS_MAX, UnrepairedEntries
 from bkctl.formats.scrub_state import ScrubProgress
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.server.scrub.environment import ScrubEnvironment
+from bkctl.server.scrub.history import CorruptionHistory
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.gc.source_check import detect_digest
 from bkctl.storage.scrub.verification import Fault, FaultKind, find_faults
@@ -74,11 +75,16 @@ class EntryRepair:
     """
 
     def __init__(
-        self, environment: ScrubEnvironment, storage: DirectoryStorage, progress: ScrubProgress
+        self,
+        environment: ScrubEnvironment,
+        storage: DirectoryStorage,
+        progress: ScrubProgress,
+        history: CorruptionHistory,
     ) -> None:
         self._environment = environment
         self._storage = storage
         self._progress = progress
+        self._history = history
         self._unrepaired = storage.corruption.unrepaired
         self._reasons: dict[int, str] = {}  # by ledger
         self._lost: set[bytes] = set()
@@ -201,6 +207,11 @@ class EntryRepair:
         for fault in listed:
             self._unrepaired[fault.key] = seen_in if fault.location is None else fault.location >> 32
         self.found += len(listed)
+        # A rollback or a power failure explains the faults of a ledger in limbo, and unindexed records.
+        if not ledger.descriptor.limbo and (
+            corrupt := sum(fault.kind is FaultKind.CORRUPT for fault in listed)
+        ):
+            self._history.record(corrupt)
         self.affected_logs.update(fault.location >> 32 for fault in new if fault.location is not None)
         if new:
             log.error("%s: %s", self._describe(new[0], seen_in, len(new) - 1), new[0].detail)

@@ -3,6 +3,7 @@
 import asyncio
 
 from bkctl.formats.scrub import IDLE, LEDGERS_MAX, PAUSED, SCRUBBING, ScrubStatus
+from bkctl.formats.scrub_state import Incident
 from bkctl.server.scrub.directory import DirectoryScrubber
 from bkctl.server.scrub.environment import ScrubEnvironment
 
@@ -57,6 +58,10 @@ class Scrubber:
 
     async def resume(self) -> None:
         await asyncio.gather(*(each.set_paused(False) for each in self._directories.values()))
+
+    def incidents(self, number: int) -> list[Incident] | None:
+        """Return the recent incidents of corruption in a ledger directory, or None if it is not attached."""
+        return self._directories[number].history.recent() if number in self._directories else None
 
     def status(self) -> ScrubStatus:
         directories, environment = self._directories.values(), self._environment
