@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from bkctl.formats.scrub import PAUSED, ScrubStatus
 from bkctl.formats.service_info import ADMIN_GRPC
+from bkctl.monitoring.disk_health import describe_slow, describe_stuck, describe_unreliable, median_syncs_ms
 from bkctl.monitoring.snapshot import (
     Bookie,
     BookieState,
@@ -36,6 +37,7 @@ DISK_ERROR_RATIO = 0.95
 SKEW_RATIO = 0.30  # difference between the fullest and the emptiest ledger directory of a bookie
 SKEW_USED_RATIO = 0.70  # usage of the fullest one; below this, the difference does no harm yet
 SYNC_SLOW_MS = 1_000  # 99th percentile of a journal's syncs, for which every add waits
+UNSYNCED_SLOW_MS = 5_000  # age of an unsynced record; by default, its add has timed out by then
 WORKER_STUCK_MS = 3_600_000  # time spent on one ledger; Apache BookKeeper's workers give up after minutes
 COPIED_PER_MS_MIN = 5_000  # assumed minimum copy rate in bytes, which extends the limit for large ledgers
 ELECTION_GRACE_MS = 30_000  # time allowed for the auditor election after a bookie starts
@@ -76,6 +78,7 @@ def find_problems(snapshot: Snapshot) -> tuple[Problem, ...]:
         found += _check_maintenance(bookie, snapshot.taken_ms)
         found += _check_security(bookie, snapshot.taken_ms)
         found += _check_directory_states(bookie, snapshot.replication.value)
+    found += _check_slow_disks(snapshot.bookies)
     found += _check_versions(snapshot)
     return sort_by_severity(found)
 
@@ -292,9 +295,14 @@ def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Sever
     skew = _skew(statistics)
     if skew is not None:
         yield "DIR_SKEW", Severity.WARNING, skew
-    sync_ms = statistics.journal.sync_p99_ms
-    if sync_ms is not None and sync_ms >= SYNC_SLOW_MS:
-        yield "JOURNAL_SLOW", Severity.WARNING, f"99 % of its journal syncs take up to {sync_ms:,.0f} ms"
+    if stuck := describe_stuck(statistics.directories):
+        yield "JOURNAL_STUCK", Severity.ERROR, stuck
+    elif slow := _describe_slow_journal(statistics):
+        yield "JOURNAL_SLOW", Severity.WARNING, slow
+    if unreliable := describe_unreliable(statistics.directories):
+        yield "DISK_UNRELIABLE", Severity.WARNING, unreliable
+    if statistics.gc.kept_logs:
+        yield "ENTRY_LOGS_KEPT", Severity.WARNING, "; ".join(statistics.gc.kept_logs)
     if statistics.gc.error is not None:
         yield "GC_FAILED", Severity.WARNING, statistics.gc.error
     if statistics.gc.damaged_logs:
@@ -312,7 +320,7 @@ def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Sever
         yield (
             "LEDGERS_RETAINED",
             Severity.WARNING,
-            f"keeps {ledgers} that the restored metadata does not know",
+            f"keeps {ledgers} whose metadata is missing or belongs to a newer ledger",
         )
     if statistics.integrity:
         yield (
@@ -324,6 +332,26 @@ def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Sever
         yield "GC_PAUSED", Severity.WARNING, f"compactions are paused: {'; '.join(statistics.gc.paused)}"
     if statistics.scrub is not None:
         yield from _check_scrub(statistics.scrub)
+
+
+def _describe_slow_journal(statistics: BookieStatistics) -> str:
+    if (p99_ms := statistics.journal.sync_p99_ms or 0) >= SYNC_SLOW_MS:
+        return f"99 % of its journal syncs take up to {p99_ms:,.0f} ms"
+    if statistics.unsynced_age_ms >= UNSYNCED_SLOW_MS:
+        return f"its oldest unsynced journal record is {statistics.unsynced_age_ms // 1000:,} s old"
+    return "; ".join(
+        f"the journal in {each.path} needs {each.sync_ms:,.0f} ms per sync"
+        for each in statistics.directories
+        if each.kind == "journal" and (each.sync_ms or 0) >= SYNC_SLOW_MS
+    )
+
+
+def _check_slow_disks(bookies: tuple[Bookie, ...]) -> Iterator[Problem]:
+    medians_ms = median_syncs_ms(bookies)
+    for bookie in bookies:
+        statistics = None if bookie.state is BookieState.LOST else bookie.statistics.value
+        if statistics is not None and (text := describe_slow(statistics.directories, medians_ms)):
+            yield Problem("DISK_SLOW", Severity.WARNING, bookie.bookie_id, text)
 
 
 def _check_scrub(scrub: ScrubStatus) -> Iterator[tuple[str, Severity, str]]:

@@ -171,7 +171,7 @@ _ALL = (
     Explanation(
         "BOOKIE_READONLY",
         Severity.WARNING,
-        "The bookie serves reads but does not accept adds, because a disk is full or has failed, or "
+        "The bookie serves reads but does not accept adds, because a disk is full, stuck or failed, or "
         "because an operator made it read-only.",
         "bkctl bookie why-readonly {subject}",
     ),
@@ -253,9 +253,43 @@ _ALL = (
     Explanation(
         "JOURNAL_SLOW",
         Severity.WARNING,
-        "The slowest 1 % of the bookie's journal syncs take a second or more, and adds wait for them. The "
-        "disk is overloaded, shared or failing. `bkctl doctor disk` on its machine measures the disk alone.",
+        "At least 1 % of the bookie's journal syncs take a second or more, or a record has waited 5 s for "
+        "its sync. The disk is overloaded, shared or failing. `bkctl doctor disk` on its machine measures "
+        "the disk alone.",
         "bkctl bookie ping --write {subject}",
+    ),
+    Explanation(
+        "JOURNAL_STUCK",
+        Severity.ERROR,
+        "A journal of the bookie has synced nothing for bkctl.journalTimeoutSeconds although records are "
+        "waiting, so its disk probably hangs. The bookie serves reads, but is read-only and cannot fence "
+        "that journal's ledgers. It becomes writable when the journal has caught up.",
+        "bkctl bookie why-readonly {subject}",
+    ),
+    Explanation(
+        "DISK_SLOW",
+        Severity.WARNING,
+        "The recent syncs of a directory typically took at least five times the cluster's median for its "
+        "kind, and at least 25 ms for a journal or 100 ms for a ledger directory. The disk is failing, "
+        "shared or of a slower type; `bkctl doctor disk` on its machine measures it. Without new writes, "
+        "the warning ends after 15 minutes.",
+        "bkctl bookie ping --write {subject}",
+    ),
+    Explanation(
+        "DISK_UNRELIABLE",
+        Severity.WARNING,
+        "Entries in a ledger directory were found corrupt on at least three occasions in the last 30 days, "
+        "so its disk may fail soon. Replace it with `bkctl disk offline` and `bkctl disk online`, or "
+        "decommission the bookie. The count survives restarts, and an empty disk starts at zero.",
+        "bkctl disk list {subject}",
+    ),
+    Explanation(
+        "ENTRY_LOGS_KEPT",
+        Severity.WARNING,
+        "Some entry logs hold entries that the index does not account for and that may still be needed, so "
+        "garbage collection does not free their space. Each collection checks them again. If this persists, "
+        "check the mount of the index directory, or run `bkctl index rebuild`.",
+        "bkctl gc run {subject}",
     ),
     Explanation(
         "GC_FAILED",
@@ -303,8 +337,10 @@ _ALL = (
     Explanation(
         "LEDGERS_RETAINED",
         Severity.WARNING,
-        "The metadata was restored or has gone back in time, and does not know some ledgers of the bookie. "
-        "They may hold acknowledged entries, so the bookie keeps them. `bkctl gc release` deletes them.",
+        "The metadata store does not know some ledgers of the bookie, or has given their ids to newer "
+        "ledgers. Either the metadata was restored or has gone back in time, or `bkctl disk online "
+        "--keep-data` brought back an old disk. They may hold acknowledged entries, so the bookie keeps "
+        "them, and neither serves nor stores ledgers with these ids. `bkctl gc release` deletes them.",
         "bkctl gc release {subject} --dry-run",
     ),
     Explanation(

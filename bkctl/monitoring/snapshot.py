@@ -198,6 +198,13 @@ class Directory:
 
     `kind` is ledgers, journal or index. `state` is rw, ro, failed, offline or restoring, and `reason`
     explains the states ro, failed and offline.
+
+    Attributes:
+        sync_ms: the median latency of its recent syncs.
+        unsynced_age_ms: the age of a journal's oldest unsynced record; 0 if there is none.
+        stuck: whether it is a journal that has stopped syncing.
+        corruption_incidents: how often its entries were found corrupt in the last 30 days.
+        corrupt_entries: the number of those entries.
     """
 
     path: str
@@ -206,6 +213,11 @@ class Directory:
     free_bytes: int | None = None
     state: str = "rw"
     reason: str = ""
+    sync_ms: float | None = None
+    unsynced_age_ms: int | None = None
+    stuck: bool = False
+    corruption_incidents: int | None = None
+    corrupt_entries: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,8 +229,9 @@ class GcStatistics:
         error: the error of the last run.
         usage_histogram: the number of entry logs by share of live bytes, in ten buckets from 0-10 %.
         damaged_logs: the path of each corrupt entry log, with the reason why it is skipped.
-        retained_ledgers: the number of ledgers that a restored metadata store does not know, and that the
+        retained_ledgers: the number of ledgers that the metadata store does not know, and that the
             bookie keeps until an operator releases them.
+        kept_logs: a warning for each directory that keeps entry logs for which its index cannot account.
     """
 
     phase: str | None = None
@@ -239,6 +252,7 @@ class GcStatistics:
     usage_histogram: tuple[int, ...] = ()
     damaged_logs: Mapping[str, str] = field(default_factory=dict)
     retained_ledgers: int | None = None
+    kept_logs: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,6 +306,11 @@ class BookieStatistics:
     scrub: ScrubStatus | None = None
     other_certificates: tuple[Certificate, ...] = ()
     internal_client_fault: str = ""
+
+    @property
+    def unsynced_age_ms(self) -> int:
+        """The age of the oldest unsynced record in any journal, or 0 if none is known."""
+        return max((each.unsynced_age_ms or 0 for each in self.directories), default=0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -129,6 +129,16 @@ SECTIONS = {
             "One of several ledger directories fails or hangs",
             "It goes offline, and denies no entry. The others stay writable, and its replicas are restored.",
         ),
+        "F68": (
+            "A journal hangs, or one disk is much slower than its peers",
+            "A bookie with a stuck journal is read-only until that catches up, and stop checks do not count"
+            " it. `health` names the disk. Neither overload nor a paused process makes a bookie read-only.",
+        ),
+        "F69": (
+            "A disk corrupts entries repeatedly",
+            "`health` names it after three incidents in 30 days, also across restarts. A rollback does not"
+            " count, and an empty replacement starts at zero.",
+        ),
         "F51": (
             "A failed or replaced disk comes back with old data",
             "It stays offline, and neither bkctl nor Apache BookKeeper serves it. If it cannot go offline,"
@@ -172,7 +182,7 @@ SECTIONS = {
         ),
         "F58": (
             "A garbage collection runs with an index that lacks ledgers or entries",
-            "Their entry logs are kept, and the bookie logs a warning.",
+            "Their entry logs are kept, and `health` reports that.",
         ),
         "F57": (
             "A block of an index is corrupt",

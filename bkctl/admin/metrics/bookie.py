@@ -7,6 +7,7 @@ prometheusStatsLatencyRolloverSeconds, while counts and sums cover the time sinc
 Source: upstream PrometheusTextFormat, BookKeeperServerStats and the statistics of its parts.
 """
 
+import math
 import os
 import re
 import resource
@@ -15,7 +16,7 @@ from collections.abc import Callable, Sequence
 
 from bkctl.admin.metrics.exposition import MetricsText
 from bkctl.admin.metrics.summaries import Summaries
-from bkctl.admin.rpc.stats import cache_counts, rss_bytes
+from bkctl.admin.rpc.stats import DiskFigures, cache_counts, disk_figures, rss_bytes
 from bkctl.formats.directory_record import ServiceState
 from bkctl.formats.scrub import PAUSED, SCRUBBING
 from bkctl.server.disk_monitor import DirectoryRole, DirectoryState
@@ -125,6 +126,7 @@ class BookieMetrics:
         out.counter("bkctl_gc_compacted_logs", counters.compacted_logs)
         out.counter("bkctl_gc_copied_bytes", counters.copied_bytes)
         out.gauge("bkctl_gc_damaged_logs", len(status.damaged))
+        out.gauge("bkctl_gc_directories_with_kept_logs", len(status.kept_logs))
         out.gauge("bkctl_gc_running", 0 if status.phase == "idle" else 1)
 
     def _write_scrub(self, out: MetricsText) -> None:
@@ -151,6 +153,7 @@ class BookieMetrics:
                 if report.role is not DirectoryRole.JOURNAL:
                     out.gauge(f"bookie_{report.role}_dir_{name}_usage", 100 * report.usage)
                 out.gauge("bkctl_directory_free_bytes", report.usable_bytes, labels)
+                _write_disk_figures(out, disk_figures(server, report), labels)
             unusable = report.state in (DirectoryState.FAILED, DirectoryState.OFFLINE)
             out.gauge("bkctl_directory_failed", unusable, labels)
         for status in server.directories.statuses:
@@ -161,6 +164,16 @@ class BookieMetrics:
         directories = server.storage.directories
         out.gauge("bookie_ledger_num_dirs", len(directories))
         out.gauge("bookie_ledger_writable_dirs", sum(d.accepts_adds for d in directories))
+
+
+def _write_disk_figures(out: MetricsText, figures: DiskFigures, labels: dict[str, str]) -> None:
+    sync_s = math.nan if figures.sync_ms is None else figures.sync_ms / 1000
+    out.gauge("bkctl_directory_sync_seconds", sync_s, labels)
+    if figures.unsynced_age_ms is not None:
+        out.gauge("bkctl_journal_unsynced_age_seconds", figures.unsynced_age_ms / 1000, labels)
+        out.gauge("bkctl_journal_stuck", bool(figures.stuck), labels)
+    if figures.corruption_incidents is not None:
+        out.gauge("bkctl_directory_corruption_incidents", figures.corruption_incidents, labels)
 
 
 def write_process(out: MetricsText, started_s: float) -> None:

@@ -162,7 +162,7 @@ class AdminClient:
         return decode_scrub_status(await self._call("resume_scrub", pb.ResumeScrubRequest(), _FLUSH_S))
 
     async def retained_ledgers(self) -> pb.RetainedLedgers:
-        """Return the ledgers that the bookie keeps because a restored metadata store does not know them."""
+        """Return the ledgers that the bookie keeps because the metadata store does not know them."""
         response: pb.RetainedLedgers = await self._call(
             "get_retained_ledgers", pb.GetRetainedLedgersRequest()
         )

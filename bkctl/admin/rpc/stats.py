@@ -66,6 +66,30 @@ def cache_counts(server: BookieServer) -> CacheCounts:
     )
 
 
+class DiskFigures(NamedTuple):
+    """The fields of `pb.Directory` that reveal a slow, stuck or unreliable disk. None means unknown."""
+
+    sync_ms: float | None
+    unsynced_age_ms: int | None = None
+    stuck: bool | None = None
+    corruption_incidents: int | None = None
+    corrupt_entries: int | None = None
+
+
+def disk_figures(server: BookieServer, report: DirectoryReport) -> DiskFigures:
+    """Return the figures of one directory, without accessing its disk."""
+    sync_ms = server.watchdog.sync_ms(report.role, report.path)
+    if report.role is DirectoryRole.JOURNAL:
+        journal = server.watchdog.journals[report.path]
+        return DiskFigures(sync_ms, journal.unsynced_age_s * 1000, journal.stuck)
+    if report.role is DirectoryRole.LEDGERS and server.scrubber is not None:
+        incidents = server.scrubber.incidents(server.settings.ledger_directories.index(report.path))
+        if incidents is not None:
+            entries = sum(each.entries for each in incidents)
+            return DiskFigures(sync_ms, corruption_incidents=len(incidents), corrupt_entries=entries)
+    return DiskFigures(sync_ms)
+
+
 class StatsFeed:
     """Produces the statistics messages for one subscriber. Each covers the time since the previous one."""
 
@@ -203,10 +227,12 @@ def disk_messages(server: BookieServer) -> list[pb.Directory]:
     if not server.disk_reports:
         return [pb.Directory(kind=kind, path=path) for kind, path in _directories(server.settings)]
     statuses = {path: status for status in server.directories.statuses for path in status.paths}
-    return [_disk_message(report, statuses.get(report.path)) for report in server.disk_reports]
+    return [_disk_message(server, report, statuses.get(report.path)) for report in server.disk_reports]
 
 
-def _disk_message(report: DirectoryReport, status: DirectoryStatus | None) -> pb.Directory:
+def _disk_message(
+    server: BookieServer, report: DirectoryReport, status: DirectoryStatus | None
+) -> pb.Directory:
     kind = _KINDS[report.role]
     if status is not None and status.state is ServiceState.OFFLINE:
         state, reason = DirectoryState.OFFLINE, status.reason
@@ -220,6 +246,7 @@ def _disk_message(report: DirectoryReport, status: DirectoryStatus | None) -> pb
         state="" if report.state is DirectoryState.OFFLINE else report.state,  # not checked since it returned
         reason=report.reason,
         restoring=status is not None and status.state is ServiceState.RESTORING,
+        **disk_figures(server, report)._asdict(),
     )
 
 
@@ -239,6 +266,7 @@ def gc_message(status: GcStatus) -> pb.GcStatus:
         damaged_logs=dict(corrupt[:_CORRUPT_LOGS_MAX]),
         error=status.error or "",
         skipped=status.skipped or "",
+        kept_logs=status.kept_logs,
         runs_total=counters.runs,
         minor_compactions_total=counters.minor_compactions,
         major_compactions_total=counters.major_compactions,

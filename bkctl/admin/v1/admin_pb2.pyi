@@ -82,7 +82,7 @@ class Mode(_message.Message):
     def __init__(self, state: _Optional[_Union[Mode.State, str]] = ..., read_only_reasons: _Optional[_Iterable[str]] = ..., high_priority_writes: _Optional[bool] = ...) -> None: ...
 
 class Directory(_message.Message):
-    __slots__ = ("kind", "path", "total_bytes", "free_bytes", "error", "state", "reason", "restoring")
+    __slots__ = ("kind", "path", "total_bytes", "free_bytes", "error", "state", "reason", "restoring", "sync_ms", "unsynced_age_ms", "stuck", "corruption_incidents", "corrupt_entries")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         KIND_UNSPECIFIED: _ClassVar[Directory.Kind]
@@ -101,6 +101,11 @@ class Directory(_message.Message):
     STATE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     RESTORING_FIELD_NUMBER: _ClassVar[int]
+    SYNC_MS_FIELD_NUMBER: _ClassVar[int]
+    UNSYNCED_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    STUCK_FIELD_NUMBER: _ClassVar[int]
+    CORRUPTION_INCIDENTS_FIELD_NUMBER: _ClassVar[int]
+    CORRUPT_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     kind: Directory.Kind
     path: str
     total_bytes: int
@@ -109,7 +114,12 @@ class Directory(_message.Message):
     state: str
     reason: str
     restoring: bool
-    def __init__(self, kind: _Optional[_Union[Directory.Kind, str]] = ..., path: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., error: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., restoring: _Optional[bool] = ...) -> None: ...
+    sync_ms: float
+    unsynced_age_ms: int
+    stuck: bool
+    corruption_incidents: int
+    corrupt_entries: int
+    def __init__(self, kind: _Optional[_Union[Directory.Kind, str]] = ..., path: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., error: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., restoring: _Optional[bool] = ..., sync_ms: _Optional[float] = ..., unsynced_age_ms: _Optional[int] = ..., stuck: _Optional[bool] = ..., corruption_incidents: _Optional[int] = ..., corrupt_entries: _Optional[int] = ...) -> None: ...
 
 class ListLedgerDirectoriesRequest(_message.Message):
     __slots__ = ()
@@ -430,7 +440,7 @@ class ResumeGcRequest(_message.Message):
     def __init__(self, minor: _Optional[bool] = ..., major: _Optional[bool] = ...) -> None: ...
 
 class GcStatus(_message.Message):
-    __slots__ = ("phase", "compaction", "current_log", "last_run_ago_s", "last_minor_ago_s", "last_major_ago_s", "minor_paused_by", "major_paused_by", "damaged_logs", "error", "runs_total", "minor_compactions_total", "major_compactions_total", "deleted_ledgers_total", "deleted_logs_total", "compacted_logs_total", "copied_entries_total", "copied_bytes_total", "reclaimed_bytes_total", "closed_logs", "closed_log_bytes", "live_bytes", "retained_ledgers", "usage_histogram", "skipped")
+    __slots__ = ("phase", "compaction", "current_log", "last_run_ago_s", "last_minor_ago_s", "last_major_ago_s", "minor_paused_by", "major_paused_by", "damaged_logs", "error", "runs_total", "minor_compactions_total", "major_compactions_total", "deleted_ledgers_total", "deleted_logs_total", "compacted_logs_total", "copied_entries_total", "copied_bytes_total", "reclaimed_bytes_total", "closed_logs", "closed_log_bytes", "live_bytes", "retained_ledgers", "usage_histogram", "skipped", "kept_logs")
     class DamagedLogsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -463,6 +473,7 @@ class GcStatus(_message.Message):
     RETAINED_LEDGERS_FIELD_NUMBER: _ClassVar[int]
     USAGE_HISTOGRAM_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    KEPT_LOGS_FIELD_NUMBER: _ClassVar[int]
     phase: str
     compaction: str
     current_log: str
@@ -488,7 +499,8 @@ class GcStatus(_message.Message):
     retained_ledgers: int
     usage_histogram: _containers.RepeatedScalarFieldContainer[int]
     skipped: str
-    def __init__(self, phase: _Optional[str] = ..., compaction: _Optional[str] = ..., current_log: _Optional[str] = ..., last_run_ago_s: _Optional[float] = ..., last_minor_ago_s: _Optional[float] = ..., last_major_ago_s: _Optional[float] = ..., minor_paused_by: _Optional[_Iterable[str]] = ..., major_paused_by: _Optional[_Iterable[str]] = ..., damaged_logs: _Optional[_Mapping[str, str]] = ..., error: _Optional[str] = ..., runs_total: _Optional[int] = ..., minor_compactions_total: _Optional[int] = ..., major_compactions_total: _Optional[int] = ..., deleted_ledgers_total: _Optional[int] = ..., deleted_logs_total: _Optional[int] = ..., compacted_logs_total: _Optional[int] = ..., copied_entries_total: _Optional[int] = ..., copied_bytes_total: _Optional[int] = ..., reclaimed_bytes_total: _Optional[int] = ..., closed_logs: _Optional[int] = ..., closed_log_bytes: _Optional[int] = ..., live_bytes: _Optional[int] = ..., retained_ledgers: _Optional[int] = ..., usage_histogram: _Optional[_Iterable[int]] = ..., skipped: _Optional[str] = ...) -> None: ...
+    kept_logs: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, phase: _Optional[str] = ..., compaction: _Optional[str] = ..., current_log: _Optional[str] = ..., last_run_ago_s: _Optional[float] = ..., last_minor_ago_s: _Optional[float] = ..., last_major_ago_s: _Optional[float] = ..., minor_paused_by: _Optional[_Iterable[str]] = ..., major_paused_by: _Optional[_Iterable[str]] = ..., damaged_logs: _Optional[_Mapping[str, str]] = ..., error: _Optional[str] = ..., runs_total: _Optional[int] = ..., minor_compactions_total: _Optional[int] = ..., major_compactions_total: _Optional[int] = ..., deleted_ledgers_total: _Optional[int] = ..., deleted_logs_total: _Optional[int] = ..., compacted_logs_total: _Optional[int] = ..., copied_entries_total: _Optional[int] = ..., copied_bytes_total: _Optional[int] = ..., reclaimed_bytes_total: _Optional[int] = ..., closed_logs: _Optional[int] = ..., closed_log_bytes: _Optional[int] = ..., live_bytes: _Optional[int] = ..., retained_ledgers: _Optional[int] = ..., usage_histogram: _Optional[_Iterable[int]] = ..., skipped: _Optional[str] = ..., kept_logs: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GetScrubStatusRequest(_message.Message):
     __slots__ = ()

@@ -25,6 +25,7 @@ from bkctl.types import BookieId
 
 _INTERVAL_MS_MIN, _INTERVAL_MS_MAX = 200, 60_000  # the limits of the service
 _STALL_S = 15.0  # a stream is reopened after this much silence; even a busy bookie needs less
+_DISK_FIGURES = ("sync_ms", "unsynced_age_ms", "corruption_incidents", "corrupt_entries")
 _KINDS = {pb.Directory.JOURNAL: "journal", pb.Directory.LEDGER: "ledgers", pb.Directory.INDEX: "index"}
 
 
@@ -191,6 +192,8 @@ def _directory(directory: pb.Directory) -> Directory:
         free_bytes=directory.free_bytes if directory.total_bytes else None,
         state=_directory_state(directory),
         reason=directory.reason,
+        stuck=directory.stuck,
+        **{name: getattr(directory, name) for name in _DISK_FIGURES if directory.HasField(name)},
     )
 
 
@@ -218,6 +221,7 @@ def _gc(gc: pb.GcStatus) -> GcStatistics:
         error=gc.error or None,
         damaged_logs=dict(gc.damaged_logs),
         retained_ledgers=gc.retained_ledgers,
+        kept_logs=tuple(gc.kept_logs),
     )
 
 

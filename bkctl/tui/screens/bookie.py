@@ -135,6 +135,8 @@ def _journal(frame: Frame, bookie: Bookie, statistics: BookieStatistics, palette
         if journal.queue_bytes is not None
         else numbers.count(journal.queue_length)
     )
+    if statistics.unsynced_age_ms:
+        queue += f", oldest {numbers.span(statistics.unsynced_age_ms)}"
     yield from pairs(
         palette,
         ("journal", f"{numbers.size(journal.bytes_per_second)}/s, queue {queue}"),
@@ -172,7 +174,7 @@ def _directories(
         if directory.total_bytes and directory.free_bytes is not None:
             used = 1 - directory.free_bytes / directory.total_bytes
         line = disk_bar(used, bar_width, palette, frame.graph_style)
-        failed = directory.state in OUT_OF_SERVICE
+        failed = directory.state in OUT_OF_SERVICE or directory.stuck
         if (
             failed or directory.state == "restoring"
         ):  # in place of the bar, so that a long path cannot hide it

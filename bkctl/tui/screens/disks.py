@@ -64,7 +64,9 @@ class Disks(View):
             empty="no bookie reports its disks",
             dim=self._is_stale,
             alarm=lambda disk: (
-                disk.directory.state in OUT_OF_SERVICE or disk.bookie.bookie_id in self.table.failed
+                disk.directory.state in OUT_OF_SERVICE
+                or disk.directory.stuck
+                or disk.bookie.bookie_id in self.table.failed
             ),
             id="disks",
         )
@@ -178,6 +180,14 @@ _DISK_COLUMNS: list[Column[Disk]] = [
     Column(
         "size", "SIZE", 8, lambda d: d.directory.total_bytes,
         lambda d, p, w: numbers.size(d.directory.total_bytes), right=True, rank=2,
+    ),
+    Column(
+        "sync", "SYNC ms", 7, lambda d: d.directory.sync_ms,
+        lambda d, p, w: numbers.milliseconds(d.directory.sync_ms), right=True, rank=4,
+    ),
+    Column(
+        "repairs", "REPAIRS", 7, lambda d: d.directory.corruption_incidents,
+        lambda d, p, w: numbers.count(d.directory.corruption_incidents), right=True, rank=5,
     ),
     Column("state", "STATE", 9, lambda d: d.directory.state, _disk_state, flexible=True),
 ]  # fmt: skip

@@ -269,7 +269,8 @@ def served(monkeypatch: pytest.MonkeyPatch, bkctl: Bkctl) -> dict[str, set[str]]
 def used_metrics(expression: str) -> Iterator[tuple[str, set[str]]]:
     """Each metric with the labels that are asked of it; a pattern for a name stands for itself."""
     for match in re.finditer(
-        r"([a-zA-Z_]\w+)?\{([^}]*)\}|\b([a-z]+_\w+|up)\b(?![({])", re.sub(r"\bby \(.*?\)", "", expression)
+        r"([a-zA-Z_]\w+)?\{([^}]*)\}|\b([a-z]+_\w+|up)\b(?![({])",
+        re.sub(r"\b(by|on|group_left) \(.*?\)", "", expression),
     ):
         labels = dict(re.findall(r'(\w+)(?:=~|!=|!~|=)"([^"]*)"', match[2] or ""))
         yield match[1] or match[3] or labels.pop("__name__"), set(labels)

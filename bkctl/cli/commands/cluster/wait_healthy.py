@@ -26,8 +26,14 @@ if TYPE_CHECKING:
 _Problems = Mapping[tuple[str, str], "Problem"]  # by code and subject
 
 _UNREACHABLE = "METADATA_UNREACHABLE"
-# These usually result from settings, so waiting would not resolve them.
-_NOT_AWAITED = ("BOOKIE_UNCHECKED", "INTERNAL_CLIENT_REJECTED")
+# These usually result from settings or hardware, so waiting would not resolve them.
+_NOT_AWAITED = (
+    "BOOKIE_UNCHECKED",
+    "INTERNAL_CLIENT_REJECTED",
+    "DISK_SLOW",
+    "DISK_UNRELIABLE",
+    "ENTRY_LOGS_KEPT",
+)
 _FRESH_MS = 4_000  # a response may take 3 s, and its snapshot a little longer
 _COLUMNS = [
     Column("time"),

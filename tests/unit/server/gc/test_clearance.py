@@ -11,6 +11,7 @@ from bkctl.formats.entry_log import file_name, pack_location
 from bkctl.formats.index import entry_key
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import OsFs
+from tests.support.bookie_health import problems_of
 from tests.unit.server.gc_world import ME, body, described, world
 
 
@@ -60,8 +61,10 @@ async def test_a_ledger_that_the_index_lacks_is_kept_until_it_is_deleted(
         assert on_disk(w, ledger_id)
         assert w.server.collector.status().counters.deleted_logs == 0
         assert f"(ledger {ledger_id}: " in caplog.text
+        assert f"(ledger {ledger_id}: " in problems_of(w.server)["ENTRY_LOGS_KEPT"]
         await w.store.ledgers.delete(ledger_id)
         await collect(w)
+        assert "ENTRY_LOGS_KEPT" not in problems_of(w.server)
         assert not on_disk(w, ledger_id)
         assert w.server.guard.history.deleted(ledger_id)
 

@@ -47,13 +47,14 @@ class BadSectorFs(OsFs):
 
 
 class Node:
-    """One bookie, which can be restarted."""
+    """One bookie, which can be restarted. `{home}` in a setting stands for its own directory."""
 
     server: BookieServer
 
     def __init__(self, directory: Path, name: str, metadata: MemoryStore, settings: dict[str, str]) -> None:
         self.fs = BadSectorFs()
         self._directory, self._metadata = directory / name, metadata
+        settings = {key: value.replace("{home}", str(self._directory)) for key, value in settings.items()}
         self._settings = {"bookieId": name, "logSizeLimit": "65536", **OWN_DISK, **settings}
         self._exits = AsyncExitStack()
 

@@ -74,6 +74,23 @@ groups:
         annotations:
           summary: "Adds to {{ $labels.instance }} wait for its journal: the 99th percentile of its syncs is a second or more."
           next: bkctl explain JOURNAL_SLOW
+      - alert: BookieJournalStuck
+        expr: bkctl_journal_stuck == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The journal {{ $labels.path }} of {{ $labels.instance }} syncs nothing, so the bookie is read-only.
+          next: bkctl explain JOURNAL_STUCK
+      # The comparison with 0 drops idle disks, which report NaN.
+      - alert: BookieDiskSlow
+        expr: >-
+          (bkctl_directory_sync_seconds{kind="journal"} >= 0.025 or bkctl_directory_sync_seconds{kind="ledger"} >= 0.1)
+          >= on (job, kind) group_left () 5 * quantile by (job, kind) (0.5, bkctl_directory_sync_seconds >= 0)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of {{ $labels.path }} of {{ $labels.instance }} is much slower than its peers.
+          next: bkctl explain DISK_SLOW
       - alert: BookieAddsFail
         expr: rate(bookkeeper_server_ADD_ENTRY_REQUEST_count{success="false"}[5m]) > 0
         for: 10m
@@ -107,6 +124,19 @@ groups:
         annotations:
           summary: The bookie {{ $labels.instance }} found corrupt entries in the last day. Check its disks.
           next: bkctl scrub status
+      - alert: BookieDiskUnreliable
+        expr: bkctl_directory_corruption_incidents >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of {{ $labels.path }} of {{ $labels.instance }} keeps needing repairs. Replace it.
+          next: bkctl explain DISK_UNRELIABLE
+      - alert: BookieEntryLogsKept
+        expr: bkctl_gc_directories_with_kept_logs > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: The bookie {{ $labels.instance }} cannot free entry logs for which its index does not account.
+          next: bkctl explain ENTRY_LOGS_KEPT
       - alert: BookieScrubIncomplete
         expr: bkctl_scrub_overdue == 1 or bkctl_scrub_failed == 1
         for: 1h

@@ -1,0 +1,53 @@
+"""Describes the disks that are stuck, much slower than their peers, or repeatedly corrupt.
+
+Bookies report figures that already cover a period, so one snapshot suffices. Each function returns one text
+for all of a bookie's directories, which is empty if none is affected.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+
+from bkctl.formats.scrub import INCIDENT_DAYS
+from bkctl.monitoring.snapshot import Bookie, Directory
+
+# The generated alert rules repeat these limits.
+SLOW_FACTOR = 5
+SLOW_MS_MIN = {"journal": 25, "ledgers": 100}  # a healthy rotating disk stays below these
+INCIDENTS_MIN = 3
+
+
+def median_syncs_ms(bookies: Iterable[Bookie]) -> dict[str, float]:
+    """Return the cluster's median sync latency for each kind of directory. General overload raises it too."""
+    by_kind = defaultdict(list)
+    for statistics in filter(None, (bookie.current_statistics for bookie in bookies)):
+        for directory in statistics.directories:
+            if directory.sync_ms is not None and directory.kind in SLOW_MS_MIN:
+                by_kind[directory.kind].append(directory.sync_ms)
+    return {kind: sorted(values)[(len(values) - 1) // 2] for kind, values in by_kind.items()}
+
+
+def describe_slow(directories: Iterable[Directory], medians_ms: Mapping[str, float]) -> str:
+    return "; ".join(
+        f"{each.path} ({each.kind}) needs {each.sync_ms:,.0f} ms per sync, its peers {median_ms:,.1f} ms"
+        for each in directories
+        if (median_ms := medians_ms.get(each.kind)) is not None
+        and (each.sync_ms or 0) >= max(SLOW_FACTOR * median_ms, SLOW_MS_MIN[each.kind])
+    )
+
+
+def describe_stuck(directories: Iterable[Directory]) -> str:
+    return "; ".join(
+        f"the journal in {each.path} is stuck: its oldest unsynced record is"
+        f" {(each.unsynced_age_ms or 0) // 1000:,} s old"
+        for each in directories
+        if each.stuck
+    )
+
+
+def describe_unreliable(directories: Iterable[Directory]) -> str:
+    return "; ".join(
+        f"{each.path} needed repairs {each.corruption_incidents:,} times in {INCIDENT_DAYS} days,"
+        f" for {each.corrupt_entries or 0:,} entries"
+        for each in directories
+        if (each.corruption_incidents or 0) >= INCIDENTS_MIN
+    )
