@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
 
 _UNUSED_LEDGER_ID = (1 << 63) - 1  # any response about it shows that the bookie is alive
+_JOURNALS_PROBED = 8  # consecutive ledger ids use different journals
 _PAYLOAD = b"bkctl bookie probe"
 
 _UNREACHABLE = (
@@ -195,6 +196,26 @@ async def require_response(channel: "BookieChannel") -> None:
         raise
     except BookKeeperError:  # usually "no such ledger"
         return
+
+
+async def require_journal_progress(store: "MetadataStore", channel: "BookieChannel") -> None:
+    """Wait until a bookie has synced the records that are in its journals now. Nothing is written.
+
+    Only bookies with bkctl's admin service are checked, because others may leave a force unanswered although
+    they work. A rejection, as without the write permission, proves nothing and is ignored.
+
+    Raises RequestTimeoutError if a journal is stuck, or the error of reading the registration.
+    """
+    import asyncio
+
+    from bkctl.formats.service_info import ADMIN_GRPC
+
+    if (await store.registration.service_info(channel.bookie_id)).address_of(ADMIN_GRPC) is None:
+        return
+    forces = (channel.force_ledger(_UNUSED_LEDGER_ID - number) for number in range(_JOURNALS_PROBED))
+    results = await asyncio.gather(*forces, return_exceptions=True)
+    if any(isinstance(result, RequestTimeoutError) for result in results):
+        raise RequestTimeoutError(f"bookie {channel.bookie_id}: its journal did not sync in time")
 
 
 async def _check_ready(
