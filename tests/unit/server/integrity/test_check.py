@@ -135,10 +135,11 @@ async def checked_bookie(
 async def whole(server: BookieServer, check: IntegrityCheck) -> None:
     loop = asyncio.get_running_loop()
     needed = server.storage.needs_integrity_check
-    await eventually_async(lambda: not check.status.running)
     async with asyncio.timeout(60):
         while await loop.run_in_executor(None, needed):
             await asyncio.sleep(0.01)
+    # This wait comes last, because the check is also not running before it has started.
+    await eventually_async(lambda: not check.status.running)
 
 
 def in_limbo(server: BookieServer) -> list[int]:
