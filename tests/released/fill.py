@@ -13,6 +13,7 @@ It writes to the working directory, with relative paths so that the cookies are 
 
 It prints a line of JSON for each ledger, with what every later release must find. The argument is the format
 version. From `v2` on, `user` has an export and a backup, and `fill_streams` adds streams and undo records.
+From `v3` on, `user/backups` has rotated backups, and `fill_clusters` adds further clusters.
 """
 
 import asyncio
@@ -50,6 +51,7 @@ journalPreAllocSizeMB=1
 diskUsageThreshold=0.999
 diskUsageWarnThreshold=0.999
 """
+_SINCE_V3 = "bkctl.host=host-of-{0}\nbkctl.reserveFileBytes=4096\n"
 _closed: list[str] = []  # the ids of the closed ledgers that this process wrote
 
 
@@ -238,8 +240,14 @@ def main() -> None:
         case ["delete_last", ledger_id]:
             asyncio.run(delete_last(LedgerId(int(ledger_id))))
         case [version]:
+            since_v3 = version not in ("v1", "v2")
+            common = _COMMON + (_SINCE_V3 if since_v3 else "")
+            if since_v3:
+                from tests.released.fill_clusters import add_clusters
+
+                add_clusters(common + _MANY)
             for name, directories in BOOKIES.items():
-                Path(f"{name}.conf").write_text(_COMMON.format(name) + directories.format(name))
+                Path(f"{name}.conf").write_text((common + directories).format(name))
             bkctl("cluster", "init")
             bookies = Bookies(Path.cwd())
             try:
@@ -253,6 +261,10 @@ def main() -> None:
                 in_its_own_process("leave_open")
                 if version != "v1":
                     bkctl("metadata", "backup", "user/metadata.gz")
+                for _ in range(3 if since_v3 else 0):
+                    bkctl("metadata", "backup", "--to", "user/backups", "--keep", "2")
+                if since_v3:
+                    bkctl("top", "--once", "--record", "user/open-ledgers.jsonl")
                 bookies.end("one", "many")
             finally:
                 bookies.end_all()

@@ -76,7 +76,7 @@ def offered_by(release: Release, commit: str, directory: Path) -> bytes:
 
 def clean(store: Path) -> None:
     """Remove the logs and locks of finished processes, and this machine's kernel version."""
-    for path in [*store.rglob("LOG*"), *store.glob("*.out"), *store.glob("*-shm")]:
+    for path in [*store.rglob("LOG*"), *store.rglob("*.out"), *store.rglob("*-shm")]:
         path.unlink()
     for path in user_files(store):
         path.write_text(path.read_text().replace(platform.release(), "6.1.0"))

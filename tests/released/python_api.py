@@ -33,6 +33,7 @@ MODULES = (
     "bkctl.client.writer_adv",
     "bkctl.admin.v1.admin_pb2",
     "bkctl.streams",
+    "bkctl.operations",
 )
 SINGLE_NAMES = ("bkctl.quorum.reads:Entry",)
 # Public methods return these classes. Their members are released, but their modules are not.
@@ -48,7 +49,7 @@ REQUIRED = " is required"
 
 _PROTOCOLS = ("__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__aiter__")
 # Applications construct these, and all dataclasses and named tuples. The library constructs the others.
-_CONSTRUCTED = ("BlockingBookKeeper", "BlockingLogNamespace")
+_CONSTRUCTED = ("BlockingBookKeeper", "BlockingBookKeeperAdmin", "BlockingLogNamespace")
 
 
 def public_names() -> Iterator[str]:

@@ -74,6 +74,13 @@ class Store:
             code = main(list(words))
         return code, out.getvalue(), err.getvalue()
 
+    def items(self, *words: str) -> list[dict[str, Any]]:
+        """Run a command that must succeed, and return its rows."""
+        code, out, err = self.run(*words, "-u", self.uri, "-o", "json")
+        assert code == 0, f"{words}\n{out}\n{err}"
+        found: list[dict[str, Any]] = json.loads(out)["items"]
+        return found
+
 
 def packed(store: Path) -> bytes:
     """Return the store as an archive, with its path replaced by PLACE."""
@@ -92,4 +99,4 @@ def packed(store: Path) -> bytes:
 
 
 def user_files(store: Path) -> Iterator[Path]:
-    return (store / "user").rglob("*.json*")
+    return store.glob("**/user/**/*.json*")

@@ -32,13 +32,6 @@ def expected(store: Store, key: str) -> Any:
     return json.loads((store.directory / "expected.json").read_text())[key]
 
 
-def items(store: Store, *words: str) -> list[dict[str, Any]]:
-    code, out, err = store.run(*words, "-u", store.uri, "-o", "json")
-    assert code == 0, f"{words}\n{out}\n{err}"
-    found: list[dict[str, Any]] = json.loads(out)["items"]
-    return found
-
-
 def check_stream(store: Store, name: str) -> None:
     """Checks its records, the positions of its subscribers, and where each subscriber resumes."""
     stream = expected(store, "streams")[name]
@@ -52,15 +45,15 @@ def check_stream(store: Store, name: str) -> None:
         positions = [position for position, _, _ in stream["records"]]
         for subscriber, position in stream["subscribers"].items():
             assert read(subscriber) == stream["records"][positions.index(position) + 1 :]
-    subscribers = items(store, "log", "subscribers", name)
+    subscribers = store.items("log", "subscribers", name)
     assert {item["subscriber"]: item["position"] for item in subscribers} == stream["subscribers"]
-    items(store, "log", "verify", name)
+    store.items("log", "verify", name)
 
 
 def undo(store: Store, command: str) -> None:
-    (run,) = (item for item in items(store, "undo", "list") if command in item["command"])
-    assert items(store, "undo", "show", run["run"])
-    items(store, "undo", "apply", run["run"], "--yes")
+    (run,) = (item for item in store.items("undo", "list") if command in item["command"])
+    assert store.items("undo", "show", run["run"])
+    store.items("undo", "apply", run["run"], "--yes")
 
 
 @pytest.mark.parametrize("name", ["orders", "compressed", "ended", "empty"])
@@ -90,19 +83,19 @@ def test_undo_records_restore_streams(cluster: Store, command: str, name: str) -
 def test_undo_records_restore_ledgers_and_racks(cluster: Store) -> None:
     ledgers = expected(cluster, "deleted_ledgers")
     undo(cluster, f"ledger delete {next(iter(ledgers.values()))} ")
-    items(cluster, "undo", "apply", "user/delete.undo.jsonl", "--yes")
+    cluster.items("undo", "apply", "user/delete.undo.jsonl", "--yes")
     with BlockingBookKeeper(cluster.uri) as client:
         for text, ledger_id in ledgers.items():
             assert [entry.payload.decode() for entry in client.open_ledger(ledger_id).entries()] == [text]
     undo(cluster, "rack set /after")
-    racks = json.dumps(items(cluster, "rack", "show"))
+    racks = json.dumps(cluster.items("rack", "show"))
     assert "/before" in racks
     assert "/after" not in racks
 
 
 def test_the_export_is_imported_completely(cluster: Store) -> None:
     closed = {each["ledger_id"]: each for each in cluster.ledgers if each["state"] == "CLOSED"}
-    imported = items(cluster, "ledger", "import", "user/ledgers.tar", "--new-ids")
+    imported = cluster.items("ledger", "import", "user/ledgers.tar", "--new-ids")
     assert sorted(item["source_ledger_id"] for item in imported) == sorted(closed)
     with BlockingBookKeeper(cluster.uri) as client:
         for item in imported:
@@ -119,8 +112,8 @@ def test_the_backup_replaces_a_lost_metadata_store(version: str, tmp_path: Path)
     store = Store.copied(version, tmp_path)
     for path in tmp_path.glob("metadata.db*"):
         shutil.rmtree(path) if path.is_dir() else path.unlink()
-    items(store, "metadata", "verify", "user/metadata.gz")
-    items(store, "metadata", "restore", "user/metadata.gz", "--yes")
+    store.items("metadata", "verify", "user/metadata.gz")
+    store.items("metadata", "restore", "user/metadata.gz", "--yes")
     # The release deleted this ledger after it had made the backup.
     store.ledgers[:] = [ledger for ledger in store.ledgers if ledger["name"] != "deleted"]
     # A restore fences the writers of open ledgers.
@@ -129,4 +122,6 @@ def test_the_backup_replaces_a_lost_metadata_store(version: str, tmp_path: Path)
     ]
     with store.bookies_running():
         asyncio.run(check_ledgers(store))
-        assert "/after" in json.dumps(items(store, "rack", "show"))
+        assert "/after" in json.dumps(store.items("rack", "show"))
+        if version != "v2":  # its backups have no streams
+            check_stream(store, "orders")

@@ -1,0 +1,136 @@
+"""Today's code opens what releases store from version 3 on; see `fill_clusters`."""
+
+import json
+from contextlib import contextmanager
+
+import pytest
+
+from bkctl.client import BlockingBookKeeper
+from bkctl.errors import EntryGivenUpError
+from bkctl.operations.metadata.backup_file import read_head
+from bkctl.operations.metadata.backup_rotation import backup_name
+from tests.released.bookies import STANDALONE, Bookies
+from tests.released.stored import VERSIONS, Store
+from tests.support.oxia_server import OxiaServer
+from tests.support.polling import eventually
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module", params=[version for version in VERSIONS if version not in ("v1", "v2")])
+def copy(request, tmp_path_factory):
+    """A copy of the store. Each test changes a different part of it."""
+    return Store.copied(request.param, tmp_path_factory.mktemp(request.param))
+
+
+@pytest.fixture(scope="module")
+def degraded(copy):
+    cluster = Store(copy.version, copy.directory / "degraded")
+    with cluster.bookies_running():
+        yield cluster
+
+
+@contextmanager
+def one_bookie(directory, name, uri=""):
+    bookies = Bookies(directory, uri)
+    try:
+        bookies.start(name)
+        yield
+    finally:
+        bookies.end_all()
+
+
+def ledger_ids(directory):
+    return {text: int(each) for text, each in json.loads((directory / "ledgers.json").read_text()).items()}
+
+
+def check_ledger(directory, uri, text):
+    with BlockingBookKeeper(uri) as client:
+        entries = client.open_ledger(ledger_ids(directory)[text]).entries()
+        assert [entry.payload.decode().strip() for entry in entries] == [text]
+
+
+def test_the_store_has_every_kind_of_file(copy, tmp_path):
+    found = {path.name for path in Store.copied(copy.version, tmp_path).directory.rglob("bkctl-*")}
+    history = ("generation", "deleted", "given-away", "retained")
+    others = ("directories", "directory-not-online.txn", "reserve", "scrub", "synced")
+    assert {f"bkctl-{name}" for name in history + others} <= found
+
+
+@pytest.mark.parametrize("text", ["moved", "recreated", "in one directory", "in the other directory"])
+def test_the_ledgers_of_a_degraded_cluster_are_read(degraded, text):
+    check_ledger(degraded.directory, degraded.uri, text)
+
+
+def test_an_accepted_loss_is_reported(degraded):
+    with pytest.raises(EntryGivenUpError):
+        check_ledger(degraded.directory, degraded.uri, "given up")
+
+
+def test_a_retained_ledger_survives_garbage_collection_and_returns_with_a_newer_backup(copy, tmp_path):
+    cluster = Store(copy.version, Store.copied(copy.version, tmp_path).directory / "degraded")
+    with one_bookie(cluster.directory, "b"):
+        cluster.items("gc", "run", "b", "--force", "--wait")
+        assert cluster.items("gc", "release", "b", "--dry-run")[0]["retained"] == 1
+    uri = f"sqlite://{tmp_path}/restored.db"
+    code, _, err = cluster.run("metadata", "restore", "newer.gz", "--yes", "-u", uri)
+    assert code == 0, err
+    with one_bookie(cluster.directory, "b", uri):
+        check_ledger(cluster.directory, uri, "retained")
+
+
+def test_an_offline_directory_stays_offline_until_it_returns_with_its_data(degraded):
+    first, second = degraded.items("disk", "list", "a")
+    assert (first["state"], second["state"]) == ("online", "offline")
+    assert "noisy" in second["reason"]
+    degraded.items("disk", "online", "a", second["path"], "--keep-data")
+    ids = [str(each) for text, each in ledger_ids(degraded.directory).items() if "directory" in text]
+    eventually(lambda: degraded.run("ledger", "verify", *ids, "-u", degraded.uri)[0] == 0)
+
+
+def test_a_scrub_stays_paused_and_its_last_pass_is_known(degraded):
+    (status,) = degraded.items("scrub", "status", "b")
+    assert status["state"] == "paused"
+    assert status["last_pass"]
+
+
+def test_maintenance_and_an_unfinished_rolling_restart_are_known(degraded):
+    (reservation,) = degraded.items("bookie", "maintenance", "list")
+    assert (reservation["bookie_id"], reservation["reason"]) == ("c", "kernel")
+    resume = ("cluster", "rolling-restart", "--exec", "false {bookie}", "--resume", "--yes")
+    assert "0 of 1 bookies are done" in degraded.run(*resume, "-u", degraded.uri)[2]
+
+
+def test_the_standalone_bookie_finds_its_data(copy):
+    directory = copy.directory / "standalone"
+    with one_bookie(directory, STANDALONE):
+        check_ledger(directory, f"sqlite://{directory}/data/bkctl/standalone/metadata.db", "standalone")
+
+
+def test_a_cluster_on_oxia_is_read_and_reuses_no_ledger_id(copy):
+    directory = copy.directory / "oxia"
+    with OxiaServer() as server:
+        for key, record in json.loads((directory / "keys.json").read_text()).items():
+            server.put(key, bytes.fromhex(record["value"]), times=record["writes"])
+        with one_bookie(directory, "a", server.uri()), BlockingBookKeeper(server.uri()) as client:
+            check_ledger(directory, server.uri(), "on Oxia")
+            with client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1) as ledger:
+                assert ledger.ledger_id > ledger_ids(directory)["on Oxia"]
+
+
+def test_rotation_recognizes_the_released_backups(copy):
+    """It recognizes them by their names, which depend on the URI, so that a copy cannot rotate them."""
+    backups = list((copy.directory / "user/backups").iterdir())
+    assert len(backups) == 2
+    for path in backups:
+        assert backup_name(read_head(path)) == path.name
+        copy.items("metadata", "verify", str(path))
+
+
+def test_a_recording_keeps_its_busiest_ledgers_and_declared_hosts(copy):
+    code, out, err = copy.run("top", "--replay", "user/open-ledgers.jsonl", "--once", "-o", "json")
+    assert code == 0, err
+    recorded = json.loads((copy.directory / "user/open-ledgers.jsonl").read_text().splitlines()[-1])
+    (snapshot,) = json.loads(out)["items"]
+    assert snapshot["busiest"] == recorded["busiest"]
+    assert "host-of-many" in out
