@@ -19,7 +19,7 @@ from functools import partial
 
 from tests.sim.disks.mutants import MUTANTS, seeds_needed
 from tests.sim.disks.plans import PROFILES, ROUNDS, Plan, plan_of
-from tests.sim.disks.story import run
+from tests.sim.disks.runner import run
 from tests.sim.story import StoryError, ViolationError
 from tests.sim.world import World
 

@@ -37,7 +37,7 @@ from tests.sim.operator.processes import URI, Machines, Process
 from tests.sim.storage_node import InlineExecutor
 from tests.sim.world import MS
 
-_CACHE_BYTES = 32 << 10
+_CACHE_BYTES = 96 << 10
 _LOG_BYTES_MAX = 2048  # the header and seven entries
 _JOURNAL_BYTES_MAX = 2048
 _NEVER_MS = 1 << 40
@@ -169,10 +169,11 @@ class Machine:
         self.restarted = False  # in this round
         self.traps: list[_Trap] = []
         self.replacing = 0  # calls of `bring_online` in progress
+        self._stopping = False
         self._machines = machines
         self._mounts = mounts
         numbers = range(layout.directories)
-        self.settings = settings = BookieSettings(
+        self.settings = BookieSettings(
             metadata_uri=URI,
             advertised_address=name,
             journal_directories=(
@@ -194,6 +195,10 @@ class Machine:
             major_compaction_ratio=0.99,
             compaction_rate=0,
         )
+        self.create_directories()
+
+    def create_directories(self) -> None:
+        settings, mounts = self.settings, self._mounts
         for path in (
             *settings.ledger_directories,
             *settings.index_directories,
@@ -232,14 +237,16 @@ class Machine:
 
     # -- the process ---------------------------------------------------------------------------------
 
-    def start(self, **changed: Any) -> None:
-        """Start the bookie with these settings, unless it is running. It may refuse to start."""
+    def start(self, done: Callable[[], None] = lambda: None, **changed: Any) -> None:
+        """Start the bookie with these settings, unless it is running. Call `done` if it serves or refuses."""
         if self.process is None:
-            self.refusal, self.restarted = None, True
+            self.refusal, self.restarted, self._stopping = None, True, False
             self.process = BookieProcess(self._machines, self.name, self._mounts, self._before_io)
-            self.process.call(self._start(self.process, replace(self.settings, **changed)))
+            self.process.call(self._start(self.process, replace(self.settings, **changed), done))
 
-    async def _start(self, process: BookieProcess, settings: BookieSettings) -> None:
+    async def _start(
+        self, process: BookieProcess, settings: BookieSettings, done: Callable[[], None]
+    ) -> None:
         store = await open_store(URI)
         server = lifecycle.BookieServer(settings, store, process.fs, None, ClientPeers(store))
         try:
@@ -249,9 +256,11 @@ class Machine:
                 process.tell(f"refuses to start: {error}")
                 self.refusal = error
                 self.crash(None)
+                done()
             return
         self.server = server
         process.tell("serves")
+        done()
         server.failed.add_done_callback(lambda failed: self._exit(process, failed.result()))
 
     def _exit(self, process: BookieProcess, error: BaseException) -> None:
@@ -273,11 +282,12 @@ class Machine:
         """Shut down in order. Run this in the bookie's process."""
         server, self.server = self.server, None
         if server is not None:
+            self._stopping = True
             with suppress(OSError):  # the daemon reports it and exits
                 await server.stop()
             self.crash(None)
 
-    def crash(self, loss: Loss | None) -> None:
+    def crash(self, loss: Loss | None, *, tear: bool = False) -> None:
         """Kill the process, even in the middle of a call. With `loss`, the machine also loses power."""
         process, self.process, self.server, self.replacing = self.process, None, None, 0
         if process is not None:
@@ -288,7 +298,7 @@ class Machine:
             process.world.after(0, process.kill)
         if loss is not None:
             for volume in self.volumes:
-                volume.lose_power(loss)
+                volume.lose_power(loss, tear=tear)
 
     # -- the running bookie --------------------------------------------------------------------------
 
@@ -370,11 +380,15 @@ class Machine:
     def is_in(self, phase: Phase) -> bool:
         """Return whether the bookie's own state shows this phase."""
         if (server := self.server) is None:
-            return phase is Phase.START and self.process is not None
+            return phase is (Phase.STOP if self._stopping else Phase.START) and self.process is not None
         match phase:
             case Phase.ADD:
                 queued = server.journals[0].queued_bytes > 0
                 return queued and not any(map(self.is_in, (Phase.FENCE, Phase.REPAIR, Phase.REFILL)))
+            case Phase.COMMIT:
+                files = self._mounts.of(self.settings.journal_directories[0]).files
+                writes = (each for name in files if name.endswith(".txn") for each in files[name].unsynced)
+                return any(offset and data and any(data) for offset, data in writes)
             case Phase.FENCE:
                 return bool(server.bookie._fencing)
             case Phase.FLUSH:

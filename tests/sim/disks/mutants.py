@@ -12,7 +12,7 @@ from bkctl.server.scrub.directory import DirectoryScrubber
 from bkctl.storage.gc.compaction import Compactor
 from bkctl.storage.scrub.log_scan import LogScan
 from tests.sim.disks.plans import ROUNDS, plan_of
-from tests.sim.disks.story import run
+from tests.sim.disks.runner import run
 from tests.sim.mutant import Mutant, edited, together
 from tests.sim.story import ViolationError
 from tests.sim.world import World

@@ -25,7 +25,7 @@ from tests.sim.oracle import _in_words
 
 DENIALS = (NoSuchEntryError, NoSuchLedgerError)
 STALE_ENTRY_ID = 1000  # only a fenced writer adds it
-_PAYLOAD_BYTES = 100  # so that an entry log spans several sectors
+PAYLOAD_BYTES = 100  # so that an entry log spans several sectors
 
 Replicas = defaultdict[BookieId, set[int]]
 
@@ -39,6 +39,7 @@ class Ledger:
     """What the oracle knows of one ledger.
 
     Attributes:
+        returned: Whether `undo` or a restore has brought its metadata back.
         held: The adds that each bookie has acknowledged.
         hit: The replicas that faults may have destroyed since the cluster last healed.
         rotten: The replicas that a bookie may serve with wrong bytes.
@@ -48,7 +49,10 @@ class Ledger:
     ledger_id: LedgerId
     metadata: LedgerMetadata
     digester: Digester
+    payload_bytes: int
+    suffix: str = ""  # distinguishes its payloads from those of a deleted ledger with the same id
     exists: bool = True
+    returned: bool = False
     recovered: bool = False
     sent: int = 0
     acknowledged: int = 0
@@ -58,7 +62,7 @@ class Ledger:
     fenced: set[BookieId] = field(default_factory=set)
 
     def payload(self, entry_id: int) -> bytes:
-        return f"<entry {entry_id} of {self.ledger_id}>".encode().ljust(_PAYLOAD_BYTES, b".")
+        return f"<entry {entry_id} of {self.ledger_id}{self.suffix}>".encode().ljust(self.payload_bytes, b".")
 
     def is_intact(self, entry_id: int, entry: bytes) -> bool:
         try:
@@ -72,6 +76,13 @@ class Ledger:
         held = sorted(self.held[bookie_id]) if self.exists else ()
         return [e for e in held if e < end and bookie_id in _write_set(self.metadata, e)]
 
+    def excuse_unneeded(self, bookie_id: BookieId) -> None:
+        """Forget the promises of this bookie on which the current metadata does not rely."""
+        owed = set(self.owed_by(bookie_id))
+        self.hit[bookie_id] |= set(range(self.sent)) - owed
+        self.held[bookie_id] = owed
+        self.fenced.discard(bookie_id)
+
     def is_doomed(self, entry_id: int) -> bool:
         write_set = _write_set(self.metadata, entry_id)
         return not any(entry_id in self.held[each] and entry_id not in self.hit[each] for each in write_set)
@@ -84,6 +95,9 @@ class Oracle:
         self._world = machines.world
         self._store = machines.store
         self.ledgers: dict[int, Ledger] = {}
+        self.payload_bytes = PAYLOAD_BYTES  # of new ledgers
+        self.reused_id: int | None = None  # a client is about to create another ledger with it
+        self.written: set[BookieId] = set()  # the bookies that have acknowledged an add since their snapshot
         self._store.begin_session(self._changed)
 
     def require(self, condition: object, message: str) -> None:
@@ -108,6 +122,7 @@ class Oracle:
                         f"I11: {channel.bookie_id} has forgotten the fence of ledger {ledger_id}",
                     )
                     self.ledgers[ledger_id].held[channel.bookie_id].update(range(first, last + 1))
+                    self.written.add(channel.bookie_id)
             on_add_response(channel, event)
 
         async def read(channel: BookieChannel, ledger_id: int, entry_id: int, **options: Any) -> bytes:
@@ -139,6 +154,14 @@ class Oracle:
         ):
             yield
 
+    def store_replaced(self, acknowledged: dict[Ledger, int]) -> None:
+        """Follow the store back to a time at which these ledgers had so many acknowledged entries."""
+        for ledger in self.ledgers.values():
+            ledger.exists, ledger.acknowledged = False, acknowledged.get(ledger, 0)
+            self._ledger_changed(
+                ledger.ledger_id, self._store.find(f"/ledgers/00/0000/L{ledger.ledger_id:04}")
+            )
+
     def _changed(self, changes: Sequence[Change]) -> None:
         for path in dict.fromkeys(path for _, path in changes):
             if path.startswith("/ledgers/00/") and path[-5] == "L":
@@ -150,9 +173,13 @@ class Oracle:
             return
         after = ledger_metadata.decode(node.data)
         self._world.tell("metadata", f"ledger {ledger_id} {_in_words(after)}")
-        if ledger_id not in self.ledgers:
-            self.ledgers[ledger_id] = Ledger(ledger_id, after, Digester.of(after))
+        if ledger_id not in self.ledgers or ledger_id == self.reused_id:
+            suffix = " again" if ledger_id in self.ledgers else ""
+            self.reused_id = None if suffix else self.reused_id
+            self.ledgers[ledger_id] = Ledger(ledger_id, after, Digester.of(after), self.payload_bytes, suffix)
         ledger = self.ledgers[ledger_id]
+        if not ledger.exists:
+            ledger.exists, ledger.returned, ledger.metadata = True, True, after
         before, ledger.metadata = ledger.metadata, after
         ledger.recovered |= after.state is MetadataState.IN_RECOVERY
         self._check_end(ledger)

@@ -1,6 +1,6 @@
 """The rounds of a story about disks, generated from seeds or parsed from text.
 
-In a round, `A`, `B` and `C` are its new ledgers, and `P` is the ledger that the previous round has left.
+In a round, `A`, `B`, `C` and `R` are its new ledgers, and `P` is the ledger that the previous round has left.
 `A.0` is the first bookie in the ensemble with which `A` was created. A fault ends with a phase and a number,
 such as `flush 3`: it then strikes before the fourth I/O call that the bookie makes during a flush.
 """
@@ -21,6 +21,7 @@ class Phase(enum.StrEnum):
     """What a bookie is doing when a fault strikes."""
 
     ADD = "add"
+    COMMIT = "commit"  # the journal has written a group commit, and not yet synced it
     FENCE = "fence"
     FLUSH = "flush"
     COMPACTION = "compaction"
@@ -30,6 +31,7 @@ class Phase(enum.StrEnum):
     REPLACEMENT = "replacement"
     REFILL = "refill"  # the integrity check copies entries to a new disk
     START = "start"
+    STOP = "stop"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +68,7 @@ class Plan:
 
 _CALLS_MAX = {  # about as many I/O calls as the phase makes
     Phase.ADD: 2,
+    Phase.COMMIT: 2,
     Phase.FENCE: 2,
     Phase.FLUSH: 18,
     Phase.COMPACTION: 30,
@@ -74,7 +77,8 @@ _CALLS_MAX = {  # about as many I/O calls as the phase makes
     Phase.OFFLINE: 14,
     Phase.REPLACEMENT: 40,
     Phase.REFILL: 14,
-    Phase.START: 60,
+    Phase.START: 150,
+    Phase.STOP: 60,
 }
 
 
@@ -103,7 +107,7 @@ class _Generator:
         return f"fail {bookie} {name} {self.one(*_FAILURES)} {when}"
 
     def crash(self, when: str = "", bookie: str = "A.0") -> str:
-        return f"crash {bookie} {self.one('kill', 'power', 'power')} {when}"
+        return f"crash {bookie} {self.one('kill', 'power', 'tear')} {when}"
 
     def fault(self, phase: Phase) -> str:
         when = self.during(phase)
@@ -204,6 +208,97 @@ class _Generator:
         restart = self.some(0.3, *self.restart())
         return [self.write(), *closed, self.fail(), "check A.0", *restart, "evacuate A.0 A", "probe"]
 
+    def _progress(self) -> list[str]:
+        """Change what the bookies store, so that earlier copies of their volumes lack something."""
+        return [
+            self.one("add A 2", "add A 2", self.write("B")),
+            *self.some(0.4, self.one("fence A", "close A", "recover A")),
+            *self.some(0.6, "flush all"),
+            *self.some(0.25, "delete P", "gc A.0"),
+        ]
+
+    def _start_and_use(self) -> list[str]:
+        crash = self.crash(self.during(self.one(Phase.START, Phase.START, Phase.REFILL)))
+        uses = self.random.sample(["probe", "recover A", "gc A.0"], self.random.randint(1, 3))
+        return [*self.some(0.3, crash, "start"), "start", *uses]
+
+    def _snapshot(self, bookie: str = "A.0") -> list[str]:
+        if self.random.random() < 0.25:
+            return [f"snapshot {bookie} {self.during(Phase.FLUSH)}", f"flush {bookie}"]
+        return [*self.some(0.5, f"flush {bookie}"), f"snapshot {bookie}"]
+
+    def _rollback(self, bookie: str = "A.0") -> str:
+        which = self.one("all", "any", "some", "some", "index")
+        return f"rollback {bookie} {which} {self.one('stop', 'stop', 'restart', 'wait')}"
+
+    def _outage(self, bookie: str, *meanwhile: str) -> list[str]:
+        """Let a directory fail and return with its data."""
+        return [
+            self.fail("", bookie),
+            *self.some(0.15, self.crash(self.during(Phase.OFFLINE))),
+            f"check {bookie}",
+            *self.some(0.3, self.write("C")),
+            *self.some(0.8, f"flush {bookie}"),
+            *meanwhile,
+            *self.some(0.3, self.one(self.crash("", bookie), f"stop {bookie}")),
+            "start",
+            *self.some(0.3, f"gc {bookie}"),
+            *self.some(0.2, self.crash(self.during(Phase.REPLACEMENT)), f"remount {bookie}", "start"),
+            f"remount {bookie}",
+        ]
+
+    def swapped_volumes(self) -> list[str]:
+        other = self.one("", "", "", "A.1") if self.layout.directories > 1 else "A.1"
+        swap = f"swap A.0 {self.one('stop', 'crash')} {other}"
+        return [self.write(), *self._progress(), swap, *self._start_and_use()]
+
+    def faithful_copies(self) -> list[str]:
+        crash = self.some(0.6, self.crash(self.during(Phase.STOP)), "stop A.0")
+        copy = f"copy A.0 {self.one('stop', 'crash')}"
+        return [self.write(), *self._progress(), *crash, copy, *self._start_and_use()]
+
+    def rolled_back_volumes(self) -> list[str]:
+        bookie = self.one("A.0", "A.0", "A.0", "all")
+        saved = [self.write(), *self._snapshot(bookie)]
+        return [*saved, *self._progress(), self._rollback(bookie), *self._start_and_use()]
+
+    def replaced_disks_return(self) -> list[str]:
+        renewed = [self.write(), *self.some(0.5, "flush A.0"), "renew A.0", self.write("B")]
+        return [*renewed, *self.some(0.5, "flush A.0"), self._rollback(), *self._start_and_use(), "recover B"]
+
+    def shared_outages(self) -> list[str]:
+        unflushed = [*self.some(0.5, "flush all", "add A 2"), *self.some(0.6, self.one("close A", "fence A"))]
+        return [self.write(), *unflushed, *self._outage("all"), "probe"]
+
+    def reused_ids(self) -> list[str]:
+        outage = self._outage("A.0", "reuse_id A R", "close R")
+        return [self.write(), "close A", *self.some(0.5, "flush all"), *outage, "probe", "read R"]
+
+    def torn_pages(self) -> list[str]:
+        self.quorums = self.one(self.quorums, self.quorums, "1/1/1")
+        size, bookie = f"entry_size {self.one(1500, 5000, 9000, 13000)}", self.one("A.0", "all")
+        phase, work = self.one(
+            *[(Phase.COMMIT, "add A 2"), (Phase.COMMIT, "recover A")] * 2, (Phase.FLUSH, "flush all")
+        )
+        when = "commit 0" if work == "add A 2" else self.during(phase)
+        cut = f"crash {bookie} {self.one('tear', 'tear', 'tear', 'kill')} {when}"
+        return [size, self.write(), *self.some(0.4, "flush all"), cut, work, *self._start_and_use()]
+
+    def restored_stores(self) -> list[str]:
+        save = [f"save_store {self.one('snapshot', 'backup')}"]
+        first, second = self.random.sample([self._snapshot(), save], 2)
+        rollback = [self._rollback(), *self.some(0.4, "start"), "restore_store"]
+        later = ["restore_store", "start", self._rollback()]
+        fault = self.one(rollback, rollback, later, self._outage("A.0", "restore_store"))
+        changes = [*self._progress(), *self.some(0.2, "delete A")]
+        return [self.write(), *first, "add A 1", *second, *changes, *fault, *self._start_and_use()]
+
+    def undone_deletions(self) -> list[str]:
+        deleted = [self.write(), *self._snapshot(), *self._progress(), "undoable_delete A"]
+        rollback = [self._rollback(), *self.some(0.7, "start"), *self.some(0.3, "gc A.0"), "undo"]
+        fault = self.one(rollback, rollback, self._outage("A.0", "undo"), [*self._outage("A.0"), "undo"])
+        return [*deleted, *fault, *self._start_and_use()]
+
     def random_faults(self) -> list[str]:
         return [self.write(), "flush all", *(self.anything() for _ in range(self.random.randint(3, 7)))]
 
@@ -232,18 +327,38 @@ PROFILES: dict[str, Callable[[_Generator], list[str]]] = {
         _Generator.stale_disks,
         _Generator.no_operator,
         _Generator.random_faults,
+        _Generator.swapped_volumes,
+        _Generator.faithful_copies,
+        _Generator.rolled_back_volumes,
+        _Generator.replaced_disks_return,
+        _Generator.shared_outages,
+        _Generator.reused_ids,
+        _Generator.torn_pages,
+        _Generator.restored_stores,
+        _Generator.undone_deletions,
     )
 }
+_NEED_SEVERAL_DIRECTORIES = (
+    *(f"faults during {what}" for what in ("adds", "fences", "flushes", "compactions")),
+    *(
+        "one disk after another",
+        "stale disks",
+        "no operator",
+        "random faults",
+        "shared outages",
+        "reused ids",
+    ),
+)
 
 
 def plan_of(seeds: range, profile: str | None = None) -> Plan:
     """Generate one round for each seed, on the layout of the first. Each seed selects its profile."""
     one = random.Random(f"{seeds[0]}/layout").choice
-    directories = one((2, 2, 2, 2, 3, 3, 1) if profile is None else (2, 2, 3))
+    directories = one((2, 2, 3) if profile in _NEED_SEVERAL_DIRECTORIES else (2, 2, 2, 2, 3, 3, 1))
     layout = Layout(
         one((2, 2, 3)), directories, one((0, 0, 0, int(directories > 1))), one((0, 1)), one((0, 1))
     )
-    names = [name for name in PROFILES if directories > 1 or "rot" in name or "repairs" in name]
+    names = [name for name in PROFILES if directories > 1 or name not in _NEED_SEVERAL_DIRECTORIES]
     steps: list[Step] = []
     for seed in seeds:
         generator = _Generator(seed, layout)

@@ -16,14 +16,12 @@ from bkctl.errors import BkctlError, CorruptDataError, NoSuchEntryError
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, DigestType, EntryId, MetadataState
 from tests.sim.disk import Loss
-from tests.sim.disks.bookie import Machine, bookies_on
+from tests.sim.disks.bookie import Machine
 from tests.sim.disks.faults import Faults
-from tests.sim.disks.oracle import STALE_ENTRY_ID, Ledger, Oracle
+from tests.sim.disks.oracle import PAYLOAD_BYTES, STALE_ENTRY_ID, Ledger, Oracle
 from tests.sim.disks.plans import Phase, Plan
 from tests.sim.disks.volumes import Failure, Mounts
 from tests.sim.operator.processes import URI, Machines, Process
-from tests.sim.operator.story import simulated_surroundings
-from tests.sim.story import StoryError, ViolationError, _breaks_invariant
 from tests.sim.world import MS, S, World
 
 _STEP_US_MAX = S // 2  # after that the next step begins, and the work continues beside it
@@ -57,6 +55,7 @@ class Story:
         self._writers: dict[str, LedgerWriter] = {}
         self._calls: list[tuple[Process, asyncio.Future[None]]] = []  # of the current round
         self._offline_commands: list[tuple[Process, asyncio.Future[None]]] = []
+        self._collected: set[Machine] = set()  # in this round
 
     def tell(self) -> None:
         """Run from the first step to the last check. Raises AssertionError when an invariant is broken."""
@@ -93,8 +92,9 @@ class Story:
         self._call(machine.process, machine.serve(work))
 
     def _have_returned(self, first: int) -> bool:
-        starting = any(machine.is_in(Phase.START) for machine in self.machines)
-        return not starting and all(done.done() or process.over for process, done in self._calls[first:])
+        return self._are_up_or_down() and all(
+            done.done() or process.over for process, done in self._calls[first:]
+        )
 
     def _wait(self, condition: Callable[[], object], limit_us: int) -> bool:
         """Let time pass until the condition holds, and return whether it does."""
@@ -112,6 +112,14 @@ class Story:
     def _finish(self, process: Process | None, work: Coroutine[Any, Any, Any]) -> None:
         self._call(process, work)
         self._expect(f"{work.__qualname__} returns", partial(self._have_returned, len(self._calls) - 1))
+
+    def _settle(self) -> None:
+        """End the pending faults, and wait for the starts, stops and requests of the bookies."""
+        self._disarm()
+        self._sleep(0)  # the last offline command arrives
+        self._expect("no bookie hangs in its start or stop", self._are_up_or_down)
+        requests = [(process, done) for process, done in self._calls if process is not self._application]
+        self._expect("all requests return", lambda: all(done.done() or each.over for each, done in requests))
 
     def _named(self, word: str) -> list[Machine]:
         """Resolve `all`, or a position in a ledger's first ensemble, such as `A.1`."""
@@ -131,6 +139,11 @@ class Story:
         self.cluster.random = self.chance.random
         self.cluster.instant = self.chance.random() < 0.6
         self.world.covered["rounds"] += 1
+        self.oracle.payload_bytes = PAYLOAD_BYTES
+
+    def do_entry_size(self, size_bytes: str) -> None:
+        """Set the size of the payloads of this round's further ledgers."""
+        self.oracle.payload_bytes = int(size_bytes)
 
     # -- the application -----------------------------------------------------------------------------
 
@@ -143,13 +156,14 @@ class Story:
                 counter.created_children += skipped
             self._call(self._application, self._write(name, quorums, DigestType[digest], int(count)))
 
-    async def _write(self, name: str, quorums: str, digest: DigestType, count: int) -> None:
+    async def _write(self, name: str, quorums: str, digest: DigestType, count: int, **options: Any) -> None:
         ensemble_size, write_quorum_size, ack_quorum_size = map(int, quorums.split("/"))
         self._writers[name] = writer = await self._client.create_ledger(
             ensemble_size=ensemble_size,
             write_quorum_size=write_quorum_size,
             ack_quorum_size=ack_quorum_size,
             digest_type=digest,
+            **options,
         )
         self._ledgers[name] = ledger = self.oracle.ledgers[writer.ledger_id]
         by_id = {machine.bookie_id: machine for machine in self.machines}
@@ -214,7 +228,7 @@ class Story:
 
     def do_probe(self) -> None:
         """Ask the bookies that faults have hit for all that they have promised."""
-        troubled = {machine for machine, _ in self.faults.failed | self.faults.unreadable}
+        troubled = {machine for machine, _ in self.faults.affected}
         for machine in self._serving():
             for ledger in self._existing():
                 if machine in troubled or ledger.hit[machine.bookie_id]:
@@ -233,6 +247,12 @@ class Story:
                 await self._probe_lac(bookie_id, ledger)
             if owed and self._may_lack(machine, ledger) and self.chance.random() < 0.15:
                 await self._probe_listing(bookie_id, ledger, owed)
+            if ledger.suffix:  # the bookie may have entries of the deleted ledger, whatever it owes
+                for entry_id, found in enumerate(
+                    await channel.read_entries(ledger.ledger_id, range(ledger.sent))
+                ):
+                    if isinstance(found, bytes):
+                        self.oracle.check_response(ledger, bookie_id, entry_id, found)
             responses = await channel.read_entries(ledger.ledger_id, owed)
         except BkctlError:  # the connection of an earlier process
             return owed
@@ -270,7 +290,7 @@ class Story:
 
     def _may_lack(self, machine: Machine, ledger: Ledger) -> bool:
         directory = machine, machine.directory_of(ledger.ledger_id)
-        return directory in self.faults.failed or directory in self.faults.unreadable
+        return directory in self.faults.affected
 
     # -- the operator --------------------------------------------------------------------------------
 
@@ -280,6 +300,7 @@ class Story:
 
     def do_gc(self, word: str) -> None:
         for machine in self._serving(word):
+            self._collected.add(machine)
             self._request(machine, machine.server.collector.run_now(force=True))
 
     def do_scrub(self, word: str) -> None:
@@ -291,7 +312,7 @@ class Story:
         corruptions, scrubber = self.faults.unscrubbed[machine], machine.server.scrubber
         passes = scrubber.status().passes
         await machine.scrub()
-        undisturbed = all(each is not machine for each, _ in self.faults.failed)
+        undisturbed = self.faults.is_sound(machine)
         if (
             undisturbed
             and scrubber.status().passes > passes
@@ -330,7 +351,30 @@ class Story:
 
     def do_start(self) -> None:
         for machine in self.machines:
-            machine.start(accept_missing=self.chance.random() < 0.7)
+            self._start(machine, accept_missing=self.chance.random() < 0.7)
+
+    def _start(self, machine: Machine, *, accept_missing: bool = True) -> None:
+        """Start a bookie. It gets an option only if a disk has failed, or is about to."""
+        needed = bool(self.faults.failed_numbers(machine) or machine.traps)
+        machine.start(partial(self._check_start, machine), accept_missing=accept_missing and needed)
+
+    def _check_start(self, machine: Machine) -> None:
+        """Check that crashes and faithful copies cause no false alarm."""
+        if machine.server is not None:
+            self.faults.unnoticed.discard(machine)
+        if machine in self.faults.renewed:  # a disk that was replaced need not serve again
+            self.faults.failed.update((machine, number) for number in machine.offline)
+        if self.faults.is_sound(machine):
+            explained = machine in self._collected or self.faults.store_restored
+            ids = [ledger.ledger_id for ledger in self._existing() if not (explained and ledger.returned)]
+            alarm = machine.refusal or machine.offline or list(filter(machine.is_in_limbo, ids))
+            self.oracle.require(not alarm, f"expect that {machine.name} starts without an alarm: {alarm}")
+            self.world.covered["start without a false alarm"] += 1
+
+    def _stop_autorecovery(self) -> None:
+        if self._autorecovery is not None:
+            self._autorecovery.kill()
+            self._autorecovery = None
 
     def do_autorecovery(self) -> None:
         if self._autorecovery is None:
@@ -426,9 +470,10 @@ class Story:
                 self.world.covered[f"stale disk reappears in a {state} bookie"] += reappeared
 
     def do_crash(self, word: str, how: str, *when: str) -> None:
+        """`kill` the process, or cut the `power`. After a `tear`, any of the unsynced pages survive."""
         for machine in self._named(word):
-            loss = self.chance.choice(list(Loss)) if how == "power" else None
-            self._inject(machine, "crash", when, partial(machine.crash, loss))
+            loss = self.chance.choice(list(Loss)) if how != "kill" else None
+            self._inject(machine, "crash", when, partial(machine.crash, loss, tear=how == "tear"))
 
     # -- the end of a round --------------------------------------------------------------------------
 
@@ -447,13 +492,15 @@ class Story:
         for machine in self.machines:
             self._replace_disks(machine)
         self._expect("all calls return", partial(self._have_returned, 0))
-        if self._autorecovery is not None:
-            self._autorecovery.kill()
-            self._autorecovery = None
+        self._stop_autorecovery()
         for ledger in self._existing():
             for machine in self.machines:
-                if self._may_lack(machine, ledger):
+                if self.faults.may_have_destroyed(machine, ledger):
                     ledger.hit[machine.bookie_id].update(range(ledger.sent))
+                lost = self.faults.faulty(machine, ledger) - ledger.hit[machine.bookie_id]
+                assert not lost, (
+                    f"I1: {machine.name} has lost {lost} of ledger {ledger.ledger_id}, but no disk has"
+                )
         self._scrub_corrupt_bookies()
         lost = [ledger for ledger in self._existing() if not self._is_restored(ledger)]
         for ledger in lost:
@@ -472,7 +519,17 @@ class Story:
     def _start_all(self) -> None:
         self._expect("no bookie hangs in its start or stop", self._are_up_or_down)
         for machine in self.machines:
-            machine.start(accept_missing=True)
+            self._start(machine)
+        self._expect("no bookie hangs in its start", self._are_up_or_down)
+
+    def _correct_mounts(self, machine: Machine) -> None:
+        """Follow either advice of a bookie that has rejected its former disks."""
+        self.world.covered["replaced disk rejected"] += 1
+        if self.chance.random() < 0.5:
+            self.faults.mount_renewed(machine)
+            self._start(machine)
+        else:
+            machine.start(partial(self._check_start, machine), integrity_checking=True, accept_empty=True)
         self._expect("no bookie hangs in its start", self._are_up_or_down)
 
     def _are_up_or_down(self) -> bool:
@@ -480,9 +537,9 @@ class Story:
 
     def _replace_disks(self, machine: Machine) -> None:
         """Replace the disks online. Only a bookie in which every directory has failed may need a restart."""
-        failed = [
-            number for each, number in sorted(self.faults.failed, key=lambda d: d[1]) if each is machine
-        ]
+        if machine in self.faults.renewed and "mount the right disks" in str(machine.refusal):
+            self._correct_mounts(machine)
+        failed = self.faults.failed_numbers(machine)
         if len(failed) == self.plan.layout.directories:
             self.world.covered["every directory of a bookie has failed"] += 1
             machine.crash(None)
@@ -491,7 +548,7 @@ class Story:
             machine.start(integrity_checking=True, accept_empty=True, accept_missing=True)
             self._expect("no bookie hangs in its start", self._are_up_or_down)
         assert machine.server is not None, f"expect that {machine.name} runs: {machine.refusal}"
-        if not failed:
+        if not failed and not machine.offline:
             return
         self._expect(f"{machine.name} ends its replacement", lambda: not machine.replacing)
         machine.check_disks()
@@ -518,7 +575,11 @@ class Story:
 
     def _is_restored(self, ledger: Ledger) -> bool:
         """Wait until every replica is back, except those of doomed entries. Return whether all are."""
-        hit = [machine for machine in self.machines if ledger.hit[machine.bookie_id]]
+        hit = [
+            machine
+            for machine in self.machines
+            if ledger.hit[machine.bookie_id] or self._may_lack(machine, ledger)
+        ]
         doomed = {entry_id for entry_id in range(ledger.sent) if ledger.is_doomed(entry_id)}
         for delay_s in _DELAYS_S:
             if not ledger.metadata.closed:
@@ -565,7 +626,11 @@ class Story:
         """Check that a bookie keeps the corrupt replicas that it cannot repair, and reports them."""
         if (machine, machine.directory_of(ledger.ledger_id)) in self.faults.failed:
             return
-        if faulty := self.faults.faulty(machine, ledger):
+        if (machine, machine.directory_of(ledger.ledger_id)) in self.faults.outdated:
+            self._collect(machine)
+            deleted = self.faults.deleted_since_rollback(machine, ledger)
+            assert not deleted, f"I21: {machine.name} has deleted {deleted} of ledger {ledger.ledger_id}"
+        elif faulty := self.faults.faulty(machine, ledger):
             self._collect(machine)
             for entry_id in faulty:
                 self.world.covered["corrupt replica kept"] += 1
@@ -579,20 +644,21 @@ class Story:
 
     def _end_round(self, lost: list[Ledger]) -> None:
         """Keep one ledger for the next round, and check that the corrupt logs are reclaimed."""
-        kept = [ledger for ledger in self._existing("A") if ledger not in lost]
+        kept = [ledger for ledger in self._existing("A") if ledger not in lost and not ledger.returned]
         for ledger in self._existing():
             if ledger not in kept:
                 self._finish(self._application, self._client.metadata.ledgers.delete(ledger.ledger_id))
         for machine in self.machines:
+            if self.faults.store_restored:
+                self._finish(machine.process, machine.release_retained())
             # A recovery or a replay writes entries again. A corrupt record that they supersede is garbage.
             self._await_reclaim(machine, [ledger for ledger in kept if ledger.recovered or machine.restarted])
             machine.restarted = False
         self._ledgers = {"P": kept[0]} if kept else {}
         self._writers = {}  # a ledger that was still being created at the end of the faults has one
         self._ensembles, self._calls, self._offline_commands = {}, [], []
-        self.faults.failed.clear()
-        self.faults.unreadable.clear()
-        self.faults.unscrubbed.clear()
+        self.faults.end_round()
+        self._collected.clear()
         for ledger in kept:
             ledger.hit.clear()
 
@@ -611,26 +677,3 @@ class Story:
 async def _may_fail(work: Coroutine[Any, Any, None]) -> None:
     with suppress(OSError, CorruptDataError):
         await work
-
-
-def run(plan: Plan, world: World | None = None) -> World:
-    """Run `plan`. Raises ViolationError if an invariant is broken, StoryError for any other failure."""
-    world = world or World(0)
-    story = Story(plan, world)
-    failures: list[BaseException] = []
-    with simulated_surroundings(world), bookies_on(story.mounts), story.oracle.watching():
-        try:
-            story.tell()
-        except Exception as error:
-            failures.append(error)
-        finally:
-            for machine in story.machines:
-                machine.crash(None)
-            for loop in reversed(world.loops):
-                loop.end()
-    failures += [loop.failure for loop in world.loops if loop.failure is not None]
-    if not failures:
-        return world
-    defects = [error for error in failures if not _breaks_invariant(error)]
-    error = (defects or failures)[0]
-    raise (StoryError if defects else ViolationError)(repr(error)) from error

@@ -7,7 +7,7 @@ import pytest
 
 from tests.sim.disks.mutants import MUTANTS, seeds_needed
 from tests.sim.disks.plans import PROFILES, ROUNDS, Phase, Plan, plan_of
-from tests.sim.disks.story import run
+from tests.sim.disks.runner import run
 from tests.sim.world import World
 
 _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
@@ -61,6 +61,10 @@ def test_the_stories_reach_every_outcome():
         *("directory online with an empty disk", "directory online with its old disk"),
         *("stale disk reappears in a running bookie", "stale disk reappears in a stopped bookie"),
         *("ledger moved off an offline directory", "sound directory serves beside a fault", "fence tested"),
+        *(f"crash during {phase}" for phase in (Phase.COMMIT, Phase.STOP)),
+        *("swapped volumes rejected", "volumes copied", "start without a false alarm", "ledger id reused"),
+        *("all volumes rolled back", "some volumes rolled back", "replaced disk rejected"),
+        *("store restored from a backup", "store restored from a snapshot", "deletion undone"),
         "adds succeed beside an offline directory",
         *("replica restored", "corrupt replica kept", "corrupt log reclaimed", "entry read by a client"),
     }

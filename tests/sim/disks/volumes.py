@@ -9,7 +9,8 @@ import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import lru_cache
+from copy import copy
+from functools import cache, lru_cache
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -57,6 +58,7 @@ class File(_File):
     def __init__(self) -> None:
         super().__init__()
         self.bad_sectors: set[int] = set()
+        self.rotten_ledger: object = None  # the last ledger of which an entry has rotted here
         self.is_cached = False  # whether the page cache still has the content of the bad sectors
 
     def rewrite_pages(self, offset: int, size_bytes: int, path: str) -> None:
@@ -72,6 +74,27 @@ class File(_File):
             self.data = self.survivor(loss, chance).data
             self.sync()
 
+    def tear(self, chance: random.Random) -> None:
+        """Lose power. Each page, or each sector, keeps any one of its contents since the last sync."""
+        if not self.unsynced:
+            return
+        unit, share = chance.choice((_PAGE_BYTES, _PAGE_BYTES, SECTOR_BYTES)), chance.choice((0.5, 0.7, 0.9))
+        cached, left = _File(bytearray(self.durable)), _File(bytearray(self.durable))
+        for offset, data in self.unsynced:
+            cached.apply(offset, data)
+            for start in range(offset - offset % unit, offset + len(data), unit) if data else ():
+                if chance.random() < share:
+                    left.apply(start, bytes(cached.data[start : start + unit]))
+            if chance.random() < share:
+                left.apply(len(cached.data), None)
+        self.data = left.data
+        self.sync()
+
+    def copy(self) -> "File":
+        file = copy(self)
+        file.data, file.unsynced, file.bad_sectors = self.data[:], self.unsynced[:], set(self.bad_sectors)
+        return file
+
     def flip(self, offset: int, mask: int) -> None:
         """Change bits of a synced byte."""
         self.data[offset] ^= mask
@@ -79,7 +102,7 @@ class File(_File):
 
 
 class Volume:
-    """One file system. It is only ever mounted at `path`, so its names are absolute."""
+    """One file system. Its names are absolute, so only a copy can be mounted elsewhere than at `path`."""
 
     def __init__(self, path: str, device: int, chance: random.Random) -> None:
         self.path = path
@@ -118,14 +141,34 @@ class Volume:
             _apply(self._durable, changes)
         self._unsynced.clear()
 
-    def lose_power(self, loss: Loss) -> None:
+    def lose_power(self, loss: Loss, *, tear: bool = False) -> None:
         chance, pending = self._chance, len(self._unsynced)
         del self._unsynced[{Loss.ALL: 0, Loss.NOTHING: pending}.get(loss, chance.randint(0, pending)) :]
         self.sync_names()
         self.files = dict(self._durable)
         for file in self.files.values():
-            file.lose_unsynced(loss, chance)
+            file.tear(chance) if tear else file.lose_unsynced(loss, chance)
         self.indexes = {path: table.survivor(self, loss, chance) for path, table in self.indexes.items()}
+
+    def copy(self, path: str, device: int, loss: Loss) -> "Volume":
+        """Return what a power loss would leave of this volume, for a mount at `path`."""
+        other, copied = Volume(path, device, self._chance), cache(File.copy)  # which keeps hard links
+
+        def moved(name: str) -> str:
+            return path + name.removeprefix(self.path)
+
+        other._durable, *other._unsynced = (
+            {moved(name): file and copied(file) for name, file in names.items()}
+            for names in (self._durable, *self._unsynced)
+        )
+        other.directories = set(map(moved, self.directories))
+        other.indexes = {moved(name): table for name, table in self.indexes.items()}
+        other.lose_power(loss)  # which copies the indexes
+        return other
+
+    def contents(self) -> dict[str, object]:
+        files = {name: bytes(file.data) for name, file in self.files.items()}
+        return files | {name: dict(table.values) for name, table in self.indexes.items()}
 
     def listdir(self, path: str) -> list[str]:
         self.check(path)
@@ -157,6 +200,15 @@ class Mounts(dict[str, Volume]):
         """Mount a new volume. It also stands for the empty mount point that an unmount uncovers."""
         self[path] = Volume(path, next(self._devices), self._chance)
         return self[path]
+
+    def copy_of(self, path: str, loss: Loss = Loss.NOTHING) -> Volume:
+        """Return a copy of a volume on a new device."""
+        return self[path].copy(path, next(self._devices), loss)
+
+    def swap(self, first: str, second: str) -> None:
+        """Exchange two volumes that no process uses."""
+        for volume, path in ((self[first], second), (self[second], first)):
+            self[path] = volume.copy(path, volume.device, Loss.NOTHING)
 
     def of(self, path: str) -> Volume:
         return self[mount_point(path)]
