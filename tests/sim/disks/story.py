@@ -525,7 +525,9 @@ class Story:
     def _correct_mounts(self, machine: Machine) -> None:
         """Follow either advice of a bookie that has rejected its former disks."""
         self.world.covered["replaced disk rejected"] += 1
-        if self.chance.random() < 0.5:
+        failed = self.faults.failed_numbers(machine)
+        assert failed or "mount the right disks" in str(machine.refusal), f"expect advice: {machine.refusal}"
+        if failed or self.chance.random() < 0.5:
             self.faults.mount_renewed(machine)
             self._start(machine)
         else:
@@ -537,7 +539,7 @@ class Story:
 
     def _replace_disks(self, machine: Machine) -> None:
         """Replace the disks online. Only a bookie in which every directory has failed may need a restart."""
-        if machine in self.faults.renewed and "mount the right disks" in str(machine.refusal):
+        if machine in self.faults.renewed and machine.refusal:
             self._correct_mounts(machine)
         failed = self.faults.failed_numbers(machine)
         if len(failed) == self.plan.layout.directories:
