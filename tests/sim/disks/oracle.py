@@ -96,7 +96,6 @@ class Oracle:
         self._store = machines.store
         self.ledgers: dict[int, Ledger] = {}
         self.payload_bytes = PAYLOAD_BYTES  # of new ledgers
-        self.reused_id: int | None = None  # a client is about to create another ledger with it
         self.written: set[BookieId] = set()  # the bookies that have acknowledged an add since their snapshot
         self._store.begin_session(self._changed)
 
@@ -173,9 +172,9 @@ class Oracle:
             return
         after = ledger_metadata.decode(node.data)
         self._world.tell("metadata", f"ledger {ledger_id} {_in_words(after)}")
-        if ledger_id not in self.ledgers or ledger_id == self.reused_id:
-            suffix = " again" if ledger_id in self.ledgers else ""
-            self.reused_id = None if suffix else self.reused_id
+        known = self.ledgers.get(ledger_id)
+        if known is None or known.metadata.custom_metadata != after.custom_metadata:
+            suffix = "" if known is None else f"{known.suffix} again"
             self.ledgers[ledger_id] = Ledger(ledger_id, after, Digester.of(after), self.payload_bytes, suffix)
         ledger = self.ledgers[ledger_id]
         if not ledger.exists:

@@ -55,7 +55,7 @@ class StoreStory(Story):
             if old.metadata.closed and not any(
                 each.server.storage.ledger(old.ledger_id) for each in self.machines
             ):
-                self.oracle.reused_id, size = old.ledger_id, len(self.machines)
+                size = len(self.machines)
                 quorums, digest = f"{size}/{size}/{size - 1}", old.metadata.digest_type
                 self._call(
                     self._application,

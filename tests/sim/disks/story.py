@@ -163,6 +163,7 @@ class Story:
             write_quorum_size=write_quorum_size,
             ack_quorum_size=ack_quorum_size,
             digest_type=digest,
+            custom_metadata={"created": b"%d" % self.world.now},  # so that the oracle sees a reused id
             **options,
         )
         self._ledgers[name] = ledger = self.oracle.ledgers[writer.ledger_id]
@@ -582,6 +583,8 @@ class Story:
             for machine in self.machines
             if ledger.hit[machine.bookie_id] or self._may_lack(machine, ledger)
         ]
+        if self.faults.store_restored:  # a bookie that has lost any directory then distrusts all open ledgers
+            hit += [each for each in self.machines if each not in hit and not self.faults.is_sound(each)]
         doomed = {entry_id for entry_id in range(ledger.sent) if ledger.is_doomed(entry_id)}
         for delay_s in _DELAYS_S:
             if not ledger.metadata.closed:
