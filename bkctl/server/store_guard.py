@@ -102,6 +102,8 @@ class StoreGuard:
         self.bookie_id = bookie_id
         self.instance_id = instance_id
         self.history = history
+        # Ledgers with records in an entry log that neither the index nor a restored store knows.
+        self.unindexed: set[int] = set()
         self.on_raised: Callable[[], None] = lambda: None
         self._storage = storage
         self.generations = Generations(store.tree, store.root, store.layout.manager)
@@ -506,11 +508,20 @@ class StoreGuard:
                 await asyncio.sleep(0)
         return np.setdiff1d(ledger_ids, empty, assume_unique=True)
 
+    @property
+    def releasable(self) -> LedgerIdArray:
+        """The ledgers whose entries are kept until an operator releases them."""
+        unindexed = array("q", (each for each in self.unindexed if self._storage.ledger(each) is None))
+        return ascending_ids(self.history.retained, unindexed)
+
     async def release(self, count: int) -> None:
-        """Delete the retained ledgers. Raises RefusedError unless there are `count` of them."""
-        ledger_ids = self.history.retained
-        if len(ledger_ids) != count:
-            raise RefusedError(f"{self.bookie_id} now retains {len(ledger_ids)} ledgers, not {count}")
+        """Delete the `releasable` ledgers. Raises RefusedError unless there are `count` of them."""
+        ledger_ids, releasable = self.history.retained, self.releasable
+        if len(releasable) != count:
+            raise RefusedError(f"{self.bookie_id} now retains {len(releasable)} ledgers, not {count}")
+        if (unindexed := np.setdiff1d(releasable, ledger_ids, assume_unique=True)).size:
+            await self.record_deleted(unindexed, await self._in_thread(self._storage.ledger_ids))
+            self.unindexed.difference_update(unindexed.tolist())
         await self.record_handed_off(ledger_ids.tolist())  # the garbage collector finds out which exist
         for position, ledger_id in enumerate(ledger_ids.tolist(), 1):
             if self._storage.directory_for(ledger_id).end_retention(ledger_id):

@@ -225,7 +225,7 @@ class AdminService:
         return server.scrubber
 
     async def get_retained_ledgers(self, _request: pb.GetRetainedLedgersRequest) -> pb.RetainedLedgers:
-        retained = self._serving().guard.history.retained
+        retained = self._serving().guard.releasable
         return pb.RetainedLedgers(count=len(retained), ledger_ids=retained[:_RETAINED_IDS_MAX].tolist())
 
     async def release_ledgers(self, request: pb.ReleaseLedgersRequest) -> pb.GcStatus:

@@ -79,6 +79,7 @@ class ClearanceCheck:
     async def examine(self, ledger_id: LedgerId, *, exists: bool) -> None:
         """Examine one ledger. `exists` is whether the metadata store has it."""
         history = self._guard.history
+        self._guard.unindexed.discard(ledger_id)
         if history.retained.searchsorted(ledger_id) < history.retained.searchsorted(ledger_id, "right"):
             obstacle = "it is retained"
         else:
@@ -105,7 +106,8 @@ class ClearanceCheck:
         if history.deleted(ledger_id):
             return ""
         if history.record and history.record.restore_ids and not history.was_handed_off(ledger_id):
-            return "this bookie has not deleted it, and the metadata store may have lost it in a restore"
+            self._guard.unindexed.add(ledger_id)
+            return "the metadata store may have lost it in a restore, so only 'bkctl gc release' deletes it"
         return "" if self._guard.may_delete else "bkctl.oxiaDeleteLedgers is not set"
 
     async def _if_present(self, ledger_id: LedgerId) -> str:

@@ -142,7 +142,7 @@ async def test_unindexed_entries_after_the_end_of_a_ledger_are_collected(tmp_pat
         assert await w.read(ledger_id, 1) == "EOK"
 
 
-async def test_a_ledger_that_both_the_index_and_a_restored_store_lack_is_kept(tmp_path):
+async def test_a_ledger_that_both_the_index_and_a_restored_store_lack_is_kept_until_its_release(tmp_path):
     async with world(tmp_path) as w:
         ledger_id, _ = await beside_garbage(w, described([ME]))
         await drop_from_index(w, ledger_id)
@@ -150,3 +150,8 @@ async def test_a_ledger_that_both_the_index_and_a_restored_store_lack_is_kept(tm
         w.server.guard._record = replace(w.server.guard._record, restore_ids=(1,))
         await collect(w)
         assert on_disk(w, ledger_id)
+        assert w.server.guard.releasable.tolist() == [ledger_id]
+        await w.server.guard.release(1)
+        await collect(w)
+        assert not on_disk(w, ledger_id)
+        assert not w.server.guard.releasable.size
