@@ -204,7 +204,7 @@ class BookieServer:
         integrity = await self._open_directories()
         loop = asyncio.get_running_loop()
         journals = await loop.run_in_executor(None, self._replay_journals, loop, integrity)
-        await integrity.journals_skipped()
+        await integrity.finish_replay()
         await self.directories.record_replayed_fences()
         self._serve(journals)
         # Advance the mark past the replayed records, so that a bookie that is killed repeatedly replays each
@@ -258,7 +258,7 @@ class BookieServer:
         await self.store.migration.wait_until_writable(f"bookie {self.bookie_id}")
         validation = await check_cookies(settings, usable, self.bookie_id, self.store)
         self._monitor = DiskMonitor(settings, self._fs, offline_paths(settings, record))
-        confirm_plan(settings, self._fs, plan, validation.empty)
+        confirm_plan(settings, self._fs, plan, validation)
         mark_unchecked(self._fs, validation.empty)
         await self._open_component()
         # Use threads, because replaying a large journal takes seconds and the metadata session must stay

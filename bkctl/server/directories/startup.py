@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -22,7 +22,7 @@ from bkctl.server.directories.probe import (
     probe,
 )
 from bkctl.server.directories.verdict import Observation, Verdict, judge
-from bkctl.server.identity import is_bare
+from bkctl.server.identity import CookieValidation, is_bare, is_stamped
 from bkctl.storage.directory_label import read_label
 from bkctl.storage.directory_record import load_record, read_copy
 from bkctl.storage.fs import Fs
@@ -86,20 +86,24 @@ def plan_start(settings: BookieSettings, fs: Fs, published: PublishedLabels) -> 
     return StartPlan(observed, published, replace(verdict, stale=stale), record)
 
 
-def confirm_plan(settings: BookieSettings, fs: Fs, plan: StartPlan, empty: Collection[Path]) -> None:
+def confirm_plan(settings: BookieSettings, fs: Fs, plan: StartPlan, validation: CookieValidation) -> None:
     """Check that the bookie may start, and that no disk has changed since `plan_start`. Blocks.
 
     Call it after the disk monitor has recorded the mounts, so that no remount falls between the two checks.
-    `empty` are the `current` directories that the cookie check has found empty. Raises BookieStartError.
+    Raises BookieStartError.
     """
     if plan.verdict.refusal:
         raise BookieStartError(plan.verdict.refusal)
     offline = offline_paths(settings, plan.record)
+    for each in plan.observed:
+        if each.path in offline and not each.failure:  # it may seem older because it is another bookie's
+            with suppress(OSError):
+                is_stamped(each.current, validation.cookie)
     for before in (each for each in plan.observed if each.path not in offline):
         now = _observe(settings, fs, plan.record, before.path, before.positions)
         if now.failure and not now.empty:
             raise BookieStartError(f"{now.failure}; check the disk and its mount")
-        if now != replace(before, contents={}) or (now.empty and now.current not in empty):
+        if now != replace(before, contents={}) or (now.empty and now.current not in validation.empty):
             raise BookieStartError(
                 f"the disk of {before.path} has failed or was replaced during startup: check the mounts, and"
                 " start the bookie again"

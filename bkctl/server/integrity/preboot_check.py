@@ -175,6 +175,7 @@ class PreBootCheck:
         self._bookie_id = bookie_id
         self._storage = storage
         self._store = store
+        self._loss = LostDirectories.of(settings, ())
         self._skipped: set[int] = set()  # numbers of the journals with skipped records
 
     async def admit(self, validation: CookieValidation, fs: Fs) -> None:
@@ -189,22 +190,21 @@ class PreBootCheck:
             loss |= LostDirectories.of_journals(self._settings, range(loss.journal_count))
         for reason in self._stale.values():
             log.warning("%s: its ledgers are in limbo until other bookies have restored them", reason)
-        if stale := LostDirectories.of(self._settings, self._stale):
-            loss |= stale
-            await asyncio.get_running_loop().run_in_executor(None, self._distrust_stored_ledgers, stale)
-        if loss:
-            await self.run(loss)
+        self._loss = loss | LostDirectories.of(self._settings, self._stale)
+        if self._loss:
+            await asyncio.get_running_loop().run_in_executor(None, self._distrust_stored_ledgers)
+            await self.run(self._loss)
         for number in lost.journals:
             delete_last_marks(fs, currents, number, lost.journal_count)
         if validation.empty:
             await stamp_cookies(validation, self._bookie_id, self._store, fs)
 
-    def _distrust_stored_ledgers(self, loss: LostDirectories) -> None:
+    def _distrust_stored_ledgers(self) -> None:
         """Put the affected local ledgers in limbo, because an undo may restore those that were deleted."""
-        if ledger_ids := [*filter(loss.concerns, self._storage.ledger_ids().tolist())]:
-            self._storage.set_needs_integrity_check(True)
+        ledger_ids = [*filter(self._loss.concerns, self._storage.ledger_ids().tolist())]
         for ledger_id in ledger_ids:
             apply_loss_action(self._storage, ledger_id, LossAction.LIMBO)
+        _make_durable(self._storage, bool(ledger_ids))
 
     def replay_start(self, fs: Fs, number: int) -> LogMark | None:
         """Return where the replay of a journal starts, or None if there is nothing to replay. Blocks.
@@ -235,10 +235,16 @@ class PreBootCheck:
         """Record that the replay skipped corrupt records of a journal. Any thread may call this."""
         self._skipped.add(number)
 
-    async def journals_skipped(self) -> None:
-        """Record the loss of skipped records. Call it after the replay, and before the marks advance."""
-        if self._skipped:
-            await self.run(LostDirectories.of_journals(self._settings, self._skipped))
+    async def finish_replay(self) -> None:
+        """Record the loss of skipped records, and extend any loss to the ledgers that the replay has created.
+
+        Call it before the marks advance.
+        """
+        if skipped := LostDirectories.of_journals(self._settings, self._skipped):
+            self._loss |= skipped
+            await self.run(skipped)
+        if self._loss:
+            await asyncio.get_running_loop().run_in_executor(None, self._distrust_stored_ledgers)
 
     async def run(self, loss: LostDirectories) -> int:
         """Check every ledger that `loss` affects, and return how many may have been stored here."""

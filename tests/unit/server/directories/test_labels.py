@@ -224,6 +224,32 @@ async def test_the_replaced_disks_of_a_bookie_with_one_directory_need_an_option(
     await assert_denies_nothing(site, 2, **ACCEPT_EMPTY)
 
 
+@pytest.mark.parametrize("loss", ["stale", "empty"])
+async def test_a_deleted_ledger_is_not_denied_after_the_loss_of_a_journal(tmp_path, loss):
+    """An undo may restore it."""
+    site = three_volumes(tmp_path)
+    await write(site, 2)
+    snapshot(tmp_path, ["journal"])
+    async with site.bookie() as server:
+        await server.store.ledgers.delete(2)
+    roll_back(tmp_path, ["journal"])
+    if loss == "empty":
+        shutil.rmtree(tmp_path / "journal" / "current")
+    async with site.bookie(**ACCEPT_EMPTY) as server:
+        assert server.storage.ledger(2).limbo
+
+
+async def test_the_older_disk_of_another_bookie_is_rejected_and_not_taken_offline(tmp_path):
+    await write(Site(tmp_path / "other"))
+    site = Site(tmp_path / "own")
+    await write(site, 3)
+    swap(tmp_path, "own/disk-1", "other/disk-1")
+    with pytest.raises(BookieStartError, match="own/disk-1/current/VERSION"):
+        await write(site)
+    swap(tmp_path, "own/disk-1", "other/disk-1")
+    await assert_trusted(site, 3)
+
+
 async def test_a_faithful_copy_is_trusted(tmp_path):
     site = six_volumes(tmp_path)
     await write(site, 2, 3)
