@@ -354,7 +354,7 @@ class Machine:
 
     async def release_retained(self) -> None:
         """Give up the deleted ledgers that an old disk has brought back, as `gc release` does."""
-        if count := len(self.server.guard.history.retained):
+        if count := len(self.server.guard.releasable):
             await self.server.guard.release(count)
 
     async def collect(self) -> None:

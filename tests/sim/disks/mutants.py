@@ -1,15 +1,24 @@
-"""Defects of scrubbing, repair and offline directories, each of which the stories must find."""
+"""Defects of scrubbing, repair, offline directories and startup checks, each of which the stories must find."""
 
+import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from unittest.mock import AsyncMock, patch
 
 from bkctl.errors import CorruptDataError
+from bkctl.formats.directory_label import PublishedLabels
+from bkctl.metadata.generations import Generations
 from bkctl.server.bookie import Bookie
-from bkctl.server.directories import join, startup
+from bkctl.server.directories import join, startup, verdict
+from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.manager import DirectoryManager
-from bkctl.server.integrity.preboot_check import LossAction
+from bkctl.server.directories.retention import JournalRetention
+from bkctl.server.directories.reused_ids import StoreClock
+from bkctl.server.integrity.preboot_check import LossAction, PreBootCheck
 from bkctl.server.scrub.directory import DirectoryScrubber
 from bkctl.storage.gc.compaction import Compactor
+from bkctl.storage.gc.unindexed import UnindexedRecords
+from bkctl.storage.journal import tail
 from bkctl.storage.scrub.log_scan import LogScan
 from tests.sim.disks.plans import ROUNDS, plan_of
 from tests.sim.disks.runner import run
@@ -23,6 +32,20 @@ def _copy_what_is_readable(compactor, source, copy, _done) -> bool:
         for entry in compactor._indexed_entries(source):
             copy.append([entry])
     return True
+
+
+def _trust_superseded_disks():
+    return patch.object(verdict, "_is_superseded", lambda *_: False)
+
+
+def _trust_stale_disks():
+    return patch.object(
+        startup, "judge", lambda *facts, **options: replace(verdict.judge(*facts, **options), stale={})
+    )
+
+
+def _ignore_published_labels():
+    return patch.object(Generations, "published_labels", AsyncMock(return_value=PublishedLabels()))
 
 
 MUTANTS = [
@@ -84,7 +107,7 @@ MUTANTS = [
     Mutant(
         "D8",
         "a start accepts the stale disk that a replacement has superseded",
-        lambda: patch.object(startup, "_predates_record", lambda *_: False),
+        together(_trust_superseded_disks, _trust_stale_disks),
         "stale disks",
         400,
         fast=True,
@@ -94,6 +117,85 @@ MUTANTS = [
         "the log mark advances although nothing records that a directory is offline",
         lambda: patch.object(DirectoryManager, "_write", AsyncMock()),
         "stale disks",
+        400,
+    ),
+    Mutant(
+        "D10",
+        "a start accepts volumes that have changed places",
+        lambda: patch.object(verdict, "_misplacement", lambda *_: ""),
+        "swapped volumes",
+        400,
+    ),
+    Mutant(
+        "D11",
+        "a start does not put the ledgers of a rolled-back volume in limbo",
+        lambda: edited(PreBootCheck, "admit", ("self._settings, self._stale)", "self._settings, ())")),
+        "rolled back volumes",
+        400,
+    ),
+    Mutant(
+        "D12",
+        "a start accepts a whole bookie that is older than the metadata store",
+        _ignore_published_labels,
+        "rolled back volumes",
+        400,
+    ),
+    Mutant(
+        "D13",
+        "a start accepts the former disks of a bookie whose disks were all replaced",
+        _ignore_published_labels,
+        "replaced disks return",
+        400,
+    ),
+    Mutant(
+        "D14",
+        "the generation does not advance while the bookie runs",
+        lambda: patch.object(LabelWriter, "run", lambda *_: asyncio.Event().wait()),
+        "rolled back volumes",
+        400,
+    ),
+    Mutant(
+        "D15",
+        "a generation is committed before all directories have it, so that a crash causes a false alarm",
+        lambda: edited(
+            LabelWriter, "_write_all", ("generation, self._committed)", "generation, generation)")
+        ),
+        "faithful copies",
+        400,
+    ),
+    Mutant(
+        "D16",
+        "the log mark releases the unflushed records of an offline directory",
+        lambda: patch.object(JournalRetention, "retain", AsyncMock()),
+        "shared outages",
+        400,
+    ),
+    Mutant(
+        "D17",
+        "a disk that returns serves a deleted ledger whose id was reused",
+        lambda: patch.object(StoreClock, "created_after", lambda *_: False),
+        "reused ids",
+        400,
+    ),
+    Mutant(
+        "D18",
+        "a replay stores torn records",
+        lambda: patch.object(tail, "_may_be_torn", lambda *_: False),
+        "torn pages",
+        400,
+    ),
+    Mutant(
+        "D19",
+        "the garbage collector discards the records that a stale index does not know",
+        lambda: patch.object(UnindexedRecords, "keep_for", lambda *_: False),
+        "rolled back volumes",
+        400,
+    ),
+    Mutant(
+        "D20",
+        "a deleted ledger that only a stale journal has stays out of limbo, and undo restores it",
+        lambda: patch.object(PreBootCheck, "finish_replay", AsyncMock()),
+        "undone deletions",
         400,
     ),
 ]

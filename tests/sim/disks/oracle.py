@@ -96,6 +96,7 @@ class Oracle:
         self._store = machines.store
         self.ledgers: dict[int, Ledger] = {}
         self.payload_bytes = PAYLOAD_BYTES  # of new ledgers
+        self._with_id = defaultdict[int, list[Ledger]](list)  # including those whose id was reused
         self.written: set[BookieId] = set()  # the bookies that have acknowledged an add since their snapshot
         self._store.begin_session(self._changed)
 
@@ -140,9 +141,8 @@ class Oracle:
             return entry
 
         def checked_put(cache: WriteCache, ledger_id: int, entry_id: int, entry: bytes) -> bool:
-            ledger = self.ledgers.get(ledger_id)
             self.require(
-                ledger is not None and ledger.is_intact(entry_id, bytes(entry)),
+                any(ledger.is_intact(entry_id, bytes(entry)) for ledger in self._with_id[ledger_id]),
                 f"I2: a bookie stores a corrupt replica of entry {entry_id} of ledger {ledger_id}",
             )
             return put(cache, ledger_id, entry_id, entry)
@@ -176,6 +176,7 @@ class Oracle:
         if known is None or known.metadata.custom_metadata != after.custom_metadata:
             suffix = "" if known is None else f"{known.suffix} again"
             self.ledgers[ledger_id] = Ledger(ledger_id, after, Digester.of(after), self.payload_bytes, suffix)
+            self._with_id[ledger_id].append(self.ledgers[ledger_id])
         ledger = self.ledgers[ledger_id]
         if not ledger.exists:
             ledger.exists, ledger.returned, ledger.metadata = True, True, after

@@ -294,8 +294,11 @@ class _Generator:
         return [self.write(), *first, "add A 1", *second, *changes, *fault, *self._start_and_use()]
 
     def undone_deletions(self) -> list[str]:
-        deleted = [self.write(), *self._snapshot(), *self._progress(), "undoable_delete A"]
-        rollback = [self._rollback(), *self.some(0.7, "start"), *self.some(0.3, "gc A.0"), "undo"]
+        name = self.one("A", "A", "B")  # the snapshot does not have B
+        changes = self._progress() if name == "A" else [self.write("B"), *self.some(0.5, "flush all")]
+        deleted = [self.write(), *self._snapshot(), *changes, f"undoable_delete {name}"]
+        rollback = [self._rollback(), *self.some(0.7, "start"), *self.some(0.3, "gc A.0")]
+        rollback += [*self.some(0.2, self.crash()), "undo"]
         fault = self.one(rollback, rollback, self._outage("A.0", "undo"), [*self._outage("A.0"), "undo"])
         return [*deleted, *fault, *self._start_and_use()]
 

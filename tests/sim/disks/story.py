@@ -322,8 +322,10 @@ class Story:
             del self.faults.unscrubbed[machine]
 
     def do_check(self, word: str) -> None:
-        for machine in self._serving(word):
+        machines = self._serving(word)
+        for machine in machines:
             machine.check_disks()
+        for machine in machines:
             self._wait(lambda machine=machine: machine.offline, _NOTICE_US)
 
     def do_replace(self, word: str) -> None:
