@@ -64,7 +64,7 @@ sim: $(READY) ## simulate the replication protocol with injected faults: SEEDS=f
 sim-operator: $(READY) ## simulate random sequences of deletion, undo, restore, moves and garbage collection: SEEDS=first:end
 	$(BIN)/python -m tests.sim.operator --seeds $(or $(SEEDS),0:50000)
 
-sim-disks: $(READY) ## simulate bit rot, bad sectors, failing directories and their replacement: SEEDS=first:end
+sim-disks: $(READY) ## simulate bit rot, bad sectors, torn pages, and failing, swapped or rolled-back volumes: SEEDS=first:end
 	$(BIN)/python -m tests.sim.disks --seeds $(or $(SEEDS),0:50000)
 
 sim-mutants: $(READY) ## reintroduce known defects, and check that the simulators find each of them

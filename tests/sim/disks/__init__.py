@@ -1,4 +1,4 @@
-"""Whole bookies on disks that rot and fail, in virtual time.
+"""Whole bookies on disks that rot, fail, change places and go back in time, in virtual time.
 
 Each bookie has a journal and several ledger directories, each on its own volume in memory. A seed is one
 round: clients write, faults strike, the operator replaces the failed disks, and the oracle checks that the

@@ -300,7 +300,8 @@ class _Generator:
         rollback = [self._rollback(), *self.some(0.7, "start"), *self.some(0.3, "gc A.0")]
         rollback += [*self.some(0.2, self.crash()), "undo"]
         fault = self.one(rollback, rollback, self._outage("A.0", "undo"), [*self._outage("A.0"), "undo"])
-        return [*deleted, *fault, *self._start_and_use()]
+        alone = self.some(0.5, self.crash("", "A.1"), f"recover {name}")
+        return [*deleted, *fault, *alone, *self._start_and_use()]
 
     def random_faults(self) -> list[str]:
         return [self.write(), "flush all", *(self.anything() for _ in range(self.random.randint(3, 7)))]
