@@ -1,4 +1,4 @@
-"""Defects of scrubbing, repair, offline directories and startup checks, each of which the stories must find."""
+"""Defects of scrubbing, repair, offline directories and startup, each of which the stories must find."""
 
 import asyncio
 from contextlib import suppress
@@ -196,7 +196,7 @@ MUTANTS = [
         "a deleted ledger that only a stale journal has stays out of limbo, and undo restores it",
         lambda: patch.object(PreBootCheck, "finish_replay", AsyncMock()),
         "undone deletions",
-        400,
+        2000,
     ),
 ]
 
