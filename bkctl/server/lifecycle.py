@@ -38,6 +38,7 @@ from bkctl.server.bookie import Bookie, Token
 from bkctl.server.directories.corrupt_indexes import open_storage
 from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.manager import DirectoryManager
+from bkctl.server.directories.reused_ids import StaleLedgers
 from bkctl.server.directories.startup import (
     StartPlan,
     confirm_plan,
@@ -201,7 +202,7 @@ class BookieServer:
         self._exits.callback(rejecting.close)
         self.address = bookie_address(settings, sock.getsockname()[1])
         self.bookie_id = bookie_id_of(settings, self.address)
-        integrity = await self._open_directories()
+        integrity, stale_ledgers = await self._open_directories()
         loop = asyncio.get_running_loop()
         journals = await loop.run_in_executor(None, self._replay_journals, loop, integrity)
         await integrity.finish_replay()
@@ -219,6 +220,7 @@ class BookieServer:
             self._apply_read_only()
         await self.store.migration.wait_until_writable(f"bookie {self.bookie_id}")  # a replay takes time
         await self.guard.resume(self.bookie, self.flush)
+        await stale_ledgers.retain_reused(self.guard)
         await self.labels.update()
         self.guard.on_raised = self.labels.request_update
         self._mark_dirty()
@@ -243,7 +245,7 @@ class BookieServer:
         if self._component is not None:
             await self._component.serving(True)
 
-    async def _open_directories(self) -> PreBootCheck:
+    async def _open_directories(self) -> tuple[PreBootCheck, StaleLedgers]:
         """Check the directories and the metadata store against each other, and open the storage."""
         settings = self.settings
         generations = Generations(self.store.tree, self.store.root, self.store.layout.manager)
@@ -293,9 +295,10 @@ class BookieServer:
             settings, self._fs, plan, self.guard, self._monitor, self.directories.recorded_offline_paths
         )
         await self.labels.open(validation.empty)
+        stale_ledgers = await loop.run_in_executor(None, StaleLedgers, plan, self.storage)
         integrity = PreBootCheck(settings, self.bookie_id, self.storage, self.store, stale)
         await integrity.admit(validation, self._fs)
-        return integrity
+        return integrity, stale_ledgers
 
     async def _open_component(self) -> None:
         address = self.address

@@ -159,7 +159,7 @@ class StoreGuard:
             await self._retain_unconfirmed()
             if self._missed_a_restore:
                 known = [ledger_id async for ledger_id, _ in read_all_ledgers(self.store.ledgers)]
-                await self._retain(ascending_ids(self.history.retained, np.setdiff1d(local, known)))
+                await self.add_retained(np.setdiff1d(local, known))
         await self._raise_generation(generation)
         # Last, because a crash before the new generation must find the store's old incarnation again.
         await self._publish_incarnation()
@@ -229,8 +229,12 @@ class StoreGuard:
             and (await held_entries(self._storage, ledger_id)).size
         ]
         if unknown:
-            await self._retain(ascending_ids(self.history.retained, np.array(unknown, np.int64)))
+            await self.add_retained(np.array(unknown, np.int64))
             await self.generations.skip_ledger_ids(unknown[-1] + 1)
+
+    async def add_retained(self, ledger_ids: LedgerIdArray) -> None:
+        """Retain these ledgers too."""
+        await self._retain(ascending_ids(self.history.retained, ledger_ids))
 
     async def _retain(self, ledger_ids: LedgerIdArray) -> None:
         """Make `ledger_ids` the retained ledgers of the directories that are in service."""

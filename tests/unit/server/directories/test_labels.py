@@ -313,3 +313,26 @@ async def test_an_offline_repair_rejects_swapped_volumes(tmp_path):
     await write(site, 2)
     swap(tmp_path, "disk-0", "index-0")
     assert "should be ledger directory 0 but holds index directory 0" in rebuild_index(site, "ledgers").stderr
+
+
+@pytest.mark.fault("F54")
+@pytest.mark.parametrize("flushed", [True, False])
+async def test_a_snapshot_does_not_revive_a_deleted_ledger_whose_id_was_reused(tmp_path, flushed):
+    site = three_volumes(tmp_path)
+    async with site.bookie() as server:
+        server.guard.on_raised = lambda: None
+        for ledger_id in (6, 7):
+            await create_ledger(server, ledger_id)
+            assert (await (await Wire.to(server)).ask(add(ledger_id, 0))).rc == 0
+        await server.labels.update()
+        path = server.store.ledgers._path(7)
+        if not flushed:
+            server.failed.set_result(OSError("killed"))
+    snapshot(tmp_path, THREE)
+    await write(site)
+    site.metadata.find(path).ctime_ms += 3_600_000
+    roll_back(tmp_path, THREE)
+    for _ in range(2):
+        async with site.bookie() as server:
+            wire = await Wire.to(server)
+            assert [(await wire.ask(read(ledger_id, 0))).rc for ledger_id in (6, 7)] == [0, UNKNOWN]
