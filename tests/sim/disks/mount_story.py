@@ -6,6 +6,7 @@ from tests.sim.disk import Loss
 from tests.sim.disks.bookie import Machine
 from tests.sim.disks.story import Story
 
+_DISK_CHECK_S = 10  # the default interval of the check, which stories run only on request
 _GENERATION_S = 31  # by then a running bookie has raised its generation after a write
 
 
@@ -93,7 +94,10 @@ class MountStory(Story):
         if len(unusable) == self.plan.layout.directories:
             return False
         if how == "wait" and machine.bookie_id in self.oracle.written:
-            self._sleep(_GENERATION_S)
+            self._sleep(_DISK_CHECK_S)
+            if unusable:
+                machine.check_disks()
+            self._sleep(_GENERATION_S - _DISK_CHECK_S)
         elif how != "stop":
             machine.crash(None)
             self._start(machine)
