@@ -7,7 +7,8 @@ from tests.sim.disks.bookie import bookies_on
 from tests.sim.disks.mount_story import MountStory
 from tests.sim.disks.plans import Plan
 from tests.sim.disks.store_story import StoreStory
-from tests.sim.operator.story import _UndoRecord, simulated_surroundings
+from tests.sim.operator.runner import _UndoRecord
+from tests.sim.operator.story import simulated_surroundings
 from tests.sim.story import StoryError, ViolationError, _breaks_invariant
 from tests.sim.world import World
 

@@ -13,7 +13,8 @@ from bkctl.operations.metadata import undo
 from tests.sim.disks.oracle import Ledger
 from tests.sim.disks.story import Story
 from tests.sim.operator.processes import URI, Process, Snapshot, Store
-from tests.sim.operator.story import _MEMORY_DIRECTORY, Command
+from tests.sim.operator.runner import _MEMORY_DIRECTORY
+from tests.sim.operator.story import Command
 
 
 class StoreStory(Story):
