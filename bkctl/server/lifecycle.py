@@ -667,6 +667,8 @@ class BookieServer:
         self.serving, self.stopping = False, True
         if self._component is not None:
             await self._component.serving(False)
+        if not self.failed.done():  # a failed directory that is still in service would block the last labels
+            await self.directories.isolate_failures()
         await self.directories.stop()
         for task in list(self._tasks):
             task.cancel()
