@@ -35,7 +35,6 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as entry_log_format
 from bkctl.formats import index as fmt
 from bkctl.formats.journal import RECORD_BYTES_MAX
-from bkctl.formats.record_scan import has_crc
 from bkctl.storage.corruption_reports import CorruptionReports
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
 from bkctl.storage.entry_log_writer import EntryLogWriter
@@ -244,26 +243,8 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         return ascending_ids(indexed, np.array(entry_ids, np.int64))
 
     def in_memory(self, key: bytes) -> bytes | None:
-        """Return the entry from a cache or the page cache (event loop). If None, use `load_entries`."""
-        if self.flushing is None and key not in self.active.index:
-            entry = self.read_cache.get(key)
-        else:
-            entry = self.cached(key)
-        if entry is not None:
-            return entry
-        epoch = self.read_cache.epoch
-        location = self._locations.cached_location(key)
-        if location is None:
-            return None
-        if (self._deleted or self._being_deleted) and self._pending_deletion(fmt.unpack_ledger_key(key)):
-            return None
-        entry = self._reader.cached_entry(location, key)
-        if entry is not None:
-            self.memory_reads += 1
-            if not has_crc(entry):
-                self.corruption.report_mismatch(entry)
-            self.read_cache.add_deferred(key, entry, epoch)  # halves the cost of the next lookup
-        return entry
+        """Return the entry from a cache (event loop). If None, use `load_entries`."""
+        return self.cached(key)
 
     def load_entries(
         self, wanted: Sequence[tuple[int, int]], bytes_max: int = UNBOUNDED
