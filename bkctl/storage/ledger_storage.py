@@ -52,8 +52,7 @@ class StorageSettings:
     read_cache_bytes: int  # per ledger directory
     read_ahead_count: int = 100  # in entries: dbStorage_readAheadCacheBatchSize
     entry_log_bytes_max: int = SIZE_BYTES_MAX  # logSizeLimit
-    # Shared by all directories. A smaller cache cannot hold the bloom filters.
-    index_cache_bytes: int = 64 * _MIB
+    index_cache_bytes: int = 64 * _MIB  # divided among the directories
     read_threads: int = 4
     journal_directory: Path | None = None  # set if its files become entry logs of the only ledger directory
     piece_bytes_min: int = 0  # see storage.journal.entry_logs
@@ -82,7 +81,7 @@ class LedgerStorage:
         self._settings = settings
         self._fs = fs
         self._open_indexes = open_indexes
-        self._block_cache = new_block_cache(settings.index_cache_bytes)
+        self._block_cache = new_block_cache(settings.index_cache_bytes, len(settings.index_directories))
         self._open: dict[DirectoryStorage, ExitStack] = {}  # how to close each
         self._retired: dict[DirectoryStorage, tuple[ThreadPoolExecutor, ThreadPoolExecutor]] = {}
         self.directories: tuple[DirectoryStorage, ...] = ()

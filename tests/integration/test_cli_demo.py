@@ -46,7 +46,7 @@ def test_keep_leaves_a_cluster_for_cluster_down(bkctl: CommandLine) -> None:
     uri = f"sqlite://{directory}/metadata.db"
     assert bkctl.items("cluster", "status", "-u", uri)[0]["writable"] == 3
     bookies = bookies_below(directory)
-    assert len(bookies) == 3
+    assert len(bookies) == 6  # each has an index process
     assert bkctl.run("cluster", "down", "--dir", str(directory)).returncode == 0
     assert gone(bookies)
     assert bkctl.left_behind() == []

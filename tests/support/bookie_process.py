@@ -9,6 +9,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+import psutil
+
 from tests.support.polling import eventually
 
 READY_S_MAX = 300.0  # allows for a busy machine; an early exit is noticed at once
@@ -76,6 +78,7 @@ class BookieProcess:
             self.arguments += ["--set", setting]
         self.process: subprocess.Popen[bytes] | None = None
         self.address = ""
+        self._index_processes: set[psutil.Process] = set()
 
     def start(self, *, wait: bool = True) -> None:
         assert self.process is None, f"{self.name} runs already"
@@ -94,6 +97,7 @@ class BookieProcess:
         if not line.startswith("ready "):
             raise AssertionError(f"{self.name} is not ready: {line!r}\n{self.log.read_text()[-2000:]}")
         self.address = line.partition(" at ")[2].strip()
+        self._index_processes = index_processes(self.process.pid)
 
     def signal(self, number: int) -> None:
         assert self.process is not None
@@ -124,12 +128,34 @@ class BookieProcess:
         process, self.process = self.process, None
         if process.poll():
             unexpected_exits.append(self.name)
+        self._index_processes |= index_processes(process.pid)
         with contextlib.suppress(ProcessLookupError):
             process.send_signal(number)
         code = process.wait(timeout=READY_S_MAX)
         assert process.stdout is not None
         process.stdout.close()
+        eventually(lambda: not any(map(_holds_files, self._index_processes)), "its index processes exit")
         return code
+
+
+def index_processes(pid: int) -> set[psutil.Process]:
+    """Return the running index processes of the bookie with this pid."""
+    found = set()
+    with contextlib.suppress(psutil.NoSuchProcess):
+        for child in psutil.Process(pid).children():
+            with contextlib.suppress(psutil.NoSuchProcess):
+                if "rocksdb.worker" in " ".join(child.cmdline()):
+                    found.add(child)
+    return found
+
+
+def _holds_files(process: psutil.Process) -> bool:
+    try:
+        return process.is_running() and (
+            process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1
+        )
+    except psutil.NoSuchProcess:
+        return False
 
 
 @contextlib.contextmanager

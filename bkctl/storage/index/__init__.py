@@ -1,6 +1,7 @@
 """The RocksDB indexes of a bookie: `locations`, `ledgers` and the entry log metadata cache.
 
-Every method may block, and several threads may share one object. See `database` for RocksDB's behaviour.
+Every method may block, and several threads may share one object. A bookie opens its indexes as
+`isolated`, so that no method waits for a disk while it holds the GIL; see `storage.rocksdb`.
 
 Source: upstream EntryLocationIndex, LedgerMetadataIndex.
 """
@@ -14,16 +15,10 @@ from contextlib import ExitStack, contextmanager
 from itertools import chain, islice
 from operator import itemgetter
 from pathlib import Path
-from typing import cast
+from typing import TYPE_CHECKING
 
 import numpy as np
 from numpy.typing import NDArray
-from rocksdict import (
-    Cache,
-    CompactOptions,
-    Rdict,
-    WriteBatch,
-)
 
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats import entry_log_metadata as log_metadata
@@ -31,34 +26,34 @@ from bkctl.formats import index as fmt
 from bkctl.formats.entry_log_metadata import EntryLogMetadata
 from bkctl.storage.index.corruption import advising_rebuild
 from bkctl.storage.index.database import (
-    BATCH_OPERATIONS,
-    check_end,
+    BlockCache,
     close_database,
     iter_batches,
-    ledgers_options,
-    locations_options,
     new_block_cache,
     open_database,
     open_through_links,
     open_with_read_only_fallback,
     sync_database,
     translate_errors,
-    upper_bound,
 )
 from bkctl.storage.index.sequence import check_synced
+
+if TYPE_CHECKING:
+    from bkctl.storage.rocksdb.engine import Engine, Operation
 
 log = logging.getLogger(__name__)
 
 _MIB = 1 << 20
-_LEDGERS_PER_WRITE = 256  # each range deletion holds the GIL for about 5 us
+_LEDGERS_PER_WRITE = 256  # each range deletion delays lookups by about 5 us
 # The number of range deletions after which the memtable is flushed. RocksDB keeps every range deletion in
-# memory until a compaction drops it, and it sorts those of a memtable while bkctl holds the GIL.
+# memory until a compaction drops it, and it sorts those of a memtable while lookups wait.
 _DELETED_MAX = 10_000
 # This key is never stored. Deleting it makes all files with range deletions overlap, so that RocksDB merges
 # them. It would move files that overlap nothing to the last level unchanged, and keep their deletions there.
 _OVERLAP_KEY = b"\0"
-_KEYS_AT_ONCE = 512  # keys per read, which holds the GIL
-_LOCATION, _VALUE = np.dtype(">i8"), np.dtype("V8")  # the layout of formats.index.pack_location_value
+_KEYS_PER_PUT = 8192  # so that a request fits into the buffer of a socket
+_LOCATION = np.dtype(">i8")  # the layout of formats.index.pack_location_value
+_RECORD = np.dtype([("key", f"V{fmt.ENTRY_KEY_BYTES}"), ("location", _LOCATION)])
 _KEY_OF, _VALUE_OF = itemgetter(0), itemgetter(1)
 
 LEDGERS_NAME = "ledgers"  # directories of the two databases, below `current`
@@ -69,52 +64,38 @@ ENTRY_LOG_METADATA_NAME = "metadata-cache"  # a directory below `current` of the
 class LocationsIndex:
     """Maps 16-byte entry keys to the locations of entries."""
 
-    def __init__(self, path: Path, database: Rdict) -> None:
+    def __init__(self, path: Path, database: "Engine") -> None:
         self._path = path
         self._database = database
         self._deleted = 0  # ledgers deleted since the last explicit memtable flush
 
     @classmethod
-    def open(cls, path: Path, block_cache: Cache) -> "LocationsIndex":
+    def open(cls, path: Path, block_cache: BlockCache, *, isolated: bool = False) -> "LocationsIndex":
         """Open the index. Raises BookieStartError if it is locked, corrupt or unreadable."""
-        return cls(path, open_with_read_only_fallback(path, locations_options(block_cache)))
+        return cls(path, open_with_read_only_fallback(path, block_cache, isolated=isolated))
 
     def get(self, keys: Sequence[bytes]) -> list[int | None]:
         """Return the location of each key, or None if it has none. Raises OSError, CorruptDataError."""
         with translate_errors(self._path):
-            values: list[bytes | None] = self._database.get(list(keys)) or []
+            values = self._database.get(list(keys))
         return [None if value is None else fmt.unpack_location_value(value) for value in values]
-
-    def cached_location(self, key: bytes) -> int | None:
-        """Return the location of `key` if it is in memory, without waiting for the disk.
-
-        If None, use `get`.
-        """
-        try:
-            _, value = self._database.key_may_exist(key, True)  # type: ignore[misc]  # a tuple, if asked so
-            # The value is empty if RocksDB stopped at one of its own index blocks that is not in memory.
-            return fmt.unpack_location(value)[0] if value else None
-        except Exception:  # `get` will report the error
-            return None
 
     def put(self, keys: Sequence[bytes], locations: Sequence[int] | NDArray[np.int64]) -> None:
         """Store locations, which are durable only after `sync`. Raises OSError."""
         assert len(keys) == len(locations), (len(keys), len(locations))
-        values = np.asarray(locations, _LOCATION).view(_VALUE)
-        for first in range(0, len(keys), BATCH_OPERATIONS):
-            end = first + BATCH_OPERATIONS
-            batch = WriteBatch(raw_mode=True)
-            deque(map(batch.put, keys[first:end], values[first:end].tolist()), maxlen=0)
+        for first in range(0, len(keys), _KEYS_PER_PUT):
+            part = keys[first : first + _KEYS_PER_PUT]
+            records = np.empty(len(part), _RECORD)
+            records["key"] = np.frombuffer(b"".join(part), _RECORD["key"])
+            records["location"] = locations[first : first + _KEYS_PER_PUT]
             with translate_errors(self._path):
-                self._database.write(batch)
+                self._database.put_packed(records.tobytes(), fmt.ENTRY_KEY_BYTES, _LOCATION.itemsize)
 
     def delete_ledgers(self, ledger_ids: Collection[int]) -> None:
         """Delete every entry of these ledgers. Durable only after `sync`. Raises OSError."""
         for part in _parts(ledger_ids):
-            batch = WriteBatch(raw_mode=True)
-            batch.delete(_OVERLAP_KEY)
-            for ledger_id in part:
-                batch.delete_range(*fmt.entry_key_range(ledger_id))
+            batch: list[Operation] = [("delete", _OVERLAP_KEY)]
+            batch += [("delete_range", *fmt.entry_key_range(ledger_id)) for ledger_id in part]
             with translate_errors(self._path):
                 self._database.write(batch)
         self._deleted += len(ledger_ids)
@@ -130,33 +111,15 @@ class LocationsIndex:
 
     def last_entry_id(self, ledger_id: int) -> int:
         """Return the ledger's highest entry id, or -1 if it has none. Raises OSError, CorruptDataError."""
-        first, end = fmt.entry_key_range(ledger_id)
         with translate_errors(self._path):
-            iterator = self._database.iter(upper_bound(end))
-            # Seek forward first: for an empty ledger, a backward seek would visit all deleted keys below it.
-            iterator.seek(first)
-            if iterator.valid():
-                iterator.seek_to_last()
-            if not iterator.valid():
-                iterator.status()  # raises if the iterator stopped because of an error
-                return -1
-            last: bytes = iterator.key()
-        return fmt.entry_ids_of_keys([last])[0] if last >= first else -1
+            last = self._database.last_key(*fmt.entry_key_range(ledger_id))
+        return -1 if last is None else fmt.entry_ids_of_keys([last])[0]
 
     def entry_ids(self, ledger_id: int) -> NDArray[np.int64]:
-        """Return all entry ids of the ledger, ascending. Raises OSError, CorruptDataError.
-
-        The loop avoids numpy, which briefly releases the GIL in every call. Each release restarts the switch
-        interval of a waiting thread, which stalled the event loop for up to 0.3 s.
-        """
-        first, end = fmt.entry_key_range(ledger_id)
-        parts, last = list[bytes](), first
+        """Return all entry ids of the ledger, ascending. Raises OSError, CorruptDataError."""
         with translate_errors(self._path):
-            keys = cast(Iterator[bytes], self._database.keys(from_key=first, read_opt=upper_bound(end)))
-            while some := b"".join(islice(keys, _KEYS_AT_ONCE)):
-                parts.append(memoryview(some).cast("q")[1::2].tobytes())  # without the ledger id
-                last = some[-fmt.ENTRY_KEY_BYTES :]
-            check_end(self._database, last, upper_bound(end))
+            batches = iter_batches(self._database.scan_keys, *fmt.entry_key_range(ledger_id))
+            parts = [memoryview(keys).cast("q")[1::2].tobytes() for keys in batches]  # without the ledger id
         return np.frombuffer(b"".join(parts), _LOCATION).astype(np.int64)
 
     def following(self, ledger_id: int, entry_id: int, count_max: int) -> list[tuple[int, int]]:
@@ -184,11 +147,8 @@ class LocationsIndex:
     ) -> list[tuple[bytes, bytes]]:
         first, end = fmt.entry_key(ledger_id, first_entry_id), fmt.entry_key_range(ledger_id)[1]
         with translate_errors(self._path):
-            items = self._database.items(from_key=first, read_opt=upper_bound(end))
-            found = list(islice(cast(Iterator[tuple[bytes, bytes]], items), count_max))
-            if len(found) < count_max:
-                check_end(self._database, found[-1][0] if found else first, upper_bound(end))
-        return found
+            batches = iter_batches(self._database.scan, first, end, count_max)
+            return list(islice(chain.from_iterable(batches), count_max))
 
     def iter_locations(self, ledger_id: int) -> Iterator[tuple[list[bytes], NDArray[np.int64]]]:
         """Yield (keys, locations) of the ledger's entries in ascending batches.
@@ -207,31 +167,16 @@ class LocationsIndex:
         This is several times faster than `get`, and leaves the block cache to the clients' reads. Raises
         OSError or CorruptDataError if the first record is unreadable; a later one shortens the result.
         """
-        parts, options = list[bytes](), upper_bound(end)
-        options.fill_cache(False)  # type: ignore[call-arg]  # rocksdict's stub omits the parameter
         with translate_errors(self._path):
-            found = cast(
-                Iterator[tuple[bytes, bytes]], self._database.items(from_key=first or None, read_opt=options)
-            )
-            found = islice(found, count_max)
-            while part := b"".join(chain.from_iterable(islice(found, _KEYS_AT_ONCE))):
-                parts.append(part)
-            if not parts:  # only an iterator tells the end from an error
-                iterator = self._database.iter(upper_bound(end))
-                iterator.seek(first)
-                iterator.status()
-                parts = [iterator.key(), iterator.value()] if iterator.valid() else []
-        return b"".join(parts)
+            return self._database.scan_packed(first, end, count_max)
 
     def compact(self, first: bytes | None, end: bytes | None) -> None:
         """Compact the keys from `first` to `end`, where None means unbounded, to purge deleted entries.
 
         Writes continue meanwhile. Raises OSError.
         """
-        options = CompactOptions()
-        options.set_exclusive_manual_compaction(False)
         with translate_errors(self._path):
-            self._database.compact_range(first, end, options)
+            self._database.compact_range(first, end)
 
     def records(self, first: bytes = b"", end: bytes | None = None) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yield the (key, value) pairs from `first` up to but excluding `end`, in ascending batches.
@@ -239,7 +184,7 @@ class LocationsIndex:
         Raises OSError or CorruptDataError after yielding everything that precedes the corruption.
         """
         with translate_errors(self._path):
-            yield from iter_batches(self._database, first, end)
+            yield from iter_batches(self._database.scan, first, end)
 
     def close(self) -> None:
         close_database(self._path, self._database)
@@ -248,15 +193,15 @@ class LocationsIndex:
 class LedgersIndex:
     """Stores each ledger's master key, fence, explicit LAC and limbo flag. A bookie loads it at startup."""
 
-    def __init__(self, path: Path, database: Rdict) -> None:
+    def __init__(self, path: Path, database: "Engine") -> None:
         self._path = path
         self._database = database
         self._rebuilt: set[int] = set()  # ledgers with a 16-byte key; see formats.index
 
     @classmethod
-    def open(cls, path: Path) -> "LedgersIndex":
+    def open(cls, path: Path, *, isolated: bool = False) -> "LedgersIndex":
         """Open the index. Raises BookieStartError if it is locked, corrupt or unreadable."""
-        return cls(path, open_with_read_only_fallback(path, ledgers_options()))
+        return cls(path, open_with_read_only_fallback(path, None, isolated=isolated))
 
     def load(self) -> dict[int, fmt.LedgerData]:
         """Return the state of every ledger, omitting reserved negative ids.
@@ -278,13 +223,13 @@ class LedgersIndex:
     def tombstones(self) -> list[int]:
         """Return the ledgers that were fenced when they were deleted, ascending. Raises as `load`."""
         with translate_errors(self._path):
-            found = iter_batches(self._database, *fmt.tombstone_key_range())
+            found = iter_batches(self._database.scan, *fmt.tombstone_key_range())
             return fmt.entry_ids_of_keys(key for key, _ in chain.from_iterable(found))
 
     def records(self) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yield the stored (key, value) pairs, ascending, in batches. Raises OSError, CorruptDataError."""
         with translate_errors(self._path):
-            yield from iter_batches(self._database)
+            yield from iter_batches(self._database.scan)
 
     def write(
         self,
@@ -301,28 +246,26 @@ class LedgersIndex:
         """
         gone, fenced = frozenset(deleted), frozenset(new_tombstones)
         for part in _parts(chain(changed, gone.union(fenced).difference(changed))):
-            batch = WriteBatch(raw_mode=True)
+            batch: list[Operation] = []
             renewed: list[int] = []
             for ledger_id in part:
                 assert ledger_id >= 0, ledger_id  # negative keys are reserved
                 if ledger_id in fenced:
-                    batch.put(fmt.tombstone_key(ledger_id), fmt.TOMBSTONE)
+                    batch.append(("put", fmt.tombstone_key(ledger_id), fmt.TOMBSTONE))
                 if ledger_id not in gone and ledger_id not in changed:
                     continue
                 if ledger_id in self._rebuilt:
-                    batch.delete(fmt.rebuilt_ledger_key(ledger_id))
+                    batch.append(("delete", fmt.rebuilt_ledger_key(ledger_id)))
                     renewed.append(ledger_id)
                 if ledger_id in changed:  # it may have been deleted and created again
-                    batch.put(fmt.ledger_key(ledger_id), fmt.pack_ledger_data(changed[ledger_id]))
+                    batch.append(("put", fmt.ledger_key(ledger_id), fmt.pack_ledger_data(changed[ledger_id])))
                 else:
-                    batch.delete(fmt.ledger_key(ledger_id))
+                    batch.append(("delete", fmt.ledger_key(ledger_id)))
             with translate_errors(self._path):
                 self._database.write(batch)
             self._rebuilt.difference_update(renewed)
         for part in _parts(old_tombstones):
-            batch = WriteBatch(raw_mode=True)
-            for ledger_id in part:
-                batch.delete(fmt.tombstone_key(ledger_id))
+            batch = [("delete", fmt.tombstone_key(ledger_id)) for ledger_id in part]
             with translate_errors(self._path):
                 self._database.write(batch)
 
@@ -334,7 +277,7 @@ class LedgersIndex:
     def flags(self) -> int:
         """Return the storage flags, or 0 if they were never set. Raises OSError, CorruptDataError."""
         with translate_errors(self._path):
-            (value,) = self._database.get([fmt.STORAGE_FLAGS_KEY]) or [None]
+            (value,) = self._database.get([fmt.STORAGE_FLAGS_KEY])
         return 0 if value is None else fmt.unpack_storage_flags(value)
 
     def set_flags(self, flags: int) -> None:
@@ -350,18 +293,18 @@ class LedgersIndex:
 class EntryLogMetadataIndex:
     """Caches the ledgers of each entry log in upstream's optional `metadata-cache`. It can be rebuilt."""
 
-    def __init__(self, path: Path, database: Rdict) -> None:
+    def __init__(self, path: Path, database: "Engine") -> None:
         self._path = path
         self._database = database
 
     @classmethod
-    def open(cls, path: Path) -> "EntryLogMetadataIndex":
+    def open(cls, path: Path, *, isolated: bool = False) -> "EntryLogMetadataIndex":
         """Open the cache, recreating it if that fails. Raises BookieStartError if it cannot be created."""
         try:
-            return cls(path, open_database(path, ledgers_options()))
+            return cls(path, open_database(path, None, "write", isolated=isolated))
         except BookieStartError:
             shutil.rmtree(path, ignore_errors=True)
-            return cls(path, open_database(path, ledgers_options()))
+            return cls(path, open_database(path, None, "write", isolated=isolated))
 
     def get(self, log_id: int) -> EntryLogMetadata | None:
         """Return a log's record, or None if it is missing or corrupt. Raises OSError.
@@ -370,7 +313,7 @@ class EntryLogMetadataIndex:
         """
         try:
             with translate_errors(self._path):
-                (value,) = self._database.get([log_metadata.pack_key(log_id)]) or [None]
+                (value,) = self._database.get([log_metadata.pack_key(log_id)])
             metadata = None if value is None else log_metadata.decode(value)
         except CorruptDataError:
             return None
@@ -379,12 +322,10 @@ class EntryLogMetadataIndex:
     def log_ids(self) -> list[int]:
         """Return the ids of the logs that have a record. Raises OSError, CorruptDataError."""
         with translate_errors(self._path):
-            # Read only the keys, because a record can be megabytes long and the read holds the GIL.
-            log_ids = [int.from_bytes(key, "big") for key in cast(Iterator[bytes], self._database.keys())]
-            check_end(
-                self._database, log_metadata.pack_key(log_ids[-1]) if log_ids else b"", upper_bound(None)
-            )
-        return log_ids
+            # Read only the keys, because a record can be megabytes long.
+            keys = b"".join(iter_batches(self._database.scan_keys))
+        size = len(log_metadata.pack_key(0))
+        return [int.from_bytes(keys[start : start + size]) for start in range(0, len(keys), size)]
 
     def put(self, metadata: EntryLogMetadata) -> None:
         """Store a record, which is durable only after `sync`. Raises OSError."""
@@ -398,35 +339,35 @@ class EntryLogMetadataIndex:
 
     def sync(self) -> None:
         with translate_errors(self._path):
-            self._database.flush_wal(True)
+            self._database.sync()
 
     def close(self) -> None:
         close_database(self._path, self._database)
 
 
 def _parts(ledger_ids: Iterable[int]) -> Iterator[list[int]]:
-    """Split ledger ids into small write batches, because each write blocks the event loop."""
+    """Split ledger ids into small write batches, because lookups wait for each write."""
     left = iter(ledger_ids)
     while part := list(islice(left, _LEDGERS_PER_WRITE)):
         yield part
 
 
-def open_indexes(index_current: Path, block_cache: Cache) -> tuple[LedgersIndex, LocationsIndex]:
+def open_indexes(index_current: Path, block_cache: BlockCache) -> tuple[LedgersIndex, LocationsIndex]:
     """Open both databases of one index directory, creating them if they are missing.
 
     Raises BookieStartError if one is locked by another process, corrupt or unreadable.
     """
     with advising_rebuild(index_current / LEDGERS_NAME):
-        ledgers = LedgersIndex.open(index_current / LEDGERS_NAME)
+        ledgers = LedgersIndex.open(index_current / LEDGERS_NAME, isolated=True)
     try:
         with advising_rebuild(index_current / LOCATIONS_NAME):
-            return ledgers, LocationsIndex.open(index_current / LOCATIONS_NAME, block_cache)
+            return ledgers, LocationsIndex.open(index_current / LOCATIONS_NAME, block_cache, isolated=True)
     except BaseException:
         ledgers.close()
         raise
 
 
-OpenIndexes = Callable[[Path, Cache], tuple[LedgersIndex, LocationsIndex]]
+OpenIndexes = Callable[[Path, BlockCache], tuple[LedgersIndex, LocationsIndex]]
 
 
 @contextmanager
@@ -447,28 +388,28 @@ def open_offline(index_dir: Path) -> Iterator[tuple[LedgersIndex, LocationsIndex
 def open_ledgers_offline(index_dir: Path) -> Iterator[LedgersIndex]:
     """Open only the ledgers index, as `open_offline` does."""
     path = index_dir / LEDGERS_NAME
-    with open_through_links(path, ledgers_options()) as database:
+    with open_through_links(path, None) as database:
         yield LedgersIndex(path, database)
 
 
 @contextmanager
-def open_locations_offline(index_dir: Path) -> Iterator[LocationsIndex]:
+def open_locations_offline(index_dir: Path, *, isolated: bool = False) -> Iterator[LocationsIndex]:
     """Open only the locations index, as `open_offline` does."""
     path = index_dir / LOCATIONS_NAME
-    with open_through_links(path, locations_options(new_block_cache(8 * _MIB))) as database:
+    with open_through_links(path, new_block_cache(8 * _MIB), isolated=isolated) as database:
         yield LocationsIndex(path, database)
 
 
 def check_offline(index: Path) -> None:
     """Check that a stopped bookie could open this index, without changing it. Raises as `open_indexes`."""
     is_ledgers = index.name == LEDGERS_NAME
-    options = ledgers_options() if is_ledgers else locations_options(new_block_cache(8 * _MIB))
+    cache = None if is_ledgers else new_block_cache(8 * _MIB)
     with advising_rebuild(index), ExitStack() as exits:
         try:
-            database = exits.enter_context(open_through_links(index, options))
+            database = exits.enter_context(open_through_links(index, cache))
         except CorruptDataError as error:  # whatever the cause
             raise BookieStartError(str(error)) from error
-        check_synced(index, database.latest_sequence_number())
+        check_synced(index, database.sequence)
         if is_ledgers:
             deque(LedgersIndex(index, database).records(), maxlen=0)
 
@@ -476,4 +417,4 @@ def check_offline(index: Path) -> None:
 def open_log_metadata(current: Path) -> EntryLogMetadataIndex:
     """Open a ledger directory's entry log metadata cache. Raises OSError if its disk was unmounted."""
     (current / "VERSION").stat()  # fails if the disk was unmounted, so that nothing is created below it
-    return EntryLogMetadataIndex.open(current / ENTRY_LOG_METADATA_NAME)
+    return EntryLogMetadataIndex.open(current / ENTRY_LOG_METADATA_NAME, isolated=True)

@@ -2,14 +2,13 @@
 
 import errno
 import os
-import random
 import time
 import tracemalloc
 from pathlib import Path
 from typing import Any
 
 import pytest
-from rocksdict import Options, Rdict, WriteBatch
+from rocksdict import Options, Rdict
 
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats import index as fmt
@@ -22,6 +21,7 @@ from bkctl.storage.index import (
     open_offline,
 )
 from bkctl.storage.index.database import new_block_cache
+from bkctl.storage.rocksdb.engine import Engine
 from tests.support.golden_data import fixture_path
 from tests.support.polling import eventually
 
@@ -69,7 +69,7 @@ def test_a_buffer_with_many_deletions_is_written_early(
     locations = open_locations(tmp_path)
 
     def buffered() -> int | None:
-        return locations._database.property_int_value("rocksdb.num-entries-active-mem-table")
+        return locations._database._handle.property_int_value("rocksdb.num-entries-active-mem-table")
 
     locations.put([fmt.entry_key(1000, 1)], [7])
     locations.delete_ledgers(range(400))
@@ -90,8 +90,10 @@ def test_the_range_deletions_of_short_lived_ledgers_are_dropped(
         locations.put([fmt.entry_key(ledger_id, 0) for ledger_id in ledger_ids], ledger_ids)
         locations.delete_ledgers(ledger_ids)
         locations._database.flush(True)
-    eventually(lambda: all(file["level"] for file in locations._database.live_files()), "the compaction")
-    assert locations._database.live_files() == []
+    eventually(
+        lambda: all(file["level"] for file in locations._database._handle.live_files()), "the compaction"
+    )
+    assert locations._database._handle.live_files() == []
     locations.close()
 
 
@@ -105,31 +107,6 @@ def test_a_list_of_entries_takes_a_few_bytes_for_each(tmp_path: Path) -> None:
         assert tracemalloc.get_traced_memory()[1] < 50_000 * 30
     finally:
         tracemalloc.stop()
-    locations.close()
-
-
-@pytest.mark.parametrize("cache_bytes", [1 << 10, 100 << 10, 8 << 20])
-def test_a_location_that_memory_lacks_is_unknown_and_never_an_older_one(
-    tmp_path: Path, cache_bytes: int
-) -> None:
-    """Where a table's own index is not in memory either, RocksDB speaks of a value and has none."""
-    locations = LocationsIndex.open(tmp_path / "locations", new_block_cache(cache_bytes))
-    keys = [fmt.entry_key(1, entry_id) for entry_id in range(50_000)]
-    for first in (1 << 32, 2 << 32):  # added again: the index has two of each, in two tables
-        locations.put(keys, range(first, first + len(keys)))
-        locations.sync()
-        locations._database.flush()
-    chosen = random.Random(1).sample(range(len(keys)), 2000)
-    seen = set()
-    for entry_id in chosen:
-        expected = (2 << 32) + entry_id
-        found = locations.cached_location(keys[entry_id])
-        assert found in (None, expected)
-        seen.add(found is None)
-        assert locations.get([keys[entry_id]]) == [expected]
-    assert True in seen
-    if cache_bytes == 8 << 20:  # room for all
-        assert [locations.cached_location(keys[entry_id]) for entry_id in chosen].count(None) == 0
     locations.close()
 
 
@@ -152,11 +129,11 @@ def test_ledgers_come_back_as_they_were_written(tmp_path: Path) -> None:
 class CountedWrites:
     """A database that notes how many operations each write has."""
 
-    def __init__(self, database: Rdict) -> None:
+    def __init__(self, database: Engine) -> None:
         self._database = database
         self.sizes: list[int] = []
 
-    def write(self, batch: WriteBatch) -> None:
+    def write(self, batch: list) -> None:
         self.sizes.append(len(batch))
         self._database.write(batch)
 
@@ -164,10 +141,10 @@ class CountedWrites:
         return getattr(self._database, name)
 
 
-def test_ledgers_that_are_deleted_at_once_do_not_hold_up_the_event_loop(tmp_path: Path) -> None:
+def test_ledgers_that_are_deleted_at_once_do_not_delay_lookups(tmp_path: Path) -> None:
     """A write holds the interpreter's lock: 100,000 ledgers in one took 0.7 s."""
     count = 3000
-    database = CountedWrites(raw(tmp_path / "locations"))
+    database = CountedWrites(Engine(str(tmp_path / "locations"), None, "write"))
     locations = LocationsIndex(tmp_path / "locations", database)  # type: ignore[arg-type]
     locations.put([fmt.entry_key(i, 0) for i in range(count + 1)], range(count + 1))
     database.sizes.clear()
@@ -176,7 +153,7 @@ def test_ledgers_that_are_deleted_at_once_do_not_hold_up_the_event_loop(tmp_path
     assert max(database.sizes) < 1000
     locations.close()
 
-    database = CountedWrites(raw(tmp_path / "ledgers"))
+    database = CountedWrites(Engine(str(tmp_path / "ledgers"), None, "write"))
     ledgers = LedgersIndex(tmp_path / "ledgers", database)  # type: ignore[arg-type]
     ledgers.write(dict.fromkeys(range(count + 1), fmt.LedgerData(True, KEY)), [])
     anew = {5: fmt.LedgerData(False, KEY)}
@@ -356,6 +333,37 @@ def test_a_block_that_cannot_be_read_is_an_error_and_not_the_end(tmp_path: Path)
     locations.close()
 
 
+@pytest.mark.parametrize("isolated", [False, True])
+def test_a_scan_raises_after_the_records_that_precede_a_corrupt_block(tmp_path: Path, isolated: bool) -> None:
+    locations = open_locations(tmp_path)
+    keys = [fmt.entry_key(1, i) for i in range(30_000)]
+    locations.put(keys, range(len(keys)))
+    locations.close()
+    [table] = (tmp_path / "locations").glob("*.sst")
+    content = bytearray(table.read_bytes())
+    content[len(content) // 2] ^= 1
+    table.write_bytes(content)
+    locations = LocationsIndex.open(tmp_path / "locations", new_block_cache(8 << 20), isolated=isolated)
+    found: list[bytes] = []
+    for read in (
+        lambda: found.extend(key for batch in locations.records() for key, _ in batch),
+        lambda: locations.entry_ids(1),
+        lambda: locations.get([keys[len(found)]]),
+        lambda: locations.packed_records(keys[len(found)], None, 9),
+    ):
+        with pytest.raises(CorruptDataError, match="checksum mismatch"):
+            read()
+    assert len(found) > 5000
+    assert found == keys[: len(found)]
+    locations.close()
+
+
+@pytest.mark.parametrize(("directories", "mib"), [(1, 64), (3, 16), (24, 8)])
+def test_a_share_of_the_block_cache_has_shards_that_hold_a_bloom_filter(tmp_path, directories, mib):
+    LocationsIndex.open(tmp_path, new_block_cache(64 << 20, directories)).close()
+    assert f"num_shard_bits : {mib.bit_length() - 1}" in (tmp_path / "LOG").read_text()
+
+
 def test_corruption_in_an_offline_index_names_the_file_and_not_its_link(tmp_path: Path) -> None:
     LedgersIndex.open(tmp_path / "ledgers").close()
     locations = open_locations(tmp_path)
@@ -427,11 +435,16 @@ def test_an_index_on_a_full_disk_can_be_read(
     index.sync()
     index.close()
 
-    def full(*_: object) -> None:
-        raise BookieStartError(f"cannot open the index: IO error: {os.strerror(number)}: MANIFEST")
+    errors = [Exception(f"IO error: {os.strerror(number)}: MANIFEST")]
 
-    monkeypatch.setattr(database, "open_database", full)
+    def full_once(*arguments: Any) -> Rdict:
+        if errors:
+            raise errors.pop()
+        return Rdict(*arguments)
+
+    monkeypatch.setattr("bkctl.storage.rocksdb.engine.Rdict", full_once)
     index = open_locations(tmp_path)
+    assert index._database.is_read_only()
     assert index.get([fmt.entry_key(1, 0)]) == [77]
     index.put([fmt.entry_key(1, 1)], [78])  # there is room again
     assert index.get([fmt.entry_key(1, 1)]) == [78]

@@ -1,0 +1,208 @@
+"""Starts a bookie's index processes, and forwards calls to them.
+
+Invariants:
+
+1. A thread that waits for an index process holds neither the GIL nor a lock that another directory needs.
+2. An index process exits with its bookie. It blocks the signals that stop a bookie, because a terminal or
+   systemd sends them to all processes, and the last checkpoint still needs the indexes.
+3. An index process that dies is replaced, and the call is repeated, which is safe for every method. Completed
+   writes are in RocksDB's write-ahead log, and a database that lacks one of them is not used again.
+"""
+
+import errno
+import itertools
+import logging
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any
+
+from bkctl.storage.rocksdb.messages import receive, send
+
+log = logging.getLogger(__name__)
+
+_CONNECTIONS = 12  # calls in flight; more than the threads that use one directory by default
+_BLOCKED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+_PROGRAM = (  # the first argument is the directory, for `ps`
+    "import sys; sys.path += sys.argv[2:4]; from bkctl.storage.rocksdb.worker import main;"
+    " main(map(int, sys.argv[4:]))"
+)
+
+
+class _ExitedError(Exception):
+    """The index process exited before it responded."""
+
+
+class _Process:
+    """A child process and the connections to it, which stay open while a thread refers to this object."""
+
+    def __init__(self, directory: Path) -> None:
+        with ExitStack() as near, ExitStack() as far:
+            self._idle, passed = list[int](), list[int]()
+            self._permits = SimpleQueue[None]()  # one per idle connection; faster than a semaphore
+            for _ in range(_CONNECTIONS):
+                first, second = (end.detach() for end in socket.socketpair())
+                near.callback(os.close, first)
+                far.callback(os.close, second)
+                for fd in (first, second):
+                    os.set_blocking(fd, True)  # despite `socket.setdefaulttimeout`
+                self._idle.append(first)
+                passed.append(second)
+                self._permits.put(None)
+            stdin, held_open = os.pipe()
+            far.callback(os.close, stdin)
+            near.callback(os.close, held_open)
+            self.child = _spawn(directory, stdin, passed)
+            weakref.finalize(self, near.pop_all().close).atexit = False
+
+    def call(self, number: int, method: str, arguments: tuple[object, ...]) -> tuple[Any, int]:
+        """Return the result and the database's sequence number. Raises RuntimeError, _ExitedError."""
+        self._permits.get()
+        fd = self._idle.pop()
+        try:
+            if self.child.returncode is not None:
+                raise EOFError
+            send(fd, (number, method, arguments))
+            message, result, sequence = receive(fd)
+        except BaseException as error:
+            self.stop()  # the next call must not receive this one's response
+            if isinstance(error, EOFError | OSError):
+                raise _ExitedError(f"its process exited with status {self.child.returncode}") from None
+            raise
+        finally:
+            self._idle.append(fd)
+            self._permits.put(None)
+        if message is not None:
+            raise RuntimeError(message)
+        return result, sequence
+
+    def stop(self) -> None:
+        """Kill the process, and wait until it has released its files."""
+        self.child.kill()
+        self.child.wait()
+
+
+def _spawn(directory: Path, stdin: int, connections: list[int]) -> "subprocess.Popen[bytes]":
+    rocksdict = find_spec("rocksdict")
+    if rocksdict is None or rocksdict.origin is None:
+        raise ModuleNotFoundError("rocksdict is not installed; install bkctl again")
+    arguments = (directory, Path(__file__).parents[3], Path(rocksdict.origin).parents[1], *connections)
+    command = [sys.executable, "-S", "-P", "-c", _PROGRAM, *map(str, arguments)]
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED)  # the child inherits the mask
+    try:
+        return subprocess.Popen(command, stdin=stdin, stdout=subprocess.DEVNULL, pass_fds=connections)
+    except FileNotFoundError as error:  # its own message would be mistaken for a corrupt index
+        raise RuntimeError(f"{sys.executable} no longer exists; restart the bookie") from error
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+class _SharedProcess:
+    """Keeps one process running for the open databases of a directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._lock = threading.Lock()
+        self._databases: set[int] = set()
+        self.process: _Process | None = None
+
+    def acquire(self, number: int) -> _Process:
+        with self._lock:
+            if self.process is None or self.process.child.poll() is not None:
+                self.process = _Process(self._directory)
+            self._databases.add(number)
+            return self.process
+
+    def release(self, number: int) -> None:
+        with self._lock:
+            self._databases.discard(number)
+            if self.process is not None and not self._databases:
+                self.process.stop()
+                self.process = None
+
+
+_numbers = itertools.count()
+_shared = weakref.WeakValueDictionary[tuple[Path, int, int], _SharedProcess]()
+_shared_lock = threading.Lock()
+
+
+def _identify(directory: Path) -> tuple[Path, int, int]:
+    """Return a key that distinguishes a directory from one that is later mounted at the same path."""
+    status = directory.stat()
+    return directory, status.st_dev, status.st_ino
+
+
+class RemoteEngine:
+    """A proxy for an `Engine` in the index process of the directory that contains `path`. Thread-safe."""
+
+    def __init__(self, path: str, cache_bytes: int | None, mode: str) -> None:
+        self._path = Path(path)
+        self._arguments = (path, cache_bytes, mode)
+        self._number = next(_numbers)
+        self._lock = threading.Lock()  # for opening and closing
+        self._sequence_lock = threading.Lock()
+        self._identity = _identify(self._path.parent)
+        with _shared_lock:
+            self._shared = _shared.setdefault(self._identity, _SharedProcess(self._path.parent))
+        self._process: _Process | None = None
+        self.sequence = 0
+        try:
+            self._open()
+        except BaseException:
+            self._shared.release(self._number)
+            raise
+
+    def __getattr__(self, method: str) -> Callable[..., Any]:
+        return partial(self._call, method)
+
+    def _open(self) -> None:
+        process = self._shared.acquire(self._number)
+        _, self.sequence = process.call(self._number, "open", (*self._arguments, self.sequence))
+        self._process = process
+
+    def _call(self, method: str, *arguments: object) -> Any:
+        process = self._current()
+        try:
+            result, sequence = process.call(self._number, method, arguments)
+        except _ExitedError as error:
+            self._reopen(process, error)
+            result, sequence = self._current().call(self._number, method, arguments)
+        if sequence > self.sequence:
+            with self._sequence_lock:
+                self.sequence = max(self.sequence, sequence)
+        return result
+
+    def _current(self) -> _Process:
+        if (process := self._process) is None:
+            raise RuntimeError("the database is closed")
+        return process
+
+    def _reopen(self, exited: _Process, reason: _ExitedError) -> None:
+        with self._lock:
+            if self._process is not exited:
+                return
+            if _identify(self._path.parent) != self._identity:
+                raise OSError(errno.ESTALE, "the directory was replaced", str(self._path.parent))
+            self._open()
+        log.warning("index %s was opened again, because %s", self._path, reason)
+
+    def close(self) -> None:
+        """Close the database, and stop the process if it has no other."""
+        with self._lock:
+            process, self._process = self._process, None
+        try:
+            if process is not None:
+                with suppress(_ExitedError):
+                    process.call(self._number, "close", ())
+        finally:
+            self._shared.release(self._number)

@@ -1,0 +1,148 @@
+"""A bookie's indexes run in a child process, so that a hung disk blocks only the threads that use it."""
+
+import errno
+import os
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import psutil
+import pytest
+
+from bkctl.errors import BookieStartError, CorruptDataError
+from bkctl.formats.index import LedgerData, entry_key
+from bkctl.storage.index import open_indexes, open_log_metadata
+from bkctl.storage.index.corruption import needs_rebuild
+from bkctl.storage.index.database import new_block_cache
+from tests.support.bookie_process import index_processes
+from tests.support.command_line import gone
+from tests.support.polling import eventually
+
+KEYS = [entry_key(1, entry_id) for entry_id in range(20_000)]
+FENCED = {1: LedgerData(True, b"key")}
+
+HUNG_OPEN = """
+import sys, threading
+from pathlib import Path
+from bkctl.storage.index import new_block_cache, open_indexes
+hung, healthy = map(Path, sys.argv[1:])
+threading.Thread(target=open_indexes, args=(hung, new_block_cache(1 << 20))).start()
+sys.stdin.readline()
+_, locations = open_indexes(healthy, new_block_cache(1 << 20))
+locations.put([bytes(16)], [7])
+locations.sync()
+print(locations.get([bytes(16)]), "rocksdict" in sys.modules, flush=True)
+"""
+
+
+@pytest.fixture
+def opened():
+    with ExitStack() as exits:
+
+        def open_both(directory):
+            directory.mkdir(exist_ok=True)
+            return [
+                exits.enter_context(closing(x)) for x in open_indexes(directory, new_block_cache(8 << 20))
+            ]
+
+        yield open_both
+
+
+def processes_of(directory):
+    return [child for child in index_processes(os.getpid()) if str(directory) in child.cmdline()]
+
+
+@pytest.mark.fault("F50")
+def test_a_hung_open_blocks_no_other_directory_and_does_not_outlive_the_bookie(tmp_path):
+    fifo = tmp_path / "hung" / "ledgers" / "CURRENT"
+    fifo.parent.mkdir(parents=True)
+    os.mkfifo(fifo)
+    command = [sys.executable, "-c", HUNG_OPEN, tmp_path / "hung", tmp_path]
+    with (
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as bookie,
+        ExitStack() as exits,
+    ):
+        exits.callback(bookie.kill)
+        exits.enter_context(open(fifo, "wb"))  # returns when RocksDB has opened it, whose read then hangs
+        bookie.stdin.close()
+        assert bookie.stdout.readline() == b"[7] False\n"
+        children = psutil.Process(bookie.pid).children()
+        assert len(children) == 2
+        bookie.kill()
+        eventually(lambda: gone(children), "the index processes exit")
+
+
+def test_calls_wait_for_their_own_directory_and_get_their_own_results(opened, tmp_path):
+    (_, hung), (_, healthy) = opened(tmp_path / "a"), opened(tmp_path / "b")
+    hung.put(KEYS, range(len(KEYS)))
+    [process] = processes_of(tmp_path / "a")
+    with ThreadPoolExecutor(30) as pool, ExitStack() as exits:  # more threads than connections
+        process.suspend()
+        exits.callback(process.resume)
+        eventually(lambda: process.status() == psutil.STATUS_STOPPED, "the process stops")
+        reads = [pool.submit(hung.get, KEYS[n :: n + 1]) for n in range(30)]
+        healthy.put(KEYS[:2], [5, 6])
+        healthy.sync()
+        assert healthy.last_entry_id(1) == 1
+        assert not any(read.done() for read in reads)
+    assert [read.result() for read in reads] == [list(range(n, len(KEYS), n + 1)) for n in range(30)]
+
+
+def test_the_databases_of_a_directory_share_a_process_until_the_last_closes(opened, tmp_path):
+    (tmp_path / "VERSION").touch()
+    indexes = [*opened(tmp_path), open_log_metadata(tmp_path)]
+    with pytest.raises(BookieStartError, match="lock"):
+        opened(tmp_path)
+    for index in indexes:
+        index.sync()
+        assert len(processes_of(tmp_path)) == 1
+        index.close()
+        with pytest.raises(OSError, match="closed"):
+            index.sync()
+    assert processes_of(tmp_path) == []
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_a_signal_to_the_process_loses_no_write(opened, tmp_path, number):
+    ledgers, locations = opened(tmp_path)
+    ledgers.write(FENCED, [])
+    locations.put(KEYS, range(len(KEYS)))
+    [process] = processes_of(tmp_path)
+    process.send_signal(number)
+    with ThreadPoolExecutor(4) as pool:
+        assert [len(ids) for ids in pool.map(locations.entry_ids, [1] * 4)] == [len(KEYS)] * 4
+    assert ledgers.load() == FENCED
+    [current] = processes_of(tmp_path)
+    assert (current != process) == (number == signal.SIGKILL)
+
+
+def test_an_index_that_lost_a_write_with_its_process_denies_nothing(opened, tmp_path):
+    _, locations = opened(tmp_path)
+    locations.put(KEYS[:1], [7])
+    processes_of(tmp_path)[0].kill()
+    os.truncate(max((tmp_path / "locations").glob("*.log")), 0)
+    for call in (locations.sync, lambda: locations.get(KEYS[:1])):
+        with pytest.raises(CorruptDataError, match="changes were lost"):
+            call()
+
+
+def test_a_replaced_directory_has_its_own_process_and_is_not_reopened(opened, tmp_path):
+    _, old = opened(tmp_path / "a")
+    [process] = processes_of(tmp_path / "a")
+    (tmp_path / "a").rename(tmp_path / "unmounted")
+    opened(tmp_path / "a")
+    assert len(processes_of(tmp_path / "a")) == 2
+    process.kill()
+    with pytest.raises(OSError, match="replaced") as caught:
+        old.get(KEYS[:1])
+    assert caught.value.errno == errno.ESTALE
+
+
+@pytest.mark.parametrize(("program", "message"), [("/none/python", "no longer exists"), ("false", "exited")])
+def test_a_process_that_cannot_start_is_not_a_corrupt_index(opened, tmp_path, monkeypatch, program, message):
+    monkeypatch.setattr(sys, "executable", program)
+    with pytest.raises(BookieStartError, match=message) as caught:
+        opened(tmp_path)
+    assert not needs_rebuild(str(caught.value))
