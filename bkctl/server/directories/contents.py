@@ -47,7 +47,7 @@ def sample_contents(fs: Fs, currents: Sequence[Path]) -> dict[Path, dict[Role, s
 def _sample_index(current: Path) -> list[EntryLocation]:
     """Return the first entry of each of the first few ledgers."""
     sample, key = list[EntryLocation](), b""
-    with open_locations_offline(current) as index:
+    with open_locations_offline(current, isolated=True) as index:
         while len(sample) < _LEDGERS_SAMPLED:
             if len(record := index.packed_records(key, None, 1)) != _INDEX_RECORD.size:
                 break
