@@ -21,6 +21,7 @@ from bkctl.formats.directory_record import ServiceState
 from bkctl.formats.scrub import PAUSED, SCRUBBING
 from bkctl.server.disk_monitor import DirectoryRole, DirectoryState
 from bkctl.server.lifecycle import BookieServer
+from bkctl.storage.rocksdb.usage import total_cpu_s
 
 
 class BookieMetrics:
@@ -178,7 +179,7 @@ def _write_disk_figures(out: MetricsText, figures: DiskFigures, labels: dict[str
 
 def write_process(out: MetricsText, started_s: float) -> None:
     """Add the standard process metrics. `started_s` is the start time on the monotonic clock."""
-    out.counter("process_cpu_seconds_total", time.process_time())
+    out.counter("process_cpu_seconds_total", total_cpu_s())
     out.gauge("process_start_time_seconds", time.time() - (time.monotonic() - started_s))
     out.gauge("process_resident_memory_bytes", rss_bytes())
     out.gauge("process_max_fds", resource.getrlimit(resource.RLIMIT_NOFILE)[0])

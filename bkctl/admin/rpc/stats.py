@@ -22,6 +22,7 @@ from bkctl.server.lifecycle import BookieServer
 from bkctl.server.statistics import OperationStatistics
 from bkctl.storage.journal.statistics import JournalStatistics
 from bkctl.storage.journal.writer import Journal
+from bkctl.storage.rocksdb.usage import index_memory_bytes, total_cpu_s
 
 if TYPE_CHECKING:  # most bookies do not use TLS
     from bkctl.security.monitor import SecurityMonitor
@@ -164,7 +165,7 @@ class StatsFeed:
             paused_connections=sum(connection.paused for connection in connections),
             ledgers=sum(len(directory.ledgers) for directory in directories),
             rss_bytes=rss_bytes(),
-            cpu_s=time.process_time(),
+            cpu_s=total_cpu_s(),
             integrity="" if server.integrity is None else str(server.integrity.status),
             integrity_failed_ledger=server.integrity.status.failed_ledger if server.integrity else None,
             scrub=None if server.scrubber is None else scrub_message(server.scrubber.status()),
@@ -331,9 +332,9 @@ def _ago(seconds: float | None) -> float:
 
 
 def rss_bytes() -> int:
-    """Return the resident memory of this process, or 0 if the system does not report it."""
+    """Return the resident memory of this process and its index processes, or 0 if it is unknown."""
     try:
         with open("/proc/self/statm", "rb") as file:
-            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") + index_memory_bytes()
     except OSError:  # not Linux
         return 0

@@ -136,6 +136,13 @@ _shared = weakref.WeakValueDictionary[tuple[Path, int, int], _SharedProcess]()
 _shared_lock = threading.Lock()
 
 
+def running_pids() -> list[int]:
+    """Return the pids of the index processes, without waiting for any of them."""
+    with _shared_lock:
+        processes = [shared.process for shared in _shared.values()]
+    return [each.child.pid for each in processes if each is not None and each.child.returncode is None]
+
+
 def _identify(directory: Path) -> tuple[Path, int, int]:
     """Return a key that distinguishes a directory from one that is later mounted at the same path."""
     status = directory.stat()

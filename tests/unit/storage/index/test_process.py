@@ -1,10 +1,12 @@
 """A bookie's indexes run in a child process, so that a hung disk blocks only the threads that use it."""
 
 import errno
+import gc
 import os
 import signal
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
@@ -16,6 +18,7 @@ from bkctl.formats.index import LedgerData, entry_key
 from bkctl.storage.index import open_indexes, open_log_metadata
 from bkctl.storage.index.corruption import needs_rebuild
 from bkctl.storage.index.database import new_block_cache
+from bkctl.storage.rocksdb.usage import index_memory_bytes, total_cpu_s
 from tests.support.bookie_process import index_processes
 from tests.support.command_line import gone
 from tests.support.polling import eventually
@@ -146,3 +149,17 @@ def test_a_process_that_cannot_start_is_not_a_corrupt_index(opened, tmp_path, mo
     with pytest.raises(BookieStartError, match=message) as caught:
         opened(tmp_path)
     assert not needs_rebuild(str(caught.value))
+
+
+def test_the_cpu_time_and_memory_of_an_index_process_are_counted(opened, tmp_path):
+    gc.collect()  # stops the processes that other tests have left
+    cpu_s, memory_bytes = total_cpu_s(), index_memory_bytes()
+    own_s = time.process_time()
+    ledgers, locations = opened(tmp_path)
+    [process] = processes_of(tmp_path)
+    while process.cpu_times().user < 0.1:
+        locations.put(KEYS, range(len(KEYS)))
+    assert index_memory_bytes() > memory_bytes + (4 << 20)
+    for index in (ledgers, locations):  # the time still counts after the process has exited
+        index.close()
+        assert time.process_time() - own_s + 0.08 < total_cpu_s() - cpu_s
