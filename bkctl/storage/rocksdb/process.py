@@ -38,6 +38,9 @@ _PROGRAM = (  # the first argument is the directory, for `ps`
     " main(map(int, sys.argv[4:]))"
 )
 
+# A process whose databases were dropped without `close` exits by itself, and the next start reaps it.
+_children: set[subprocess.Popen[bytes]] = set()
+
 
 class _ExitedError(Exception):
     """The index process exited before it responded."""
@@ -63,6 +66,8 @@ class _Process:
             far.callback(os.close, stdin)
             near.callback(os.close, held_open)
             self.child = _spawn(directory, stdin, passed)
+            _children.difference_update([each for each in _children.copy() if each.poll() is not None])
+            _children.add(self.child)
             weakref.finalize(self, near.pop_all().close).atexit = False
 
     def call(self, number: int, method: str, arguments: tuple[object, ...]) -> tuple[Any, int]:
