@@ -7,7 +7,7 @@ Source: upstream DbLedgerStorage, BookieImpl.
 """
 
 import logging
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -250,6 +250,7 @@ class LedgerStorage:
             BookieStartError: Neither the disk nor memory has space for a record.
             OSError: A flush failed.
         """
+        new: set[bytes] | None = None  # looked up only if an entry matches no CRC
         for record in records:
             kind, ledger_id, entry_id, body, _ = record
             value = record.value
@@ -267,12 +268,32 @@ class LedgerStorage:
             elif descriptor is None:
                 self._keyless[ledger_id] += 1
             elif kind is RecordKind.ENTRY:
-                if has_crc(body) or not _has_better_version(descriptor.directory, record):
+                key, intact = body[: index_format.ENTRY_KEY_BYTES], has_crc(body)
+                if new is None and not intact:
+                    new = self._new_keys(records)
+                if new and key in new:
+                    new.remove(key)
+                    self._replay_entry(descriptor, entry_id, body)
+                elif intact or not _has_better_version(descriptor.directory, record):
                     self._replay_entry(descriptor, entry_id, body)
             elif kind is RecordKind.FENCE:
                 descriptor.directory.set_fenced(descriptor)
             elif kind is RecordKind.EXPLICIT_LAC:
                 descriptor.directory.set_explicit_lac(descriptor, value)
+
+    def _new_keys(self, records: Sequence[JournalRecord]) -> set[bytes]:
+        """Return the keys of the entries that have no stored version, with one lookup per directory."""
+        unknown = defaultdict[DirectoryStorage, list[bytes]](list)
+        for record in records:
+            directory, key = self.directory_for(record.ledger_id), record.body[: index_format.ENTRY_KEY_BYTES]
+            if record.kind is RecordKind.ENTRY and not directory.is_unflushed(key):
+                unknown[directory].append(key)
+        new = set[bytes]()
+        for directory, keys in unknown.items():
+            with suppress(OSError, CorruptDataError):  # each entry is then looked up separately
+                found = zip(keys, directory.locations(keys), strict=True)
+                new.update(key for key, location in found if location is None)
+        return new
 
     def flush_all(self) -> None:
         """Flush all directories on the calling thread. Use this only during startup. Raises OSError.

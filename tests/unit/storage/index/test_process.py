@@ -9,15 +9,19 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from unittest.mock import patch
 
 import psutil
 import pytest
 
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats.index import LedgerData, entry_key
+from bkctl.formats.journal import JournalRecord, RecordKind
+from bkctl.storage.fs import OsFs
 from bkctl.storage.index import open_indexes, open_log_metadata
 from bkctl.storage.index.corruption import needs_rebuild
 from bkctl.storage.index.database import new_block_cache
+from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
 from bkctl.storage.rocksdb.usage import index_memory_bytes, total_cpu_s
 from tests.support.bookie_process import index_processes
 from tests.support.command_line import gone
@@ -163,3 +167,15 @@ def test_the_cpu_time_and_memory_of_an_index_process_are_counted(opened, tmp_pat
     for index in (ledgers, locations):  # the time still counts after the process has exited
         index.close()
         assert time.process_time() - own_s + 0.08 < total_cpu_s() - cpu_s
+
+
+def test_a_replay_looks_up_new_entries_without_a_crc_together(tmp_path):
+    records = [JournalRecord(RecordKind.ENTRY, 1, n, KEYS[n] + bytes(40), 0) for n in range(50)]
+    with closing(LedgerStorage(StorageSettings([tmp_path], [tmp_path], 1 << 20, 0), OsFs())) as storage:
+        storage.open()
+        directory = storage.directory_for(1)
+        directory.create_ledger(1, b"key")
+        with patch.object(directory, "locations", wraps=directory.locations) as lookups:
+            storage.replay(records)
+        assert lookups.call_count == 1
+        assert directory.load_entry_ids(1).tolist() == list(range(50))
