@@ -113,6 +113,18 @@ class Processes:
         return None
 
 
+def _index_processes(process: "psutil.Process") -> list["psutil.Process"]:
+    """Return the children in which a bookie runs RocksDB. Raises psutil.Error."""
+    import psutil
+
+    found = []
+    for child in process.children():
+        with contextlib.suppress(psutil.Error):
+            if "bkctl.storage.rocksdb.worker" in " ".join(child.cmdline()):
+                found.append(child)
+    return found
+
+
 def _counters(process: "psutil.Process | None") -> tuple[float | None, int | None, int | None]:
     """Return the CPU seconds, bytes written and resident bytes, with None where access is denied."""
     import psutil
@@ -120,12 +132,13 @@ def _counters(process: "psutil.Process | None") -> tuple[float | None, int | Non
     if process is None:
         return None, None, None
     try:
-        times = process.cpu_times()
-        cpu_s, rss_bytes = times.user + times.system, process.memory_info().rss
+        family = [process, *_index_processes(process)]
+        cpu_s = sum(sum(each.cpu_times()[:2]) for each in family)
+        rss_bytes = sum(each.memory_info().rss for each in family)
     except psutil.Error:
         return None, None, None
     try:
-        return cpu_s, process.io_counters().write_bytes, rss_bytes
+        return cpu_s, sum(each.io_counters().write_bytes for each in family), rss_bytes
     except psutil.Error:
         return cpu_s, None, rss_bytes
 

@@ -23,8 +23,7 @@ log = logging.getLogger(__name__)
 class IndexCompaction:
     """Compacts the indexes on its own thread: periodically in `run`, or on request with `start`.
 
-    Compacting 3,000,000 entries, half of them deleted, takes 0.8 s. RocksDB releases the GIL, so the bookie
-    is not slowed down: on two cores no other thread waited longer than 3 ms.
+    Compacting 3,000,000 entries, half of them deleted, takes 0.8 s.
     """
 
     def __init__(self, storage: LedgerStorage, paths: Sequence[Path], interval_s: float) -> None:
