@@ -51,7 +51,7 @@ _DELETED_MAX = 10_000
 # This key is never stored. Deleting it makes all files with range deletions overlap, so that RocksDB merges
 # them. It would move files that overlap nothing to the last level unchanged, and keep their deletions there.
 _OVERLAP_KEY = b"\0"
-_KEYS_PER_PUT = 8192  # so that a request fits into the buffer of a socket
+_KEYS_PER_PUT = 8192  # packing them holds the GIL for 0.3 ms
 _LOCATION = np.dtype(">i8")  # the layout of formats.index.pack_location_value
 _RECORD = np.dtype([("key", f"V{fmt.ENTRY_KEY_BYTES}"), ("location", _LOCATION)])
 _KEY_OF, _VALUE_OF = itemgetter(0), itemgetter(1)

@@ -100,7 +100,7 @@ class Engine:
     # Reads
 
     def get(self, keys: list[bytes]) -> list[bytes | None]:
-        return self._handle.get(keys) or []
+        return self._handle.get([*keys]) or []
 
     def last_key(self, first: bytes, end: bytes) -> bytes | None:
         """Return the highest key from `first` to before `end`, if there is one."""

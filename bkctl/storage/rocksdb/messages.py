@@ -1,6 +1,6 @@
 """The messages between a bookie and its index processes: a size, followed by a marshalled value.
 
-Both ends run the same interpreter, and the sockets have no name to which another process could connect.
+Both ends run the same interpreter, and no other process has the pipes.
 """
 
 import marshal

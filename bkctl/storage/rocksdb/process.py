@@ -14,7 +14,6 @@ import itertools
 import logging
 import os
 import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -31,11 +30,11 @@ from bkctl.storage.rocksdb.messages import receive, send
 
 log = logging.getLogger(__name__)
 
-_CONNECTIONS = 12  # calls in flight; more than the threads that use one directory by default
+_CONNECTIONS = 8  # calls in flight; a connection is a pipe for requests and one for responses
 _BLOCKED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 _PROGRAM = (  # the first argument is the directory, for `ps`
     "import sys; sys.path += sys.argv[2:4]; from bkctl.storage.rocksdb.worker import main;"
-    " main(map(int, sys.argv[4:]))"
+    " main([*map(int, sys.argv[4:])])"
 )
 
 # A process whose databases were dropped without `close` exits by itself, and the next start reaps it.
@@ -51,20 +50,14 @@ class _Process:
 
     def __init__(self, directory: Path) -> None:
         with ExitStack() as near, ExitStack() as far:
-            self._idle, passed = list[int](), list[int]()
+            self._idle, passed = list[tuple[int, int]](), list[int]()
             self._permits = SimpleQueue[None]()  # one per idle connection; faster than a semaphore
             for _ in range(_CONNECTIONS):
-                first, second = (end.detach() for end in socket.socketpair())
-                near.callback(os.close, first)
-                far.callback(os.close, second)
-                for fd in (first, second):
-                    os.set_blocking(fd, True)  # despite `socket.setdefaulttimeout`
-                self._idle.append(first)
-                passed.append(second)
+                requests, responses = _pipe(far, near), _pipe(near, far)
+                self._idle.append((requests[1], responses[0]))
+                passed += (requests[0], responses[1])
                 self._permits.put(None)
-            stdin, held_open = os.pipe()
-            far.callback(os.close, stdin)
-            near.callback(os.close, held_open)
+            stdin, _ = _pipe(far, near)
             self.child = _spawn(directory, stdin, passed)
             _children.difference_update([each for each in _children.copy() if each.poll() is not None])
             _children.add(self.child)
@@ -73,19 +66,19 @@ class _Process:
     def call(self, number: int, method: str, arguments: tuple[object, ...]) -> tuple[Any, int]:
         """Return the result and the database's sequence number. Raises RuntimeError, _ExitedError."""
         self._permits.get()
-        fd = self._idle.pop()
+        requests, responses = self._idle.pop()
         try:
             if self.child.returncode is not None:
                 raise EOFError
-            send(fd, (number, method, arguments))
-            message, result, sequence = receive(fd)
+            send(requests, (number, method, arguments))
+            message, result, sequence = receive(responses)
         except BaseException as error:
             self.stop()  # the next call must not receive this one's response
             if isinstance(error, EOFError | OSError):
                 raise _ExitedError(f"its process exited with status {self.child.returncode}") from None
             raise
         finally:
-            self._idle.append(fd)
+            self._idle.append((requests, responses))
             self._permits.put(None)
         if message is not None:
             raise RuntimeError(message)
@@ -95,6 +88,14 @@ class _Process:
         """Kill the process, and wait until it has released its files."""
         self.child.kill()
         self.child.wait()
+
+
+def _pipe(reader: ExitStack, writer: ExitStack) -> tuple[int, int]:
+    """Create a pipe whose ends are closed by these stacks."""
+    read_fd, write_fd = os.pipe()
+    reader.callback(os.close, read_fd)
+    writer.callback(os.close, write_fd)
+    return read_fd, write_fd
 
 
 def _spawn(directory: Path, stdin: int, connections: list[int]) -> "subprocess.Popen[bytes]":

@@ -9,7 +9,6 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Iterable
 from typing import Any
 
 from bkctl.storage.rocksdb.engine import Engine
@@ -18,7 +17,7 @@ from bkctl.storage.rocksdb.messages import receive, send
 _SWITCH_INTERVAL_S = 0.0005  # so that a lookup does not wait long for a write or a scan
 
 
-def main(connections: Iterable[int]) -> None:
+def main(pipes: list[int]) -> None:
     """Serve until standard input is closed, as it is when the bookie exits or is killed."""
     # On Linux, SIGIO then terminates this process, even if a hung call holds the GIL.
     signal.signal(signal.SIGIO, signal.SIG_DFL)
@@ -26,16 +25,16 @@ def main(connections: Iterable[int]) -> None:
     fcntl.fcntl(0, fcntl.F_SETFL, os.O_ASYNC)
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     engines: dict[int, Engine] = {}
-    for fd in connections:
-        threading.Thread(target=_serve, args=(fd, engines), daemon=True).start()
+    for requests, responses in zip(pipes[::2], pipes[1::2], strict=True):
+        threading.Thread(target=_serve, args=(requests, responses, engines), daemon=True).start()
     os.read(0, 1)
     os._exit(0)
 
 
-def _serve(fd: int, engines: dict[int, Engine]) -> None:
+def _serve(requests: int, responses: int, engines: dict[int, Engine]) -> None:
     try:
         while True:
-            send(fd, _execute(engines, *receive(fd)))
+            send(responses, _execute(engines, *receive(requests)))
     finally:
         os._exit(1)  # otherwise a caller would wait for this thread forever
 
