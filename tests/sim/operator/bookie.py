@@ -305,7 +305,7 @@ def simulated_bookies() -> Iterator[None]:
                 LedgerStorage=_storage,
                 open_log_metadata=lambda current: SimEntryLogMetadataIndex(_indexes(), current / "metadata"),
             ),
-            patch.multiple(ledger_storage, ThreadPoolExecutor=inline, new_block_cache=lambda _size: None),
+            patch.multiple(ledger_storage, ThreadPoolExecutor=inline, new_block_cache=lambda *_: None),
             patch.object(collector, "ThreadPoolExecutor", inline),
             patch.object(DiskMonitor, "_missing", lambda *_path: None),  # this and the next two only save CPU
             patch.object(sharded_dict, "_PARTS", 1),
