@@ -385,7 +385,7 @@ class BookieServer:
         )
         self.bookie.on_offline_ledger = self.directories.rejected
         self._apply_read_only()
-        self.reads = ReadProcessor(self.bookie, self.storage.read_pool, self.settings.read_share_min)
+        self.reads = ReadProcessor(self.bookie, self.settings.read_share_min)
         v3 = RequestProcessorV3(self.bookie, self.reads, self._disk_space)
         requests = RequestProcessor(
             self.bookie, self.reads, v3, batch_read_bytes_max=settings.batch_read_bytes_max
@@ -459,7 +459,6 @@ class BookieServer:
         self.usable_settings = without_offline(self.settings, self.directories.record)
         self.guard.history.directories = self.storage.online_directories
         self.labels.request_update()
-        self.reads.pool = self.storage.read_pool
         if hasattr(self, "collector"):
             self.collector.directories_changed()
         self._attach_scrubber()

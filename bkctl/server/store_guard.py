@@ -541,7 +541,7 @@ class StoreGuard:
     async def _in_thread(self, call: Callable[..., _Result], *arguments: object) -> _Result:
         """Run `call` in a thread. A cancellation waits for it, so that writes of one file never overlap."""
         loop = asyncio.get_running_loop()
-        future = loop.run_in_executor(self._storage.read_pool, partial(call, *arguments))
+        future = loop.run_in_executor(self._storage.shared_pool, partial(call, *arguments))
         try:
             return await asyncio.shield(future)
         except asyncio.CancelledError:

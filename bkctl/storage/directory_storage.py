@@ -1,7 +1,7 @@
 """Storage for one ledger directory and its indexes: caches, flushes, reads and ledger state.
 
 Each method's summary ends with the thread that may call it, in parentheses. `cached_*` and
-`in_memory` never wait for the disk. `load_*` read from disk and run on the read threads.
+`in_memory` never wait for the disk. `load_*` read from disk and run on `read_pool`.
 
 Invariants:
 
@@ -36,6 +36,7 @@ from bkctl.formats import entry_log as entry_log_format
 from bkctl.formats import index as fmt
 from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.storage.corruption_reports import CorruptionReports
+from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.flush_throttle import FlushThrottle
@@ -65,6 +66,7 @@ class DirectorySettings:
     entry_log_bytes_max: int
     journal_directory: Path | None = None  # set if this `current` directory's journals become entry logs here
     piece_bytes_min: int = 0  # see storage.journal.entry_logs
+    read_threads: int = 4
 
 
 @dataclass(slots=True)
@@ -105,6 +107,8 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self._ledgers = ledgers
         self._locations = locations
         self.directory = settings.ledger_dir
+        # Its jobs may access only this directory, and fail with OSError once the directory is offline.
+        self.read_pool = DiskExecutor(settings.read_threads, "read")
         self._fs = fs
         self._writer = EntryLogWriter(settings.ledger_dir, fs, log_bytes_max=settings.entry_log_bytes_max)
         self.log_syncs = self._writer.syncs
@@ -509,6 +513,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
 
     def close(self) -> None:
         """Close the entry logs without flushing. Unflushed entries are still in the journal."""
+        self.read_pool.shutdown(cancel_futures=True)
         self._writer.close()
         self._reader.close()
         if self.journal_logs:

@@ -12,7 +12,6 @@ from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from itertools import chain
 from pathlib import Path
 
 import numpy as np
@@ -37,6 +36,7 @@ from bkctl.storage.storage_class import check_storage_class
 log = logging.getLogger(__name__)
 
 _MIB = 1 << 20
+_SHARED_THREADS = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class StorageSettings:
     read_ahead_count: int = 100  # in entries: dbStorage_readAheadCacheBatchSize
     entry_log_bytes_max: int = SIZE_BYTES_MAX  # logSizeLimit
     index_cache_bytes: int = 64 * _MIB  # divided among the directories
-    read_threads: int = 4
+    read_threads: int = 4  # per ledger directory
     journal_directory: Path | None = None  # set if its files become entry logs of the only ledger directory
     piece_bytes_min: int = 0  # see storage.journal.entry_logs
 
@@ -67,12 +67,12 @@ class StorageSettings:
 class LedgerStorage:
     """The storage of one bookie. Call `open` first. Methods run on the event loop unless stated otherwise.
 
-    `directories`, `threads` and `read_pool` are valid between `open` and `close`. Each directory is flushed
-    by the thread at the same position, and `read_pool` runs the `load_*` methods. `open_indexes` opens the
-    indexes of one directory. RocksDB does not use the file system interface `fs`, so tests that simulate
-    disks replace both.
+    `directories`, `threads` and `shared_pool` are valid between `open` and `close`. Each directory is flushed
+    by the thread at the same position. `shared_pool` runs work that spans directories, and must leave each
+    disk access to a thread of that directory. `open_indexes` opens the indexes of one directory. RocksDB does
+    not use the file system interface `fs`, so tests that simulate disks replace both.
 
-    The three attributes are replaced when a directory goes offline or online, so callers must not keep them.
+    The first two attributes change when a directory goes offline or online, so callers must not keep them.
     """
 
     def __init__(
@@ -83,10 +83,10 @@ class LedgerStorage:
         self._open_indexes = open_indexes
         self._block_cache = new_block_cache(settings.index_cache_bytes, len(settings.index_directories))
         self._open: dict[DirectoryStorage, ExitStack] = {}  # how to close each
-        self._retired: dict[DirectoryStorage, tuple[ThreadPoolExecutor, ThreadPoolExecutor]] = {}
+        self._retired: dict[DirectoryStorage, ThreadPoolExecutor] = {}
         self.directories: tuple[DirectoryStorage, ...] = ()
         self.threads: tuple[ThreadPoolExecutor, ...] = ()
-        self.read_pool = ThreadPoolExecutor(settings.read_threads, "read")
+        self.shared_pool = ThreadPoolExecutor(_SHARED_THREADS, "shared")
         # The number of records per ledger that the replay skipped because the master key is unknown.
         self._keyless: Counter[int] = Counter()
 
@@ -151,6 +151,7 @@ class LedgerStorage:
                 entry_log_bytes_max=settings.entry_log_bytes_max,
                 journal_directory=settings.journal_directory,
                 piece_bytes_min=settings.piece_bytes_min,
+                read_threads=settings.read_threads,
             )
             with advising_rebuild(index_current / LEDGERS_NAME):
                 directory = DirectoryStorage(
@@ -163,15 +164,15 @@ class LedgerStorage:
     def retire(self, number: int) -> DirectoryStorage:
         """Replace a directory by an `OfflineDirectory`, and return it for `close_retired`.
 
-        It keeps its content, so that reads in flight deny nothing. Its storage thread and the read pool are
-        replaced too, because they may be blocked on its disk.
+        It keeps its content, so that reads in flight deny nothing. Its reads from disk fail, and its storage
+        thread is replaced, because they may be blocked on its disk.
         """
         directory = self.directories[number]
         directory.offline = True
         directory.accepts_adds = directory.accepts_recovery_adds = False
-        self._retired[directory] = self.threads[number], self.read_pool
+        self._retired[directory] = self.threads[number]
         self.threads = (*self.threads[:number], _storage_thread(number), *self.threads[number + 1 :])
-        self.read_pool = ThreadPoolExecutor(self._settings.read_threads, "read")
+        directory.read_pool.abandon()
         self.install(number, OfflineDirectory(directory.directory))
         return directory
 
@@ -183,8 +184,8 @@ class LedgerStorage:
 
     def close_retired(self, directory: DirectoryStorage) -> None:
         """Wait for the threads that may use a retired directory, and close its files. Blocks."""
-        for executor in self._retired[directory]:
-            executor.shutdown()
+        self._retired[directory].shutdown()
+        directory.read_pool.shutdown()
         self.close_directory(directory)
         del self._retired[directory]
 
@@ -195,8 +196,8 @@ class LedgerStorage:
 
     def close(self) -> None:
         """Stop the threads and close all files without flushing. Unflushed data is still in the journal."""
-        self.read_pool.shutdown(cancel_futures=True)
-        for executor in (*self.threads, *chain.from_iterable([*self._retired.values()])):
+        self.shared_pool.shutdown(cancel_futures=True)
+        for executor in (*self.threads, *self._retired.values()):
             executor.shutdown()
         self._close_directories()
 
@@ -229,13 +230,14 @@ class LedgerStorage:
     def needs_integrity_check(self) -> bool:
         """Return whether there may be ledgers in limbo. Blocks. Raises OSError, CorruptDataError."""
         flag = index_format.FLAG_NEEDS_INTEGRITY_CHECK
-        return any(directory.flags & flag for directory in self.directories if not directory.offline)
+        online = (directory for directory in self.directories if not directory.offline)
+        return any(each.read_pool.call(getattr, each, "flags") & flag for each in online)
 
     def set_needs_integrity_check(self, needed: bool) -> None:
         """Durably set or clear the flag in every directory. Blocks. Raises OSError, CorruptDataError."""
         for directory in self.directories:
             if not directory.offline:
-                directory.set_needs_integrity_check(needed)
+                directory.read_pool.call(directory.set_needs_integrity_check, needed)
 
     def replay(self, records: Sequence[JournalRecord]) -> None:
         """Apply journal records in order, before the bookie serves requests. Blocks if it has to flush.

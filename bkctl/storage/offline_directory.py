@@ -9,6 +9,7 @@ from typing import Any, NoReturn, cast
 from bkctl.formats import index as fmt
 from bkctl.storage.corruption_reports import CorruptionReports
 from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.ledger_states import LedgerStates
 from bkctl.storage.read_cache import ReadCache
 from bkctl.storage.write_cache import WriteCache
@@ -45,6 +46,8 @@ class OfflineDirectory(DirectoryStorage):
         LedgerStates.__init__(self, no_files)
         self._ledgers = self._locations = self._writer = self._reader = self._fs = no_files
         self.directory = current
+        self.read_pool = DiskExecutor(0, "read")
+        self.read_pool.abandon()
         self.journal_logs = self.flushing = self._frozen = None
         self.corruption = CorruptionReports()
         self.read_cache = ReadCache(0)

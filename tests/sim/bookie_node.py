@@ -115,6 +115,7 @@ class _Directory(DirectoryStorage):
         self.active = WriteCache(_CACHE_BYTES)
         self.flushing = None
         self.read_cache = ReadCache(0)
+        self.read_pool = InlineExecutor()  # type: ignore[assignment]
         self._frozen = None
         self.journal_logs = None
         self.accepts_adds = self.accepts_recovery_adds = True
@@ -147,7 +148,7 @@ class _Directory(DirectoryStorage):
 class _Storage(LedgerStorage):
     def __init__(self) -> None:
         self.directories = (_Directory(),)
-        self.read_pool = InlineExecutor()  # type: ignore[assignment]
+        self.shared_pool = InlineExecutor()  # type: ignore[assignment]
         self._keyless = Counter()
 
     def needs_integrity_check(self) -> bool:

@@ -46,6 +46,9 @@ class InlineExecutor(Executor):
             future.set_exception(error)
         return future
 
+    def call(self, fn: Callable[..., Any], /, *arguments: Any) -> Any:
+        return fn(*arguments)
+
 
 class SteppedJournal(Journal):
     """No thread: `step` does what the thread would do with what is queued now."""

@@ -95,7 +95,7 @@ class ClearanceCheck:
         """Record the deletions that the store history lacks, and return the cleared ledgers."""
         if self._unrecorded:
             storage = self._storage
-            local = await asyncio.get_running_loop().run_in_executor(storage.read_pool, storage.ledger_ids)
+            local = await asyncio.get_running_loop().run_in_executor(storage.shared_pool, storage.ledger_ids)
             await self._guard.record_deleted(np.array(self._unrecorded, np.int64), local)
         return np.array(self._cleared, np.int64)
 

@@ -125,7 +125,9 @@ class ReplicaCheck:
         loop, load = asyncio.get_running_loop(), self._storage.directory_for(ledger_id).load_entries
         digester, wanted = Digester.of(metadata), [(ledger_id, entry_id) for entry_id in entry_ids]
         while wanted:
-            loaded = await loop.run_in_executor(self._storage.read_pool, load, wanted, _LOADED_BYTES_MAX)
+            loaded = await loop.run_in_executor(
+                self._storage.directory_for(ledger_id).read_pool, load, wanted, _LOADED_BYTES_MAX
+            )
             results, wanted = zip(wanted, loaded, strict=True), []
             for ids, entry in results:
                 if isinstance(entry, NotLoadedError):
@@ -187,7 +189,7 @@ class ReplicaCheck:
         entry: bytes | Exception | None = directory.cached_entry(ledger_id, entry_id)
         if entry is None:
             loop, wanted = asyncio.get_running_loop(), [(ledger_id, entry_id)]
-            (entry,) = await loop.run_in_executor(self._storage.read_pool, directory.load_entries, wanted)
+            (entry,) = await loop.run_in_executor(directory.read_pool, directory.load_entries, wanted)
         if isinstance(entry, CorruptDataError):
             return False
         if not isinstance(entry, bytes):
@@ -202,7 +204,9 @@ class ReplicaCheck:
 async def held_entries(storage: LedgerStorage, ledger_id: LedgerId) -> NDArray[np.int64]:
     """Return the ids of the ledger's entries on this bookie, ascending. Raises OSError, CorruptDataError."""
     load = storage.directory_for(ledger_id).load_entry_ids
-    return await asyncio.get_running_loop().run_in_executor(storage.read_pool, load, ledger_id)
+    return await asyncio.get_running_loop().run_in_executor(
+        storage.directory_for(ledger_id).read_pool, load, ledger_id
+    )
 
 
 def _fragments(

@@ -192,8 +192,8 @@ class IntegrityCheck:
         return True
 
     async def _in_thread(self, call: Callable[[], _Result]) -> _Result:
-        """Run a call that blocks, or that iterates over up to a million ledgers, on the read pool."""
-        return await asyncio.get_running_loop().run_in_executor(self._storage.read_pool, call)
+        """Run a call that blocks, or that iterates over up to a million ledgers, on the shared pool."""
+        return await asyncio.get_running_loop().run_in_executor(self._storage.shared_pool, call)
 
     async def _placed_here(self) -> AsyncIterator[LedgerId]:
         async for ledger_id, metadata in read_all_ledgers(self._ledgers):
@@ -305,11 +305,11 @@ class IntegrityCheck:
         directory = self._storage.directory_for(ledger_id)
         unknown = [entry_id for entry_id in entry_ids if directory.cached_entry(ledger_id, entry_id) is None]
         descriptor = self._storage.ledger(ledger_id)
-        if self._separate_indexes and descriptor is not None and descriptor.limbo:
-            return await self._in_thread(lambda: _unreadable(directory, ledger_id, unknown))
-        keys = [index_format.entry_key(ledger_id, entry_id) for entry_id in unknown]
         loop = asyncio.get_running_loop()
-        found = await loop.run_in_executor(self._storage.read_pool, directory.locations, keys)
+        if self._separate_indexes and descriptor is not None and descriptor.limbo:
+            return await loop.run_in_executor(directory.read_pool, _unreadable, directory, ledger_id, unknown)
+        keys = [index_format.entry_key(ledger_id, entry_id) for entry_id in unknown]
+        found = await loop.run_in_executor(directory.read_pool, directory.locations, keys)
         return [entry_id for entry_id, location in zip(unknown, found, strict=True) if location is None]
 
     async def _store_entry(

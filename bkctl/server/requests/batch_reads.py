@@ -117,7 +117,9 @@ class BatchReads:
         loop, load = asyncio.get_running_loop(), directory.load_records
         began_ns = self._bookie.statistics.now_ns()
         try:
-            loaded = await loop.run_in_executor(self._reads.pool, load, ledger_id, entry_id, count, bytes_max)
+            loaded = await loop.run_in_executor(
+                directory.read_pool, load, ledger_id, entry_id, count, bytes_max
+            )
         except (OSError, CorruptDataError) as error:
             raise ReadError(str(error)) from error
         self._bookie.statistics.disk_reads += loaded[1]

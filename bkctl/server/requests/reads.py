@@ -9,7 +9,6 @@ import logging
 import struct
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import Executor
 from copy import copy
 from typing import Any, Protocol
 
@@ -86,13 +85,12 @@ class ReadPeer(Peer, Protocol):
 class ReadProcessor:
     """Serves read requests of all protocol versions. `share` configures the `ReadThrottle`."""
 
-    def __init__(self, bookie: Bookie, pool: Executor, share: float = 1) -> None:
+    def __init__(self, bookie: Bookie, share: float = 1) -> None:
         self._bookie = bookie
         self.throttle = ReadThrottle(bookie.statistics, share)
         self._statistics = bookie.statistics
         self._reads = bookie.statistics.reads
         self._now_ns = bookie.statistics.now_ns
-        self.pool = pool
         self._queues: dict[ReadPeer, deque[QueuedRead]] = {}
         self._tasks: dict[asyncio.Task[None], ReadPeer] = {}
         self._busy: Counter[ReadPeer] = Counter()  # number of tasks per peer
@@ -417,7 +415,12 @@ class ReadProcessor:
                 results[number] = error.with_traceback(None)
         for directory, rows in by_directory.items():
             keys = [(ledger_id, entry_id) for _, ledger_id, entry_id in rows]
-            found = await loop.run_in_executor(self.pool, directory.load_entries, keys, bytes_max)
+            try:
+                found = await loop.run_in_executor(
+                    directory.read_pool, directory.load_entries, keys, bytes_max
+                )
+            except OSError as error:  # the directory has gone offline
+                found = [error.with_traceback(None)] * len(keys)
             for (number, ledger_id, entry_id), entry in zip(rows, found, strict=True):
                 cached = directory.cached_entry(ledger_id, entry_id) if entry is None else entry
                 if isinstance(cached, bytes):
@@ -447,7 +450,9 @@ class ReadProcessor:
             loop = asyncio.get_running_loop()
             load = directory.load_last_entry_id
             try:
-                descriptor.last_entry_id = await loop.run_in_executor(self.pool, load, descriptor.ledger_id)
+                descriptor.last_entry_id = await loop.run_in_executor(
+                    directory.read_pool, load, descriptor.ledger_id
+                )
             except (OSError, CorruptDataError) as error:
                 raise ReadError(f"last entry of ledger {descriptor.ledger_id}: {error}") from error
         last = _last_entry_id(descriptor)
@@ -479,7 +484,9 @@ class ReadProcessor:
             return int(lac)
         loop, directory = asyncio.get_running_loop(), descriptor.directory
         try:
-            digest = await loop.run_in_executor(self.pool, detect_digest, directory, descriptor.ledger_id)
+            digest = await loop.run_in_executor(
+                directory.read_pool, detect_digest, directory, descriptor.ledger_id
+            )
         except (OSError, CorruptDataError) as error:
             raise ReadError(f"first entry of ledger {descriptor.ledger_id}: {error}") from error
         return int(lac) if digest is None and lac <= entry_id else -1
@@ -496,7 +503,9 @@ class ReadProcessor:
         loop = asyncio.get_running_loop()
         async with self._listing:
             try:
-                found = await loop.run_in_executor(self.pool, _load_availability, descriptor)
+                found = await loop.run_in_executor(
+                    descriptor.directory.read_pool, _load_availability, descriptor
+                )
             except (OSError, CorruptDataError) as error:
                 if descriptor.directory.corruption.report_index(error, ledger_id):
                     # As for an offline directory, so that replication workers replace this bookie.

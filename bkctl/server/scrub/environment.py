@@ -55,5 +55,5 @@ class ScrubEnvironment:
         """Run a blocking call on the read pool."""
         async with self._threads:
             return await asyncio.get_running_loop().run_in_executor(
-                self.bookie.storage.read_pool, call, *given
+                self.bookie.storage.shared_pool, call, *given
             )

@@ -26,8 +26,9 @@ from bkctl.server.gc import collector
 from bkctl.server.identity import DirectoryLocks
 from bkctl.server.integrity import unclean_shutdown
 from bkctl.server.requests.connection import Connection
-from bkctl.storage import ledger_storage
+from bkctl.storage import directory_storage, ledger_storage, offline_directory
 from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.disk_executor import offline_error
 from bkctl.types import BookieId
 from tests.sim.disk import Loss, SimEntryLogMetadataIndex, SimLedgersIndex, SimLocationsIndex
 from tests.sim.disks.plans import Layout, Phase
@@ -81,6 +82,9 @@ class _Thread(InlineExecutor):
         self._drain()
         return super().submit(fn, *arguments, **named)
 
+    def accept(self, future: asyncio.Future[Any]) -> None:
+        self.check_open()
+
     def check_open(self) -> None:
         if self.closed:
             raise RuntimeError("cannot schedule new futures after shutdown")
@@ -95,6 +99,33 @@ class _Thread(InlineExecutor):
     def _drain(self) -> None:
         while self.jobs:
             self.jobs.popleft()()
+
+
+class _DiskThread(_Thread):
+    """A `DiskExecutor`. Simulated disks do not hang, but a job may be abandoned while it is paused."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._awaited: list[asyncio.Future[Any]] = []
+
+    def accept(self, future: asyncio.Future[Any]) -> None:
+        self._awaited = [*(each for each in self._awaited if not each.done()), future]
+        if self.closed:
+            future.set_exception(offline_error())
+
+    def call(self, fn: Callable[..., Any], /, *arguments: Any) -> Any:
+        if self.closed:
+            raise offline_error()
+        return fn(*arguments)
+
+    def tick(self) -> int:
+        return 0
+
+    def abandon(self) -> None:
+        self.closed = True
+        for future in self._awaited:
+            if not future.done():
+                future.set_exception(offline_error())
 
 
 class BookieProcess(Process):
@@ -117,7 +148,7 @@ class BookieProcess(Process):
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         """Run the job a little later, and deliver its result later again."""
         future, thread = self.create_future(), executor or _Thread()
-        thread.check_open()
+        thread.accept(future)
         thread.jobs.append(partial(self._run_job, thread, future, partial(func, *args)))
         self._soon(partial(self._next_job, thread))
         return future
@@ -132,7 +163,7 @@ class BookieProcess(Process):
             (thread.jobs.popleft if thread.ordered or self.machines.random() < 0.5 else thread.jobs.pop)()()
 
     def _run_job(self, thread: _Thread, future: asyncio.Future[Any], job: Callable[[], Any]) -> None:
-        if self.over or future.cancelled():
+        if self.over or future.done():
             return
         outer, thread.busy, self._in_job = self._in_job, thread.ordered, True
         try:
@@ -450,6 +481,10 @@ def bookies_on(mounts: Mounts) -> Iterator[None]:
             patch.object(DirectoryLocks, "acquire", lambda *_path: None),
             patch.object(unclean_shutdown, "open", open_file, create=True),
             patch.object(ledger_storage, "ThreadPoolExecutor", _Thread),
+            *(
+                patch.object(each, "DiskExecutor", _DiskThread)
+                for each in (directory_storage, offline_directory)
+            ),
             patch.object(collector, "ThreadPoolExecutor", _Thread),
             patch.multiple(
                 lifecycle,

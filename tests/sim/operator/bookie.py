@@ -25,7 +25,7 @@ from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.gc import collector
 from bkctl.server.identity import DirectoryLocks
 from bkctl.server.requests import memory_limiter
-from bkctl.storage import ledger_storage
+from bkctl.storage import directory_storage, ledger_storage
 from bkctl.storage.fs import OsFs
 from bkctl.types import Address, BookieId
 from tests.sim.disk import Disk, Loss, SimEntryLogMetadataIndex, SimLedgersIndex, SimLocationsIndex
@@ -306,6 +306,7 @@ def simulated_bookies() -> Iterator[None]:
                 open_log_metadata=lambda current: SimEntryLogMetadataIndex(_indexes(), current / "metadata"),
             ),
             patch.multiple(ledger_storage, ThreadPoolExecutor=inline, new_block_cache=lambda *_: None),
+            patch.object(directory_storage, "DiskExecutor", inline),
             patch.object(collector, "ThreadPoolExecutor", inline),
             patch.object(DiskMonitor, "_missing", lambda *_path: None),  # this and the next two only save CPU
             patch.object(sharded_dict, "_PARTS", 1),

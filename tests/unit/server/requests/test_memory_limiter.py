@@ -24,7 +24,6 @@ from bkctl.server.requests.memory_limiter import REQUEST_HEADROOM_BYTES, MemoryL
 from bkctl.server.requests.reads import ReadProcessor
 from bkctl.server.requests.rejection_log import RejectionLog
 from bkctl.server.statistics import BookieStatistics
-from tests.sim.storage_node import InlineExecutor
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
 
@@ -163,7 +162,7 @@ def test_entries_on_disk_are_not_loaded_for_a_peer_that_does_not_read() -> None:
 
     async def scenario() -> int:
         peer: Any = _StuckPeer()
-        reads = ReadProcessor(bookie, InlineExecutor())  # type: ignore[arg-type]
+        reads = ReadProcessor(bookie)
 
         def answer(result: bytes | BookKeeperError) -> None:
             assert isinstance(result, bytes)

@@ -13,7 +13,6 @@ from bkctl.server.requests.connection import Connection
 from bkctl.server.requests.reads import LAST_ENTRY, ReadProcessor
 from bkctl.server.statistics import BookieStatistics
 from bkctl.storage.fs import OsFs
-from tests.sim.storage_node import InlineExecutor
 from tests.support.embedded_bookie import Wire, add, entry, read, running_bookie
 
 ENTRY = b"entry 0"
@@ -48,7 +47,7 @@ def test_the_last_entry_is_found_while_it_is_flushed() -> None:
     directory = _FlushedMeanwhile()
     descriptor = SimpleNamespace(ledger_id=7, directory=directory, last_entry_id=None, limbo=False)
     bookie = SimpleNamespace(ledger=lambda _ledger_id: descriptor, statistics=BookieStatistics())
-    reads = ReadProcessor(bookie, InlineExecutor())  # type: ignore[arg-type]
+    reads = ReadProcessor(bookie)
     assert asyncio.run(reads.load([(7, LAST_ENTRY)])) == [ENTRY]
 
 

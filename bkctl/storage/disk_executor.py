@@ -1,0 +1,108 @@
+"""A thread pool for the blocking calls of one directory, whose callers are released if its disk hangs."""
+
+import errno
+import threading
+from collections.abc import Callable
+from concurrent.futures import Executor, Future, InvalidStateError
+from contextlib import suppress
+from functools import partial
+from queue import SimpleQueue
+from typing import Any, TypeVar
+
+_Result = TypeVar("_Result")
+
+
+class DiskExecutor(Executor):
+    """Runs jobs in order of arrival on up to `threads_max` threads, which start on demand. Thread-safe.
+
+    A system call cannot be interrupted, so `abandon` fails the futures and leaves the threads behind. They
+    are daemons, because the interpreter would otherwise wait for them at exit.
+    """
+
+    def __init__(self, threads_max: int, name: str) -> None:
+        self._threads_max = threads_max
+        self._name = name
+        self._lock = threading.Lock()
+        self._threads: list[threading.Thread] = []
+        self._queue: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
+        self._unfinished: dict[Future[Any], int] = {}  # with the number of ticks for which each has run
+        self._closed = self._abandoned = False
+
+    def submit(self, fn: Callable[..., _Result], /, *args: Any, **kwargs: Any) -> Future[_Result]:
+        """Queue a job. After `abandon` or `shutdown`, its future fails with OSError."""
+        future: Future[_Result] = Future()
+        with self._lock:
+            if self._closed:
+                future.set_exception(offline_error())
+                return future
+            if len(self._unfinished) >= len(self._threads) < self._threads_max:
+                name = f"{self._name}_{len(self._threads)}"
+                thread = threading.Thread(target=self._work, name=name, daemon=True)
+                thread.start()
+                self._threads.append(thread)
+            self._unfinished[future] = 0
+            self._queue.put((future, partial(fn, *args, **kwargs)))
+        return future
+
+    def call(self, fn: Callable[..., _Result], /, *args: Any) -> _Result:
+        """Run a job, and block until it ends or is abandoned. A job of this executor must not call this."""
+        return self.submit(fn, *args).result()
+
+    @property
+    def busy(self) -> bool:
+        """Whether a job is queued or running, even an abandoned one."""
+        return bool(self._unfinished)
+
+    def tick(self) -> int:
+        """Advance the age of the running jobs by one, and return that of the oldest, or 0."""
+        with self._lock:
+            for future in self._unfinished:
+                self._unfinished[future] += future.running()
+            return max(self._unfinished.values(), default=0)
+
+    def abandon(self) -> None:
+        """Fail all current and later jobs with OSError. Running jobs continue; queued ones never start."""
+        for future in self._close(abandon=True):
+            with suppress(InvalidStateError):  # it has just finished, or was cancelled
+                future.set_exception(offline_error())
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Stop the threads after their jobs. `wait` also waits for abandoned jobs."""
+        for future in self._close():
+            if cancel_futures:
+                future.cancel()
+        for thread in self._threads if wait else ():
+            thread.join()
+
+    def _close(self, *, abandon: bool = False) -> list[Future[Any]]:
+        with self._lock:
+            self._closed = True
+            self._abandoned |= abandon
+            for _ in self._threads:
+                self._queue.put(None)
+            return [*self._unfinished]
+
+    def _work(self) -> None:
+        while (job := self._queue.get()) is not None:
+            self._run(*job)
+            del job  # an idle thread must not keep a result in memory
+
+    def _run(self, future: Future[Any], call: Callable[[], Any]) -> None:
+        with self._lock:
+            if self._abandoned or not future.set_running_or_notify_cancel():
+                del self._unfinished[future]
+                return
+        try:
+            settle = partial(future.set_result, call())
+        except BaseException as error:
+            settle = partial(future.set_exception, error)
+        with self._lock:
+            del self._unfinished[future]
+        with suppress(InvalidStateError):  # it was abandoned
+            settle()
+        del future, settle  # an error's traceback refers to this frame
+
+
+def offline_error() -> OSError:
+    """Return the error of a job that was abandoned."""
+    return OSError(errno.ENODEV, "the directory is offline")
