@@ -335,7 +335,7 @@ class BookieNode:
         from bkctl.server.requests.rejection_log import RejectionLog
 
         if self._requests is None:
-            reads = _HonestReads(self.bookie, InlineExecutor())
+            reads = _HonestReads(self.bookie)
             reads.node = self
             v3 = RequestProcessorV3(self.bookie, reads, lambda: (1 << 40, 1 << 39))
             self._requests = RequestProcessor(self.bookie, reads, v3, batch_read_bytes_max=_FRAME_BYTES_MAX)

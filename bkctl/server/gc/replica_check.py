@@ -122,11 +122,11 @@ class ReplicaCheck:
         self, ledger_id: LedgerId, metadata: LedgerMetadata, entry_ids: list[EntryId]
     ) -> None:
         """Read entries through the index. Raises BkctlError or OSError unless all are flushed and intact."""
-        loop, load = asyncio.get_running_loop(), self._storage.directory_for(ledger_id).load_entries
+        loop, directory = asyncio.get_running_loop(), self._storage.directory_for(ledger_id)
         digester, wanted = Digester.of(metadata), [(ledger_id, entry_id) for entry_id in entry_ids]
         while wanted:
             loaded = await loop.run_in_executor(
-                self._storage.directory_for(ledger_id).read_pool, load, wanted, _LOADED_BYTES_MAX
+                directory.read_pool, directory.load_entries, wanted, _LOADED_BYTES_MAX
             )
             results, wanted = zip(wanted, loaded, strict=True), []
             for ids, entry in results:
@@ -203,10 +203,8 @@ class ReplicaCheck:
 
 async def held_entries(storage: LedgerStorage, ledger_id: LedgerId) -> NDArray[np.int64]:
     """Return the ids of the ledger's entries on this bookie, ascending. Raises OSError, CorruptDataError."""
-    load = storage.directory_for(ledger_id).load_entry_ids
-    return await asyncio.get_running_loop().run_in_executor(
-        storage.directory_for(ledger_id).read_pool, load, ledger_id
-    )
+    loop, directory = asyncio.get_running_loop(), storage.directory_for(ledger_id)
+    return await loop.run_in_executor(directory.read_pool, directory.load_entry_ids, ledger_id)
 
 
 def _fragments(

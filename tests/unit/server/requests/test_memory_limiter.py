@@ -24,6 +24,7 @@ from bkctl.server.requests.memory_limiter import REQUEST_HEADROOM_BYTES, MemoryL
 from bkctl.server.requests.reads import ReadProcessor
 from bkctl.server.requests.rejection_log import RejectionLog
 from bkctl.server.statistics import BookieStatistics
+from tests.sim.storage_node import InlineExecutor
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
 
@@ -149,6 +150,8 @@ class _StuckPeer:
 
 
 class _OnDisk:
+    read_pool = InlineExecutor()
+
     def in_memory(self, _key: bytes) -> None:
         return None
 

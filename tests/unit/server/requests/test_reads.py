@@ -13,6 +13,7 @@ from bkctl.server.requests.connection import Connection
 from bkctl.server.requests.reads import LAST_ENTRY, ReadProcessor
 from bkctl.server.statistics import BookieStatistics
 from bkctl.storage.fs import OsFs
+from tests.sim.storage_node import InlineExecutor
 from tests.support.embedded_bookie import Wire, add, entry, read, running_bookie
 
 ENTRY = b"entry 0"
@@ -22,6 +23,7 @@ class _FlushedMeanwhile:
     """Entry 0 is in a cache; a flush ends while the index is asked for it."""
 
     def __init__(self) -> None:
+        self.read_pool = InlineExecutor()
         self._cache = {(7, 0): ENTRY}
 
     def cached_last_entry(self, _ledger_id: int) -> int:
