@@ -25,17 +25,22 @@ keeps no reserve.
 import enum
 import math
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from bkctl.config.bookie import MIB, BookieSettings
 from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
+from bkctl.server.directories.threads import DirectoryThreads
 from bkctl.storage.fs import Fs, read_file
 
 _INDEX_RESERVE_BYTES = 64 * MIB  # for flushing memtables and compacting their files
 _RESUME_FACTOR = 1.25  # multiple of the reserve that must be free before a full directory is writable again
+
+_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +54,6 @@ class DiskSpace:
     def usage(self) -> float:
         """The combined usage, from 0 to 1."""
         return 1 - self.free_bytes / self.total_bytes if self.total_bytes else 1.0
-
-
-def disk_space(directories: Sequence[str]) -> DiskSpace:
-    """Measure the directories' file systems. Raises OSError if a disk has failed."""
-    by_device: dict[int, os.statvfs_result] = {}
-    for directory in directories:
-        by_device.setdefault(os.stat(directory).st_dev, os.statvfs(directory))
-    found = by_device.values()
-    return DiskSpace(sum(s.f_blocks * s.f_frsize for s in found), sum(s.f_bavail * s.f_frsize for s in found))
 
 
 class DirectoryRole(enum.StrEnum):
@@ -107,8 +103,18 @@ class DirectoryReport:
 class DiskMonitor:
     """Checks the directories of one bookie. It remembers which are full, and is not thread-safe."""
 
-    def __init__(self, settings: BookieSettings, fs: Fs, offline: Collection[str] = ()) -> None:
-        """Record the identity of each directory that is not `offline`. `check` reports a missing one."""
+    def __init__(
+        self,
+        settings: BookieSettings,
+        fs: Fs,
+        offline: Collection[str] = (),
+        threads: DirectoryThreads | None = None,
+    ) -> None:
+        """Record the identity of each directory that is not `offline`. `check` reports a missing one. Blocks.
+
+        With `threads`, the checks stop waiting for a directory when it goes offline.
+        """
+        self._threads = threads
         self._offline = frozenset(offline)
         self._settings = settings
         self._fs = fs
@@ -119,6 +125,21 @@ class DiskMonitor:
         low = settings.disk_usage_low
         self._low = settings.disk_usage_max if low < 0 else low
         self._full: set[tuple[str, DirectoryRole]] = set()
+        self._spaces: dict[str, DiskSpace] = {}
+        for path in settings.ledger_directories:
+            if path not in offline:
+                with suppress(OSError):
+                    self._measure_space(path)
+
+    @property
+    def ledger_space(self) -> DiskSpace:
+        """The space of the ledger directories in service, as last measured. This does not block."""
+        spaces = {
+            identity[0]: self._spaces[path]
+            for path in self._settings.ledger_directories
+            if path not in self._offline and path in self._spaces and (identity := self._at_start[path])
+        }.values()
+        return DiskSpace(sum(each.total_bytes for each in spaces), sum(each.free_bytes for each in spaces))
 
     def check(self) -> list[DirectoryReport]:
         """Check the journal, ledger and separate index directories, in that order. Blocks on the disks."""
@@ -139,7 +160,13 @@ class DiskMonitor:
     def check_identity(self) -> None:
         """Raise OSError if a directory has vanished or been replaced, and so must not be written."""
         for path, _ in self._directories:
-            if path not in self._offline and (trouble := self._missing(path)) is not None:
+            if path not in self._offline and (trouble := self._run(self._missing, path)) is not None:
+                raise OSError(f"{path} {trouble}")
+
+    def check_identity_of(self, paths: Collection[str]) -> None:
+        """Check only these directories as `check_identity` does, on the calling thread."""
+        for path in paths:
+            if (trouble := self._missing(path)) is not None:
                 raise OSError(f"{path} {trouble}")
 
     def is_gone(self, path: str) -> bool:
@@ -165,10 +192,11 @@ class DiskMonitor:
         if path in self._offline:
             return DirectoryReport(path, role, DirectoryState.OFFLINE, 0, 0, 0, recovery_adds=False)
         reserve = self._reserves.get(self._at_start[path], 0)
-        trouble = self._missing(path)
+        trouble = None
         try:
-            total, usable = self._fs.total_bytes(Path(path)), self._fs.usable_bytes(Path(path))
-            trouble = trouble or self._unusable(path)
+            trouble = self._run(self._missing, path)
+            total, usable = self._run(self._measure_space, path)
+            trouble = trouble or self._run(self._unusable, path)
         except OSError as error:
             total, usable = 0, 0
             trouble = trouble or f"cannot be read: {error.strerror or error}"
@@ -178,6 +206,14 @@ class DiskMonitor:
                 path, role, DirectoryState.FAILED, total, usable, reserve, reason, recovery_adds=False
             )
         return DirectoryReport(path, role, DirectoryState.WRITABLE, total, usable, reserve)
+
+    def _run(self, check: Callable[[str], _Result], path: str) -> _Result:
+        return check(path) if self._threads is None else self._threads.run(path, check, path)
+
+    def _measure_space(self, path: str) -> tuple[int, int]:
+        total, usable = self._fs.total_bytes(Path(path)), self._fs.usable_bytes(Path(path))
+        self._spaces[path] = DiskSpace(total, usable)
+        return total, usable
 
     def _classify(self, measured: DirectoryReport, hold: bool) -> DirectoryReport:
         """Determine a directory's state. With `hold`, a full directory stays full despite its own usage."""

@@ -4,6 +4,7 @@ Source: upstream BookieImpl, LegacyCookieValidation, DataIntegrityCookieValidati
 cookie to any directory whose cookie does not match; bkctl writes it only to empty directories.
 """
 
+import asyncio
 import contextlib
 import fcntl
 import ipaddress
@@ -230,7 +231,6 @@ async def check_cookies(
     Raises:
         BookieStartError: A cookie or directory does not match.
     """
-    directories = [*usable.journal_directories, *usable.ledger_directories, *usable.index_directories]
     master = cookie_format.make_cookie(
         bookie_id,
         settings.journal_directories,
@@ -238,15 +238,24 @@ async def check_cookies(
         await read_instance_id(store.tree, store.root),
         settings.index_directories,
     )
-    everywhere = list(dict.fromkeys(current_directories(directories)))
     stored = await store.cookies.read(bookie_id)
     if stored is not None:
         _verify(master, stored.value, f"the cookie of {bookie_id} in the metadata store")
+    return await asyncio.to_thread(
+        _check_directories, settings, usable, bookie_id, master, known=stored is not None
+    )
+
+
+def _check_directories(
+    settings: BookieSettings, usable: BookieSettings, bookie_id: BookieId, master: Cookie, *, known: bool
+) -> CookieValidation:
+    directories = [*usable.journal_directories, *usable.ledger_directories, *usable.index_directories]
+    everywhere = list(dict.fromkeys(current_directories(directories)))
     stamped = [current for current in everywhere if is_stamped(current, master)]
     bare = current_directories([*usable.ledger_directories, *usable.index_directories])
     bare = [current for current in bare if is_bare(current)]
     empty = [current for current in everywhere if current not in stamped or current in bare]
-    if stamped and stored is None:
+    if stamped and not known:
         if len(stamped) < len(everywhere) or not all(map(is_bare, everywhere)):
             raise BookieStartError(
                 f"the directories belong to {bookie_id} but the metadata store has no cookie of it: wrong"
@@ -255,8 +264,8 @@ async def check_cookies(
             )
         empty = everywhere  # the first startup was interrupted
     for current in empty:
-        _check_empty(current, settings, bookie_id, known=stored is not None)
-    return CookieValidation(master, tuple(everywhere), tuple(empty), stored is not None)
+        _check_empty(current, settings, bookie_id, known=known)
+    return CookieValidation(master, tuple(everywhere), tuple(empty), known)
 
 
 def is_bare(current: Path) -> bool:
@@ -313,6 +322,10 @@ async def stamp_cookies(
     """
     if not validation.known:
         await store.cookies.create(bookie_id, validation.cookie)
+    await asyncio.to_thread(_stamp_directories, validation, fs)
+
+
+def _stamp_directories(validation: CookieValidation, fs: Fs) -> None:
     for current in validation.empty:
         write_file(fs, current / _VERSION, cookie_format.encode(validation.cookie), sync=True)
     for current in validation.empty:

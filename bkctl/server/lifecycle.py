@@ -6,6 +6,7 @@ start the journals, take a checkpoint, raise the generations, accept connections
 
 Shutdown: unregister, close the port, raise the store's generation, take a final checkpoint, update the
 labels, stop the garbage collector, journals, storage and admin component, and remove the DIRTY files.
+It is abandoned after `stop_timeout_s`.
 
 Killing the process at any point loses no data, because the journal holds everything that was acknowledged,
 and the next startup replays it.
@@ -18,7 +19,7 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
@@ -38,15 +39,17 @@ from bkctl.server.bookie import Bookie, Token
 from bkctl.server.directories.corrupt_indexes import open_storage
 from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.manager import DirectoryManager
+from bkctl.server.directories.probe import paths_of
 from bkctl.server.directories.reused_ids import StaleLedgers
 from bkctl.server.directories.startup import (
     StartPlan,
     confirm_plan,
     offline_paths,
-    plan_start,
+    plan_start_with_timeout,
     without_offline,
 )
-from bkctl.server.disk_monitor import DirectoryReport, DirectoryState, DiskMonitor, disk_space
+from bkctl.server.directories.threads import DirectoryThreads
+from bkctl.server.disk_monitor import DirectoryReport, DirectoryState, DiskMonitor, DiskSpace
 from bkctl.server.disk_watchdog import DiskWatchdog
 from bkctl.server.fence_check import FenceCheck
 from bkctl.server.fence_lookup import FenceLookup
@@ -83,6 +86,7 @@ from bkctl.server.statistics import BookieStatistics
 from bkctl.server.storage_settings import journal_settings, storage_settings
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.checkpoint import Checkpointer, wait_for_disks
+from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import NO_SPACE, Fs
 from bkctl.storage.index import LOCATIONS_NAME, open_log_metadata
 from bkctl.storage.journal.files import read_last_marks
@@ -96,7 +100,13 @@ log = logging.getLogger(__name__)
 
 _CHECKPOINT_RETRY_MS = 1000
 _SLOW_CHECK_S = 10.0
+_STOP_MARGIN_S = 15  # for the steps before and after the last flush
 _OPERATOR = "an operator asked for it"
+
+
+def stop_timeout_s(settings: BookieSettings) -> int:
+    """Return the time after which a bookie abandons its shutdown."""
+    return settings.directory_timeout_s + _STOP_MARGIN_S
 
 
 class Component(Protocol):
@@ -134,6 +144,7 @@ class BookieServer:
         self.usable_settings = settings  # without the directories that are offline
         self.store = store
         self._fs = fs
+        self.threads = DirectoryThreads(settings, fs)
         self._component = component
         self._peers = peers
         self.statistics = BookieStatistics()
@@ -157,6 +168,7 @@ class BookieServer:
         self.authenticator = create_authenticator(settings)
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self.bookie_id: BookieId
+        self.instance_id: str | None = None  # the cluster's, as in the cookies
         self.address: Address
         self.bookie: Bookie
         self.reads: ReadProcessor
@@ -178,6 +190,11 @@ class BookieServer:
     def disk_reports(self) -> Sequence[DirectoryReport]:
         """The results of the last disk check; empty before the first one."""
         return self._disks.reports
+
+    @property
+    def disk_space(self) -> DiskSpace:
+        """The space of the ledger directories in service, at the last disk check."""
+        return self._monitor.ledger_space
 
     # -- startup ---------------------------------------------------------------------------------
 
@@ -208,6 +225,7 @@ class BookieServer:
         await integrity.finish_replay()
         await self.directories.record_replayed_fences()
         self._serve(journals)
+        self._exits.callback(self._spawn(self.directories.watch()).cancel)
         # Advance the mark past the replayed records, so that a bookie that is killed repeatedly replays each
         # record only once.
         try:
@@ -223,8 +241,8 @@ class BookieServer:
         await stale_ledgers.retain_reused(self.guard)
         await self.labels.update()
         self.guard.on_raised = self.labels.request_update
-        self._mark_dirty()
-        self._start_scrubber()  # before the first read, which must not deny an unrepaired entry
+        await self._mark_dirty()
+        await self._start_scrubber()  # before the first read, which must not deny an unrepaired entry
         rejecting.close()
         await self.listener.open(sock)
         self._exits.push_async_callback(self.listener.close)
@@ -251,17 +269,22 @@ class BookieServer:
         generations = Generations(self.store.tree, self.store.root, self.store.layout.manager)
         published = await generations.published_labels(self.bookie_id)
         loop = asyncio.get_running_loop()
-        plan = await loop.run_in_executor(None, plan_start, settings, self._fs, published)
+        self._close_in_thread(self.threads.close)
+        plan = await plan_start_with_timeout(settings, self.threads, published)
         record, stale = plan.record, plan.verdict.stale
         usable = self.usable_settings = without_offline(settings, record)
-        locks = self._exits.enter_context(lock_directories(usable))
+        locked = contextlib.ExitStack()
+        self._close_in_thread(locked.close)
+        locks = await asyncio.to_thread(lambda: locked.enter_context(lock_directories(usable)))
         self.store.warn_if_experimental()
         self.store.migration.join(f"bookie {self.bookie_id}")
         await self.store.migration.wait_until_writable(f"bookie {self.bookie_id}")
         validation = await check_cookies(settings, usable, self.bookie_id, self.store)
-        self._monitor = DiskMonitor(settings, self._fs, offline_paths(settings, record))
-        confirm_plan(settings, self._fs, plan, validation)
-        mark_unchecked(self._fs, validation.empty)
+        self.instance_id = validation.cookie.instance_id or None
+        offline = offline_paths(settings, record)
+        self._monitor = await asyncio.to_thread(DiskMonitor, settings, self._fs, offline, self.threads)
+        await asyncio.to_thread(confirm_plan, settings, self._fs, plan, validation)
+        await asyncio.to_thread(mark_unchecked, self._fs, validation.empty)
         await self._open_component()
         # Use threads, because replaying a large journal takes seconds and the metadata session must stay
         # alive.
@@ -276,29 +299,39 @@ class BookieServer:
             cookie=validation.cookie,
             storage=self.storage,
             monitor=self._monitor,
+            threads=self.threads,
             locks=locks,
             spawn=self._spawn,
         )
         await self.directories.open(validation.empty if validation.known else ())
         history = await loop.run_in_executor(None, self._load_history, plan)
-        instance_id = validation.cookie.instance_id or None
         self.guard = StoreGuard(
             self.store,
             self.bookie_id,
-            instance_id,
+            self.instance_id,
             self.storage,
             history,
             deletes_on_oxia=settings.oxia_delete_ledgers,
         )
         await self.guard.open(empty=bool(validation.empty or stale))
         self.labels = LabelWriter(
-            settings, self._fs, plan, self.guard, self._monitor, self.directories.recorded_offline_paths
+            settings,
+            self._fs,
+            plan,
+            self.guard,
+            self._monitor,
+            self.threads,
+            self.directories.recorded_offline_paths,
         )
         await self.labels.open(validation.empty)
         stale_ledgers = await loop.run_in_executor(None, StaleLedgers, plan, self.storage)
         integrity = PreBootCheck(settings, self.bookie_id, self.storage, self.store, stale)
         await integrity.admit(validation, self._fs)
         return integrity, stale_ledgers
+
+    def _close_in_thread(self, close: Callable[[], object]) -> None:
+        """Register a step of the shutdown that blocks."""
+        self._exits.push_async_callback(asyncio.to_thread, close)
 
     async def _open_component(self) -> None:
         address = self.address
@@ -312,13 +345,13 @@ class BookieServer:
     ) -> DirectoryRecord:
         self.storage = LedgerStorage(storage_settings(self.settings), self._fs)
         record = open_storage(self.storage, self.settings, record, self._monitor, locks, lost)
-        self._exits.callback(self.storage.close)
+        self._close_in_thread(self.storage.close)
         self.usable_settings = without_offline(self.settings, record)
         return record
 
     def _load_history(self, plan: StartPlan) -> StoreHistory:
         currents = plan.newest_first(self.storage.online_directories)
-        history = StoreHistory(self._fs, currents, self.directories.check_writable)
+        history = StoreHistory(self.threads.fs, currents, self.directories.check_writable)
         history.replicate()
         history.directories = self.storage.online_directories
         return history
@@ -358,11 +391,11 @@ class BookieServer:
         for number, journal in enumerate(journals):
             now_ms = int(time.time() * 1000)
             journal.start(now_ms, integrity.last_used_journal_id(self._fs, number, now_ms))
-            self._exits.callback(journal.stop)
+            self._close_in_thread(journal.stop)
         self.checkpointer = Checkpointer(
             self.storage,
             journals,
-            self._fs,
+            self.threads.fs,
             check_directories=self.directories.check_writable,
             timeout_s=self.settings.directory_timeout_s if len(self.storage.directories) > 1 else math.inf,
             retain=self.directories.retention.retain,
@@ -396,16 +429,21 @@ class BookieServer:
             requests, settings, AuthSetup.of(self.keys, self.authenticator, v3), coalescer
         )
 
-    def _mark_dirty(self) -> None:
+    async def _mark_dirty(self) -> None:
         try:
-            mark_dirty(self.storage.online_directories, self._fs, synced=self.settings.journal_sync)
+            await asyncio.to_thread(
+                mark_dirty,
+                self.storage.online_directories,
+                self.threads.fs,
+                synced=self.settings.journal_sync,
+            )
             self._dirty_marked = True
             self._disks.set_reason("dirty", None)
         except OSError as error:  # without the marker, no entry may be added
             self._disks.set_reason("dirty", f"cannot mark the bookie as running: {error}")
 
     def _disk_space(self) -> tuple[int, int]:
-        space = disk_space(self.usable_settings.ledger_directories)
+        space = self.disk_space
         return space.total_bytes, space.free_bytes
 
     def _start_collector(self) -> None:
@@ -422,6 +460,7 @@ class BookieServer:
             self.checkpointer,
             self._fs,
             open_metadata=open_log_metadata,
+            shared_fs=self.threads.fs,
         )
         self._exits.push_async_callback(self.collector.close)
         self._spawn(self.collector.run())
@@ -429,7 +468,7 @@ class BookieServer:
         interval_s = settings.index_compaction_interval_s
         paths = [Path(index, "current", LOCATIONS_NAME) for index in indexes]
         self.index_compaction = IndexCompaction(self.storage, paths, interval_s)
-        self._exits.callback(self.index_compaction.close)
+        self._exits.push_async_callback(self.index_compaction.close)
         if interval_s > 0:
             self._spawn(self.index_compaction.run())
 
@@ -461,18 +500,24 @@ class BookieServer:
         self.labels.request_update()
         if hasattr(self, "collector"):
             self.collector.directories_changed()
+            self.index_compaction.directories_changed()
         self._attach_scrubber()
         self._disk_check_wanted.set()
         self.bookie.resume_writers()
+
+    async def prepare_directory(self, directory: DirectoryStorage) -> None:
+        """Load what background work needs from a directory that is about to serve. Raises OSError."""
+        if self.scrubber is not None and not directory.offline:
+            await self.scrubber.load(directory)
 
     async def release_directory(self, number: int) -> None:
         """Wait until background work has stopped using the directory that went offline at this position."""
         if self.scrubber is not None:
             await self.scrubber.detach(number)
         if hasattr(self, "collector"):
-            await self.collector.close_replaced()
+            await self.collector.close_replaced(number)
 
-    def _start_scrubber(self) -> None:
+    async def _start_scrubber(self) -> None:
         settings = self.settings
         if self._peers is None or not settings.scrub_enabled:
             return
@@ -488,12 +533,18 @@ class BookieServer:
                 repair_bytes_per_s=settings.integrity_bytes_per_s,
                 repair_limiter=RateLimiter(settings.integrity_bytes_per_s),
                 flush=self.flush,
-                check_directories=self._monitor.check_identity,
+                check_directory=self._check_directory,
                 suspect_disk=self.directories.suspect,
             )
         )
         self._exits.push_async_callback(self.scrubber.close)
+        for directory in self.storage.directories:
+            await self.prepare_directory(directory)
         self._attach_scrubber()
+
+    def _check_directory(self, current: Path) -> None:
+        number = self.storage.current_directories.index(current)
+        self._monitor.check_identity_of(paths_of(self.settings, number))
 
     def _attach_scrubber(self) -> None:
         for number, directory in enumerate(self.storage.directories):
@@ -573,9 +624,9 @@ class BookieServer:
                 continue  # the directories have changed, so the reports are out of date
             self._apply_disk_reports(check.result())
             if self._disks.full_journals:
-                await loop.run_in_executor(self.storage.threads[0], self._drop_journal_backups)
+                await loop.run_in_executor(self.storage.mark_thread, self._drop_journal_backups)
             if not self._dirty_marked:
-                self._mark_dirty()
+                await self._mark_dirty()
 
     def _apply_disk_reports(self, reports: Sequence[DirectoryReport]) -> None:
         fatal = self._disks.apply_reports(reports, self.storage.directories)
@@ -584,10 +635,12 @@ class BookieServer:
             self._fail(OSError(fatal))
 
     def _drop_journal_backups(self) -> None:
-        """Delete the backups of journalMaxBackups on full disks. Runs on the storage thread."""
+        """Delete the backups of journalMaxBackups on full disks. Runs on `mark_thread`."""
         for number in self._disks.full_journals:
             journal = self.journals[number]
-            mark = read_last_marks(self._fs, self.storage.online_directories, number, len(self.journals))
+            mark = read_last_marks(
+                self.threads.fs, self.storage.online_directories, number, len(self.journals)
+            )
             with contextlib.suppress(OSError):  # a failed disk is reported elsewhere
                 if dropped := journal.delete_before(mark, backups=False):
                     log.warning("deleted %d old journal files because the disk is full", len(dropped))
@@ -659,11 +712,27 @@ class BookieServer:
     # -- shutdown --------------------------------------------------------------------------------
 
     async def stop(self) -> None:
-        """Shut down in order.
+        """Shut down in order, or set `abandoned` if a disk hangs.
 
         After a failure nothing is flushed, since the journal has all acknowledged data.
         """
         self.serving, self.stopping = False, True
+        timeout_s, shutdown = stop_timeout_s(self.settings), asyncio.ensure_future(self._stop())
+        try:
+            await wait_for_disks([shutdown], timeout_s)
+        finally:
+            timed_out = shutdown.cancel()
+        if timed_out:
+            self.abandoned = True
+            log.error(
+                "the shutdown is abandoned after %d s, because a disk or the metadata store does not respond;"
+                " the next startup replays the journal",
+                timeout_s,
+            )
+        else:
+            shutdown.result()
+
+    async def _stop(self) -> None:
         if self._component is not None:
             await self._component.serving(False)
         if not self.failed.done():  # a failed directory that is still in service would block the last labels
@@ -671,13 +740,14 @@ class BookieServer:
         await self.directories.stop()
         for task in list(self._tasks):
             task.cancel()
-        if self.scrubber is not None:
-            await self.scrubber.close()
         clean = not self.failed.done()
         if clean:
             self.bookie.read_only = True
             await self.state_publisher.unregister()
             await self.listener.close()
+        if self.scrubber is not None:  # it may wait for a disk, so clients are sent away first
+            await self.scrubber.close()
+        if clean:
             await self.guard.close()
             clean = await self._last_checkpoint()
             with contextlib.suppress(OSError):  # the next start finds the stale directory
@@ -688,7 +758,7 @@ class BookieServer:
         if not self.abandoned:
             await self._exits.aclose()
         if clean:
-            clear_dirty(self.storage.online_directories, self._fs)
+            await asyncio.to_thread(clear_dirty, self.storage.online_directories, self._fs)
 
     async def _last_checkpoint(self) -> bool:
         """Take the final checkpoint and return whether it succeeded. It is abandoned if a journal fails."""

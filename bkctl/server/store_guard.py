@@ -291,12 +291,15 @@ class StoreGuard:
                     await self._wake.wait()
 
     async def close(self) -> None:
-        """Raise the generation for the latest ledgers, if the store responds in time."""
+        """Raise the generation for the latest ledgers, if the store and the disks respond in time."""
         # The shutdown cancels `run`, possibly between the update of the store and that of the disk.
         pending = self._raise_wanted or self._lock.locked() or self.history.record != self._record
         if pending and self.store.tree.session_state is SessionState.CONNECTED:
-            with suppress(BkctlError, OSError):
-                await asyncio.wait_for(self.advance(), _CLOSE_TIMEOUT_S)
+            advancing = asyncio.ensure_future(self.advance())
+            await asyncio.wait([advancing], timeout=_CLOSE_TIMEOUT_S)
+            if not advancing.cancel():  # a cancelled task is not awaited, because its write may hang
+                with suppress(BkctlError, OSError):
+                    advancing.result()
 
     def _note_new_ledger(self, ledger_id: int) -> None:
         if self._newest_ledger_id < ledger_id < self._record.next_ledger_id + _NEAR_COUNTER:
@@ -493,12 +496,16 @@ class StoreGuard:
         """Leave out the ledgers that never had an entry here, so that an empty ledger stays recoverable."""
 
         def unindexed() -> list[LedgerDescriptor]:
-            found = []
+            unflushed: dict[DirectoryStorage, list[LedgerDescriptor]] = {}
             for descriptor in filter(None, map(self._storage.ledger, map(int, ledger_ids))):
                 if not descriptor.limbo and descriptor.flushed_entry_id < 0:
-                    with suppress(OSError, CorruptDataError):
-                        if descriptor.directory.load_last_entry_id(descriptor.ledger_id) < 0:
-                            found.append(descriptor)
+                    unflushed.setdefault(descriptor.directory, []).append(descriptor)
+            found: list[LedgerDescriptor] = []
+            for directory, descriptors in unflushed.items():
+                with suppress(OSError):  # the directory has gone offline
+                    for first in range(0, len(descriptors), _LEDGERS_AT_ONCE):
+                        batch = descriptors[first : first + _LEDGERS_AT_ONCE]
+                        found += directory.read_pool.call(_without_indexed, batch)
             return found
 
         empty = array("q")
@@ -547,3 +554,13 @@ class StoreGuard:
         except asyncio.CancelledError:
             await asyncio.gather(future, return_exceptions=True)
             raise
+
+
+def _without_indexed(descriptors: Sequence[LedgerDescriptor]) -> list[LedgerDescriptor]:
+    """Return the ledgers for which the index certainly has no entry. Blocks."""
+    found = []
+    for descriptor in descriptors:
+        with suppress(OSError, CorruptDataError):
+            if descriptor.directory.load_last_entry_id(descriptor.ledger_id) < 0:
+                found.append(descriptor)
+    return found

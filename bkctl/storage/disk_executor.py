@@ -53,11 +53,16 @@ class DiskExecutor(Executor):
         """Whether a job is queued or running, even an abandoned one."""
         return bool(self._unfinished)
 
-    def tick(self) -> int:
-        """Advance the age of the running jobs by one, and return that of the oldest, or 0."""
+    def tick(self) -> None:
+        """Advance the age of the running jobs by one."""
         with self._lock:
             for future in self._unfinished:
                 self._unfinished[future] += future.running()
+
+    @property
+    def oldest_ticks(self) -> int:
+        """The age of the oldest running job, or 0."""
+        with self._lock:
             return max(self._unfinished.values(), default=0)
 
     def abandon(self) -> None:
@@ -105,4 +110,4 @@ class DiskExecutor(Executor):
 
 def offline_error() -> OSError:
     """Return the error of a job that was abandoned."""
-    return OSError(errno.ENODEV, "the directory is offline")
+    return OSError(errno.ENODEV, "the directory is offline or does not respond")

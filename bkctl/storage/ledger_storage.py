@@ -87,6 +87,7 @@ class LedgerStorage:
         self.directories: tuple[DirectoryStorage, ...] = ()
         self.threads: tuple[ThreadPoolExecutor, ...] = ()
         self.shared_pool = ThreadPoolExecutor(_SHARED_THREADS, "shared")
+        self._mark_thread = ThreadPoolExecutor(1, "log-marks")
         # The number of records per ledger that the replay skipped because the master key is unknown.
         self._keyless: Counter[int] = Counter()
 
@@ -98,6 +99,11 @@ class LedgerStorage:
     def online_directories(self) -> list[Path]:
         """The `current` directories that are in service."""
         return [directory.directory for directory in self.directories if not directory.offline]
+
+    @property
+    def mark_thread(self) -> ThreadPoolExecutor:
+        """The thread that completes checkpoints. It belongs to no directory that can go offline."""
+        return self.threads[0] if len(self.threads) == 1 else self._mark_thread
 
     def open(self, offline: Collection[int] = (), optional: Collection[int] = ()) -> dict[int, str]:
         """Open or create the directories, except at the positions `offline`, and load their ledgers. Blocks.
@@ -197,7 +203,7 @@ class LedgerStorage:
     def close(self) -> None:
         """Stop the threads and close all files without flushing. Unflushed data is still in the journal."""
         self.shared_pool.shutdown(cancel_futures=True)
-        for executor in (*self.threads, *self._retired.values()):
+        for executor in (self._mark_thread, *self.threads, *self._retired.values()):
             executor.shutdown()
         self._close_directories()
 

@@ -127,7 +127,8 @@ SECTIONS = {
         ),
         "F50": (
             "One of several ledger directories fails or hangs",
-            "It goes offline, and denies no entry. The others stay writable, and its replicas are restored.",
+            "It goes offline, and denies no entry. The others stay writable, and its replicas are restored."
+            " Garbage collection and a shutdown do not wait for it.",
         ),
         "F68": (
             "A journal hangs, or one disk is much slower than its peers",

@@ -13,7 +13,6 @@ from aiohttp import web
 from bkctl.admin.http.command_runner import CommandRunner
 from bkctl.admin.http.responses import Handler, json_response, not_serving, read_json_flags, wrong_method
 from bkctl.errors import RefusedError
-from bkctl.server.disk_monitor import disk_space
 from bkctl.server.gc.collector import CompactionType, GcPhase, GcStatus
 from bkctl.server.gc.index_compaction import IndexCompaction
 from bkctl.server.lifecycle import BookieServer
@@ -96,8 +95,7 @@ class BookieRoutes:
     async def _info(self, request: web.Request) -> web.Response:
         if request.method != "GET":
             return wrong_method("Only GET is supported.")
-        directories = self._server.usable_settings.ledger_directories
-        space = await asyncio.get_running_loop().run_in_executor(None, disk_space, directories)
+        space = self._server.disk_space
         return json_response({"freeSpace": space.free_bytes, "totalSpace": space.total_bytes})
 
     # -- garbage collection ------------------------------------------------------------------------

@@ -6,6 +6,7 @@ TriggerLocationCompactService.
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import fields
 from pathlib import Path
@@ -16,9 +17,8 @@ from bkctl.admin.http.responses import Handler, json_response, not_serving, read
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.fields import value_as_text
 from bkctl.errors import BadInputError
-from bkctl.server.identity import current_directories
+from bkctl.server.directories.threads import DirectoryThreads
 from bkctl.server.lifecycle import BookieServer
-from bkctl.storage.fs import OsFs
 from bkctl.storage.journal.files import read_last_marks
 
 _FILES = {"journal": "*.txn", "entrylog": "*.log", "index": "*/*/*.idx"}
@@ -32,6 +32,8 @@ class DiskRoutes:
 
     def __init__(self, server: BookieServer) -> None:
         self._server = server
+        # Repeated requests for a hung disk must not fill a pool that other work needs.
+        self._thread = ThreadPoolExecutor(1, "admin-files")
         self.handlers: dict[str, Handler] = {
             "/api/v1/config/server_config": self._config,
             "/api/v1/bookie/last_log_mark": self._last_mark,
@@ -57,12 +59,13 @@ class DiskRoutes:
     async def _last_mark(self, request: web.Request) -> web.Response:
         if request.method != "GET":
             return wrong_method("Not found method. Should be GET method")
-        return json_response(await asyncio.get_running_loop().run_in_executor(None, self._log_marks))
+        return json_response(await asyncio.get_running_loop().run_in_executor(self._thread, self._log_marks))
 
     def _log_marks(self) -> dict[str, str]:
         settings = self._server.usable_settings
-        ledgers, count = current_directories(settings.ledger_directories), len(settings.journal_directories)
-        marks = [read_last_marks(OsFs(), ledgers, number, count) for number in range(count)]
+        ledgers = [Path(path, "current") for path in settings.ledger_directories]
+        count = len(settings.journal_directories)
+        marks = [read_last_marks(self._server.threads.fs, ledgers, number, count) for number in range(count)]
         return {
             f"LastLogMark: Journal Id - {mark.journal_id}({mark.journal_id:x}.txn)": f"Pos - {mark.offset}"
             for mark in marks
@@ -81,7 +84,9 @@ class DiskRoutes:
         wanted = [kind] if kind in directories else list(directories)
         loop = asyncio.get_running_loop()
         found = {
-            f"{each} files": await loop.run_in_executor(None, _names, directories[each], _FILES[each])
+            f"{each} files": await loop.run_in_executor(
+                self._thread, _names, self._server.threads, directories[each], _FILES[each]
+            )
             for each in wanted
         }
         return json_response(found)
@@ -135,17 +140,24 @@ def _java_text(value: object) -> str:
     return ",".join(map(str, value)) if isinstance(value, tuple | list) else str(value)
 
 
-def _names(directories: Sequence[str], pattern: str) -> str:
+def _names(threads: DirectoryThreads, directories: Sequence[str], pattern: str) -> str:
     """Return the names of the matching files, oldest first, each followed by a tab.
 
     Unlike Apache BookKeeper, this does not list RocksDB's log files as entry logs.
     """
     found = []
-    for directory in current_directories(directories):
-        for path in directory.glob(pattern):
-            with suppress(FileNotFoundError):  # deleted after it was listed
-                found.append((path.stat().st_mtime_ns, path.name))
+    for directory in directories:
+        with suppress(OSError):  # it has failed or gone offline
+            found += threads.run(directory, _list_files, Path(directory, "current"), pattern)
     return "".join(f"{name}\t" for _, name in sorted(found))
+
+
+def _list_files(current: Path, pattern: str) -> list[tuple[int, str]]:
+    found = []
+    for path in current.glob(pattern):
+        with suppress(FileNotFoundError):  # deleted after it was listed
+            found.append((path.stat().st_mtime_ns, path.name))
+    return found
 
 
 def _wanted_paths(body: Mapping[str, object], paths: Sequence[Path]) -> list[Path]:

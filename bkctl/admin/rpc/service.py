@@ -23,13 +23,11 @@ from bkctl.config.bookie import BookieSettings, settings_as_text
 from bkctl.errors import (
     BadInputError,
     BookieHandleNotAvailableError,
-    CorruptDataError,
     NoSuchEntryError,
     NotFoundError,
     RefusedError,
     TooManyRequestsError,
 )
-from bkctl.formats import cookie as cookie_format
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
 from bkctl.formats.scrub import DISABLED
 from bkctl.runtime.text import one_line
@@ -71,12 +69,11 @@ class AdminService:
     async def describe(self, _request: pb.DescribeRequest) -> pb.Description:
         """Return the bookie's identity, mode, directories, settings and endpoints."""
         server = self._server
-        loop = asyncio.get_running_loop()
         return pb.Description(
             bookie_id=server.bookie_id,
             address=str(server.address),
             version=__version__,
-            instance_id=await loop.run_in_executor(None, _instance_id, server.usable_settings),
+            instance_id=server.instance_id or "",
             pid=os.getpid(),
             uptime_s=time.monotonic() - server.started_s,
             mode=mode_message(server),
@@ -275,16 +272,6 @@ class AdminService:
         if self._collecting is not None:
             self._collecting.cancel()
             await asyncio.gather(self._collecting, return_exceptions=True)
-
-
-def _instance_id(settings: BookieSettings) -> str:
-    """Return the instance id from the cookie in the first ledger directory, or "" if it cannot be read."""
-    path = os.path.join(settings.ledger_directories[0], "current", "VERSION")
-    try:
-        with open(path, "rb") as file:
-            return cookie_format.decode(file.read(1 << 16)).instance_id or ""
-    except (OSError, CorruptDataError):
-        return ""
 
 
 def _settings(settings: BookieSettings) -> Iterator[pb.Setting]:

@@ -27,6 +27,7 @@ from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLa
 from bkctl.metadata.api import SessionState
 from bkctl.server.directories.probe import paths_of, positions_of
 from bkctl.server.directories.startup import StartPlan
+from bkctl.server.directories.threads import DirectoryThreads
 from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.checkpoint import wait_for_disks
@@ -65,6 +66,7 @@ class LabelWriter:
         plan: StartPlan,
         guard: StoreGuard,
         monitor: DiskMonitor,
+        threads: DirectoryThreads,
         offline_paths: Callable[[], Collection[str]],
     ) -> None:
         """`offline_paths` raises OSError while a change of the directories' states is not durable."""
@@ -72,6 +74,7 @@ class LabelWriter:
         self._fs = fs
         self._guard = guard
         self._monitor = monitor
+        self._threads = threads
         self._offline_paths = offline_paths
         self._members = {each.path: _Member(each.path, each.positions, each.label) for each in plan.observed}
         self._stale = {each.path for each in plan.observed if each.current in plan.verdict.stale}
@@ -114,7 +117,7 @@ class LabelWriter:
         for path in paths_of(self._settings, number):
             member = self._members[path] = _Member(path, positions_of(self._settings, path), None)
             label = DirectoryLabel(member.positions, generation, self._committed)
-            if error := await asyncio.get_running_loop().run_in_executor(None, self._write, member, label):
+            if error := await self._threads.start(path, self._write, member, label):
                 raise error
 
     async def run(self, count_writes: Callable[[], int]) -> None:
@@ -178,11 +181,10 @@ class LabelWriter:
         return [member for path, member in self._members.items() if path not in excluded]
 
     async def _write_all(self, members: Collection[_Member], generation: int) -> None:
-        loop = asyncio.get_running_loop()
         await self._await_writes()  # those of a cancelled or failed update
         for member in members:
             label = DirectoryLabel(member.positions, generation, self._committed)
-            member.write = loop.run_in_executor(None, self._write, member, label)
+            member.write = self._threads.start(member.path, self._write, member, label)
         await self._await_writes()
         for member in self._in_service():
             if member in members and member.write is not None and (error := member.write.result()):

@@ -9,6 +9,7 @@ A ledger directory and its index directory change state together. Invariants:
 3. The record keeps the directory's fences and tombstones, and the next disk receives them.
 4. Files of a directory that was offline are served only if an operator asks for it, and only in limbo.
 5. Its unflushed journal records are retained before a log mark passes them; see `retention`.
+6. Nothing waits for an offline directory, except the closing of its files; see `threads`.
 
 Source: none. Upstream becomes read-only or shuts down.
 """
@@ -22,6 +23,7 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
@@ -43,6 +45,7 @@ from bkctl.server.directories.probe import (
 )
 from bkctl.server.directories.retention import JournalRetention
 from bkctl.server.directories.startup import check_position, offline_paths, without_offline
+from bkctl.server.directories.threads import TICK_S, DirectoryThreads
 from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.identity import DirectoryLocks, check_separate_disks, current_directories
 from bkctl.server.integrity.unclean_shutdown import mark_dirty
@@ -79,6 +82,9 @@ class Host(Protocol):
     def directories_changed(self) -> None:
         """Apply a change of `storage.directories`."""
 
+    async def prepare_directory(self, directory: DirectoryStorage) -> None:
+        """Load what background work needs from a directory that is about to serve."""
+
     async def release_directory(self, number: int) -> None:
         """Wait until background work has stopped using the former storage at this position."""
 
@@ -114,6 +120,7 @@ class DirectoryManager:
         cookie: Cookie,
         storage: LedgerStorage,
         monitor: DiskMonitor,
+        threads: DirectoryThreads,
         locks: DirectoryLocks,
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
@@ -127,6 +134,7 @@ class DirectoryManager:
         self._cookie = cookie
         self._storage = storage
         self._monitor = monitor
+        self._threads = threads
         self._locks = locks
         self._spawn = spawn
         self._recorded = True
@@ -137,6 +145,7 @@ class DirectoryManager:
         self._unlisted: dict[int, tuple[DirectoryStorage, bool]] = {}
         self._closing: dict[int, asyncio.Task[None]] = {}
         self._unclosed: set[int] = set()
+        self._timed_out: set[int] = set()  # the unclosed directories that went offline because they hang
         self._suspected = self._probing = self._running = self._stopped = False
         self._has_several = len(record.entries) > 1
         self._probes: dict[int, asyncio.Future[str | None]] = {}
@@ -223,9 +232,10 @@ class DirectoryManager:
                     log.warning("a directory stays offline: %s", error)
 
     async def stop(self) -> None:
-        """Start no more background work, and give offline directories a moment to close."""
+        """Start no more background work, and give offline directories a moment to close unless they hang."""
         self._running, self._stopped = False, True
-        await wait_for_disks([*self._closing.values()], _CLOSE_WAIT_S)
+        closing = [task for number, task in self._closing.items() if number not in self._timed_out]
+        await wait_for_disks(closing, _CLOSE_WAIT_S)
 
     @property
     def blocked(self) -> bool:
@@ -254,10 +264,37 @@ class DirectoryManager:
 
     # -- failures ----------------------------------------------------------------------------------
 
+    async def watch(self) -> None:
+        """Detect hung disks, until cancelled.
+
+        Reads and short calls have a timeout. A compaction has none, so the directories are also probed.
+        """
+        for ticks in count(1) if self._has_several else ():
+            await asyncio.sleep(TICK_S)
+            self._threads.tick()
+            for number, directory in enumerate(self._storage.directories):
+                directory.read_pool.tick()
+                if directory.offline and number in self._threads.hung:  # it was about to come online
+                    self._threads.abandon(number)
+                elif self._is_hung(number) or ticks % self._settings.directory_timeout_s == 0:
+                    self._start_probing()
+
+    def _is_hung(self, number: int) -> bool:
+        directory = self._storage.directories[number]
+        return (
+            number in self._threads.hung
+            or self._threads.is_overdue(directory.read_pool)
+            or any(isinstance(error, TimeoutError) for error in directory.flush_errors)
+        )
+
     def suspect(self) -> None:
         """Probe the directories soon, because an I/O error occurred."""
+        if self._running and self._has_several:
+            self._start_probing()
+
+    def _start_probing(self) -> None:
         self._suspected = True
-        if self._running and not self._probing and self._has_several:
+        if not self._probing:
             self._probing = True
             self._spawn(self._probe_suspects())
 
@@ -307,7 +344,6 @@ class DirectoryManager:
 
     async def _probe_all(self) -> dict[int, str | None]:
         """Return why each directory in service has failed, or None for one that works."""
-        loop = asyncio.get_running_loop()
         reasons: dict[int, str | None] = {}
         probes: dict[int, asyncio.Future[str | None]] = {}
         for number, directory in enumerate(self._storage.directories):
@@ -318,12 +354,17 @@ class DirectoryManager:
                 reasons[number] = f"flushing {self._settings.ledger_directories[number]} failed: {errors[-1]}"
             else:
                 if number not in self._probes or self._probes[number].done():  # one hung thread is enough
-                    self._probes[number] = loop.run_in_executor(None, self._probe, number)
+                    self._probes[number] = self._on_disk(number, self._probe, number)
                 probes[number] = self._probes[number]
-        await wait_for_disks(probes.values(), self._settings.directory_timeout_s)
+        for _ in range(self._settings.directory_timeout_s):
+            pending = [probed for n, probed in probes.items() if not (probed.done() or self._is_hung(n))]
+            if not pending:
+                break
+            await asyncio.wait(pending, timeout=TICK_S)
         for number, probed in probes.items():
-            path = self._settings.ledger_directories[number]
-            reasons[number] = probed.result() if probed.done() else f"{path} does not respond"
+            path = " or ".join(paths_of(self._settings, number))
+            responds = probed.done() and not self._is_hung(number)
+            reasons[number] = probed.result() if responds else f"{path} does not respond"
         return reasons
 
     def _probe(self, number: int) -> str | None:
@@ -384,10 +425,13 @@ class DirectoryManager:
         reason = reason[:_REASON_CHARS_MAX]
         log.error("%s goes offline: %s", self._settings.ledger_directories[number], reason)
         self._recorded = False
+        if self._is_hung(number) or (number in self._probes and not self._probes[number].done()):
+            self._timed_out.add(number)
         # If the disk vanished during startup, the bookie may have opened an empty index on its mount point.
         self._unlisted[number] = self._storage.retire(number), self._running or self._stopped
         self._unclosed.add(number)
         self._monitor.ignore(paths_of(self._settings, number))
+        self._threads.abandon(number)
         entry = DirectoryEntry(ServiceState.OFFLINE, 0, _now_ms(), reason, self._mounts.get(number, ()))
         self.record = self.record.with_entry(number, entry)
         self._host.directories_changed()
@@ -395,10 +439,17 @@ class DirectoryManager:
 
     async def _close(self, number: int, directory: DirectoryStorage) -> None:
         await self._host.release_directory(number)
-        await self._in_thread(self._storage.close_retired, directory)
+        # The position's new storage thread is idle, and a thread of a shared pool might never return.
+        thread = self._storage.threads[number]
+        await asyncio.get_running_loop().run_in_executor(thread, self._close_files, number, directory)
         directory.forget_ledgers()
-        self._locks.release(self._currents(number)[0])
         self._unclosed.discard(number)
+        self._timed_out.discard(number)
+
+    def _close_files(self, number: int, directory: DirectoryStorage) -> None:
+        self._threads.release(number)
+        self._storage.close_retired(directory)
+        self._locks.release(self._currents(number)[0])
 
     async def _await_closing(self, number: int) -> None:
         async with self._lock:  # its holder may be about to start closing the directory
@@ -462,7 +513,7 @@ class DirectoryManager:
             if not self._storage.directories[number].offline:
                 return
             await self._await_closing(number)
-            if number in self._unclosed:
+            if number in self._unclosed or self._threads.is_blocked(number):
                 raise RefusedError(
                     f"the old files of {path} are still open, because its disk or a garbage collection does"
                     " not respond: try again later, or restart the bookie"
@@ -470,10 +521,11 @@ class DirectoryManager:
             entry = self.record.entries[number]
             check = partial(join.check_replacement, keep_data=keep_data, any_mount=force)
             try:
-                await self._in_thread(check, self._settings, number, entry, self._cookie)
-                await self._in_thread(check_position, self._settings, self._fs, number)
+                await self._in_thread(self._threads.reset, number)
+                await self._on_disk(number, check, self._settings, number, entry, self._cookie)
+                await self._on_disk(number, check_position, self._settings, self._fs, number)
                 if keep_data and not force:
-                    await self._in_thread(join.check_same_disks, self._settings, number, self._fs)
+                    await self._on_disk(number, join.check_same_disks, self._settings, number, self._fs)
                 if not dry_run:
                     await self._uninterrupted(partial(self._join, number, entry, keep_data))
             except (OSError, CorruptDataError, BookieStartError) as error:
@@ -484,7 +536,7 @@ class DirectoryManager:
         await self._host.flush()  # retains the records from before the failure, and no replay applies them
         thread, directory = self._storage.threads[number], None
         try:
-            await loop.run_in_executor(thread, self._prepare_files, number, keep_data)
+            await self._on_disk(number, self._prepare_files, number, keep_data)
             directory = await loop.run_in_executor(thread, self._storage.open_directory, number)
             gone, unknown = await join.reconcile(
                 directory,
@@ -498,13 +550,14 @@ class DirectoryManager:
                 keep_data=keep_data,
             )
             await loop.run_in_executor(thread, self._complete_files, number, directory)
+            await self._host.prepare_directory(directory)
             await guard.adopt_directory(directory, number, gone, unknown)
             async with self._lock:
                 await self._commit(number, directory, entry)
         except (BkctlError, OSError):
             if directory is not None:
                 await loop.run_in_executor(thread, self._storage.close_directory, directory)
-            self._locks.release(self._currents(number)[0])
+            await loop.run_in_executor(thread, self._locks.release, self._currents(number)[0])
             raise
         log.warning("%s is online again, and its entries are being restored", directory.directory.parent)
 
@@ -526,7 +579,7 @@ class DirectoryManager:
         directory.set_needs_integrity_check(True)
         flush_now(directory)
         for journal in range(journals):
-            mark = read_last_marks(fs, self._storage.online_directories, journal, journals)
+            mark = read_last_marks(self._threads.fs, self._storage.online_directories, journal, journals)
             write_last_mark(fs, [directory.directory], journal, journals, mark)
         mark_dirty([directory.directory], fs, synced=self._settings.journal_sync)
         for current in self._currents(number):
@@ -540,9 +593,9 @@ class DirectoryManager:
         try:
             await self._host.guard.copy_history(directory.directory)
             await self._host.labels.admit(number)
-            await self._in_thread(self._write_copies, number, record)
+            await self._on_disk(number, self._write_copies, number, record)
             await self._write(record)
-            await self._in_thread(self._remove_unchecked, number)
+            await self._on_disk(number, self._remove_unchecked, number)
         except BaseException:  # some copies may have been written, so the old state needs a newer epoch
             self.record = record.with_entry(number, old)
             raise
@@ -621,6 +674,11 @@ class DirectoryManager:
             raise
         if errors:
             raise errors.pop()
+
+    def _on_disk(
+        self, number: int, call: Callable[..., _Result], *arguments: object
+    ) -> asyncio.Future[_Result]:
+        return self._threads.start(self._settings.ledger_directories[number], call, *arguments)
 
     @staticmethod
     async def _in_thread(call: Callable[..., _Result], *arguments: object) -> _Result:

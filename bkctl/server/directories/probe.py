@@ -3,6 +3,7 @@
 import errno
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
@@ -56,6 +57,8 @@ def probe(fs: Fs, path: str) -> OSError | None:
     try:
         fd = fs.open(Path(path, "current", "VERSION"), os.O_RDWR)
         try:
+            with suppress(OSError):  # of these calls, only a write blocks on a frozen file system
+                fs.write(fd, b"", 0)
             fs.fsync(fd)
             fs.drop_cached(fd, 0, 0)
             fs.read(fd, SMALL_FILE_BYTES_MAX, 0)

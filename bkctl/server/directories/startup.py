@@ -1,8 +1,9 @@
 """Inspects the directories of a starting bookie, and applies the `verdict` to the directory record."""
 
+import asyncio
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -21,12 +22,15 @@ from bkctl.server.directories.probe import (
     positions_of,
     probe,
 )
+from bkctl.server.directories.threads import TICK_S, DirectoryThreads
 from bkctl.server.directories.verdict import Observation, Verdict, judge
 from bkctl.server.identity import CookieValidation, is_bare, is_stamped
 from bkctl.storage.directory_label import read_label
 from bkctl.storage.directory_record import load_record, read_copy
 from bkctl.storage.fs import Fs
 from bkctl.storage.unchecked import UNCHECKED
+
+_Stat = Callable[[str], os.stat_result]
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +58,39 @@ def recorded_states(settings: BookieSettings, fs: Fs) -> DirectoryRecord:
     )
 
 
-def plan_start(settings: BookieSettings, fs: Fs, published: PublishedLabels) -> StartPlan:
+async def plan_start_with_timeout(
+    settings: BookieSettings, threads: DirectoryThreads, published: PublishedLabels
+) -> StartPlan:
+    """Run `plan_start` in a thread. A directory that does not respond within the timeout counts as failed.
+
+    Raises:
+        BookieStartError: Such a directory cannot go offline.
+        CorruptDataError: The directory record is unusable.
+    """
+    loop = asyncio.get_running_loop()
+    planning = loop.run_in_executor(
+        None, plan_start, settings, threads.fs, published, lambda path: threads.run(path, os.stat, path)
+    )
+    hung: list[int] = []
+    while not planning.done():
+        await asyncio.wait([planning], timeout=TICK_S)
+        threads.tick()
+        for number in threads.hung:
+            hung.append(number)
+            threads.abandon(number)
+    plan = planning.result()
+    for number in hung:
+        if number not in plan.record.numbers(ServiceState.OFFLINE):
+            paths = " or ".join(paths_of(settings, number))
+            raise BookieStartError(
+                plan.verdict.refusal or f"{paths} does not respond; check the disk and its mount"
+            )
+    return plan
+
+
+def plan_start(
+    settings: BookieSettings, fs: Fs, published: PublishedLabels, stat: _Stat | None = None
+) -> StartPlan:
     """Inspect the directories, and decide how the bookie may start. Blocks, and changes nothing.
 
     Raises:
@@ -62,7 +98,7 @@ def plan_start(settings: BookieSettings, fs: Fs, published: PublishedLabels) -> 
     """
     record = recorded_states(settings, fs)
     observed = _with_contents(
-        fs, [_observe(settings, fs, record, *each) for each in _distinct(settings, record)]
+        fs, [_observe(settings, fs, record, *each) for each in _distinct(settings, record, stat or os.stat)]
     )
     verdict = judge(
         observed,
@@ -137,7 +173,9 @@ def _with_contents(fs: Fs, observed: Sequence[Observation]) -> tuple[Observation
     return tuple(replace(each, contents=contents.get(each.current, {})) for each in observed)
 
 
-def _distinct(settings: BookieSettings, record: DirectoryRecord) -> Iterator[tuple[str, Positions]]:
+def _distinct(
+    settings: BookieSettings, record: DirectoryRecord, stat: _Stat
+) -> Iterator[tuple[str, Positions]]:
     """Yield each directory in service once, with all its positions, even if it has several paths."""
     offline = offline_paths(settings, record)
     distinct: dict[object, tuple[str, dict[Role, int]]] = {}
@@ -145,7 +183,7 @@ def _distinct(settings: BookieSettings, record: DirectoryRecord) -> Iterator[tup
         for path in (path for path in paths if path not in offline):
             identity: object = os.path.abspath(path)
             with suppress(OSError):
-                status = os.stat(path)
+                status = stat(path)
                 identity = status.st_dev, status.st_ino
             distinct.setdefault(identity, (path, {}))[1].update(positions_of(settings, path))
     yield from distinct.values()

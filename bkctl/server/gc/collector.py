@@ -5,8 +5,9 @@ Then, for each ledger directory, it recovers interrupted compactions, updates th
 deletes dead logs, and compacts sparse ones. Logs with records that the index cannot account for are collected
 only after `clearance` has examined their ledgers.
 
-A failed step is logged and retried in the next run; it never stops the bookie. Slow work runs on the GC
-thread, or in short batches on the storage thread.
+A failed step is logged and retried in the next run; it never stops the bookie. Slow work runs on the
+directory's GC thread, or in short batches on its storage thread. A run skips a directory as soon as it goes
+offline, even if these threads are blocked.
 
 Source: upstream GarbageCollectorThread, GarbageCollectionStatus. Unlike upstream, one listing of the metadata
 store serves all directories.
@@ -163,10 +164,19 @@ class _CompactionSchedule:
         return sorted(self.paused | {DISK_FULL} if self.full else self.paused)
 
 
+@dataclass(slots=True)
+class _Worker:
+    """A directory's GC thread. `stop` aborts its work at the next batch."""
+
+    thread: Executor
+    stop: threading.Event
+    offline: asyncio.Future[None]
+
+
 class GarbageCollector:
     """Runs garbage collection for one bookie. Call its methods on the event loop.
 
-    `run` is its background task, and `close` stops its thread.
+    `run` is its background task, and `close` stops its threads.
     """
 
     def __init__(
@@ -178,15 +188,17 @@ class GarbageCollector:
         fs: Fs,
         *,
         open_metadata: Callable[[Path], EntryLogMetadataStore],
-        thread: Executor | None = None,
+        shared_fs: Fs,
     ) -> None:
-        """`open_metadata` opens the entry log metadata cache of a ledger directory."""
+        """`open_metadata` opens the entry log metadata cache of a ledger directory.
+
+        `shared_fs` is for work that spans directories, and does not wait for one that is offline.
+        """
         self._settings = settings
         self._bookie = bookie
         self._garbage = garbage
         self._checkpointer = checkpointer
-        self._thread = thread or ThreadPoolExecutor(1, "gc")
-        self._stop = threading.Event()
+        self._workers: dict[DirectoryCollector, _Worker] = {}
         self._closing = False
         self._lock = asyncio.Lock()
         self._forced_run: asyncio.Task[bool] | None = None
@@ -204,19 +216,12 @@ class GarbageCollector:
         self._last_run: float | None = None
         self._last_over_replicated = now
         self._kinds = _kinds(settings, now)
-        by_bytes = settings.compaction_by_bytes
-        entries_per_s = settings.compaction_entries_per_s or settings.compaction_rate
-        self._limiter = CompactionRateLimiter(
-            settings.compaction_bytes_per_s if by_bytes else entries_per_s,
-            by_bytes=by_bytes,
-            stopped=self._stop,
-        )
+        self._shared_fs = shared_fs
         self._fs = fs
         self._open_metadata = open_metadata
         self._cleared: dict[Path, ClearedLedgers] = {}
         self._directories = [*map(self._new_collector, range(len(bookie.storage.directories)))]
-        self._replaced: list[DirectoryCollector] = []
-        self._reserve = _reserve_files(settings, fs, bookie.storage.directories)
+        self._reserve = _reserve_files(settings, shared_fs, bookie.storage.directories)
         self._may_use_reserve = False
         self._durable_deletions = 0
         self._closed_logs = {collector.directory: ClosedLogs() for collector in self._directories}
@@ -225,38 +230,56 @@ class GarbageCollector:
         settings, storage = self._settings, self._bookie.storage
         current = storage.current_directories[number]
         cleared = self._cleared[current] = ClearedLedgers()
-        return DirectoryCollector(
+        by_bytes, stop = settings.compaction_by_bytes, threading.Event()
+        entries_per_s = settings.compaction_entries_per_s or settings.compaction_rate
+        per_second = settings.compaction_bytes_per_s if by_bytes else entries_per_s
+        collector = DirectoryCollector(
             current,
             self._fs,
             storage.directories[number],
             storage.threads[number],
             open_metadata=partial(self._open_metadata, current),
             is_cleared=cleared.__contains__,
-            limiter=self._limiter,
+            limiter=CompactionRateLimiter(per_second, by_bytes=by_bytes, stopped=stop),
             log_bytes_max=settings.entry_log_bytes_max,
             reserve_bytes=RESERVE_BYTES
             if settings.entry_log_room_bytes < 0
             else settings.entry_log_room_bytes,
             usable_bytes_min_when_full=settings.entry_log_usable_bytes_min,
         )
+        offline = asyncio.get_running_loop().create_future()
+        self._workers[collector] = _Worker(ThreadPoolExecutor(1, f"gc-{number}"), stop, offline)
+        return collector
+
+    @property
+    def _stop(self) -> threading.Event:
+        """The event that aborts the work in the directory that is being collected."""
+        return self._workers[self._directories[self._number]].stop
 
     def directories_changed(self) -> None:
-        """Follow directories that went offline or online. A running compaction stops, without losing data."""
+        """Follow directories that went offline or online. Their compaction stops, without losing data."""
         directories = self._bookie.storage.directories
-        self._reserve = _reserve_files(self._settings, self._fs, directories)
+        self._reserve = _reserve_files(self._settings, self._shared_fs, directories)
         for number, old in enumerate(self._directories):
             if old.storage is not directories[number]:
                 self._directories[number] = self._new_collector(number)
                 self._closed_logs[old.directory] = ClosedLogs()
-                self._replaced.append(old)
-                if self._lock.locked():
-                    self._stop.set()
+                self._workers[old].stop.set()
+                self._workers[old].offline.set_result(None)
 
-    async def close_replaced(self) -> None:
-        """Wait for the current run, and close the files of the directories that have gone offline."""
-        async with self._lock:
-            while self._replaced:
-                await self._in_thread(self._replaced.pop().close)
+    async def close_replaced(self, number: int) -> None:
+        """Wait for the GC thread of the directory that has gone offline here, and close its files."""
+        current = self._directories[number]
+        for collector in [*self._workers]:
+            if collector is not current and collector.directory == current.directory:
+                await self._close(collector)
+
+    async def _close(self, collector: DirectoryCollector) -> None:
+        thread = self._workers[collector].thread
+        await asyncio.get_running_loop().run_in_executor(thread, collector.close)
+        if collector not in self._directories:
+            del self._workers[collector]
+        thread.shutdown(wait=False)
 
     # -- scheduling --------------------------------------------------------------------------------
 
@@ -342,15 +365,13 @@ class GarbageCollector:
         )
 
     async def close(self) -> None:
-        """Stop the GC thread at its next batch, and close the entry log metadata caches."""
+        """Stop the GC threads at their next batch, and close the entry log metadata caches."""
         self._closing = True
         self._stop.set()
         if self._forced_run is not None:
             self._forced_run.cancel()
-        loop = asyncio.get_running_loop()
-        await loop.run_in_executor(None, partial(self._thread.shutdown, cancel_futures=True))
-        for collector in (*self._directories, *self._replaced):
-            collector.close()
+        for collector in [*self._workers]:
+            await self._close(collector)
 
     # -- one run -----------------------------------------------------------------------------------
 
@@ -378,22 +399,19 @@ class GarbageCollector:
                     await self._in_thread(self._replenish_reserve)
             finally:
                 self._phase, self._compaction = GcPhase.IDLE, None
-                if not self._closing:
-                    self._stop.clear()
             self._counters.runs += 1
             self._last_run = self._now()
 
     async def _collect_directories(self, *, force: bool) -> None:
         now, ran = self._now(), set[CompactionType]()
         for number, collector in enumerate(self._directories):
-            if collector.storage.offline:
+            if collector.storage.offline or self._closing:
                 continue
-            if not (self._closing or self._replaced):
-                self._stop.clear()  # another directory's pause does not concern this one
             if force and collector.usage is not None:
                 collector.usage.retry_corrupt()
                 collector.unindexed.kept.clear()
             self._number = number
+            self._stop.clear()
             kind = self._due(now)
             self._compaction = None if kind is None else kind.kind
             if self._requested and kind is None:
@@ -425,7 +443,8 @@ class GarbageCollector:
             return f"the garbage collection of {what} was stopped"
         except (BkctlError, OSError) as error:
             self._error = f"{what}: {error}"
-            if isinstance(error, MetadataStoreError) or _is_disk_full(error):
+            # BlockingIOError means that another directory is going offline or online.
+            if isinstance(error, MetadataStoreError | BlockingIOError) or _is_disk_full(error):
                 self._retry_soon.set()
             log.error("garbage collection of %s failed, the next run retries: %s", what, error)
             return self._error
@@ -499,22 +518,23 @@ class GarbageCollector:
         self, collector: DirectoryCollector, threshold: CompactionThreshold | None, *, force: bool
     ) -> None:
         self._phase = GcPhase.READING_LOGS
-        loop = asyncio.get_running_loop()
         await self._in_thread(self._checkpointer.check_directories)
         # A full directory receives no new entries, so its current log would never be closed and collected.
         end_newest = force or not collector.storage.accepts_adds
         journal_logs = collector.storage.journal_logs
         if end_newest and journal_logs is not None:
             lacks_any = partial(journal_logs.has_deleted_ledgers, collector.storage.ledgers)
-            if await loop.run_in_executor(collector.storage_thread, lacks_any):
+            if await self._in_directory(collector, lacks_any, collector.storage_thread):
                 await self._checkpointer.end_journal_logs(self._bookie.resume_writers)
-        closed = await loop.run_in_executor(
-            collector.storage_thread, partial(collector.storage.closed_log_ids, end_newest=end_newest)
+        closed = await self._in_directory(
+            collector,
+            partial(collector.storage.closed_log_ids, end_newest=end_newest),
+            collector.storage_thread,
         )
         if closed is None:
             self._note_skipped(f"{collector.directory} cannot be flushed; see 'bkctl bookie why-readonly'")
             return  # the next checkpoint completes the index
-        await self._in_thread(collector.refresh, closed)
+        await self._in_directory(collector, partial(collector.refresh, closed))
         try:
             # Dead logs go first, because the compaction may need their space.
             await self._with_clearance(
@@ -523,13 +543,12 @@ class GarbageCollector:
                 partial(self._compact_logs, collector, threshold),
             )
         finally:
-            assert collector.usage is not None, "refreshed above"
-            if not collector.storage.offline:
+            if collector.usage is not None and not collector.storage.offline:
                 self._closed_logs[collector.directory] = ClosedLogs.of(list(collector.usage.logs.values()))
 
     async def _delete_logs(self, collector: DirectoryCollector) -> None:
         self._phase = GcPhase.DELETING_LOGS
-        await self._in_thread(self._delete_dead, collector)
+        await self._in_directory(collector, partial(self._delete_dead, collector))
 
     async def _compact_logs(
         self, collector: DirectoryCollector, threshold: CompactionThreshold | None
@@ -537,11 +556,11 @@ class GarbageCollector:
         if collector.storage.corruption.rewritable_logs and not self._is_paused(CompactionType.MINOR):
             self._phase, due = GcPhase.COMPACTING, self._compaction
             self._compaction = due or CompactionType.MINOR  # so that a pause stops it
-            await self._in_thread(self._compact, collector.rewrite_repaired())
+            await self._in_directory(collector, partial(self._compact, collector.rewrite_repaired()))
             self._compaction = due
         if threshold is not None:
             self._phase = GcPhase.COMPACTING
-            await self._in_thread(self._compact, collector.compact(threshold))
+            await self._in_directory(collector, partial(self._compact, collector.compact(threshold)))
 
     async def _with_clearance(
         self, collector: DirectoryCollector, *steps: Callable[[], Coroutine[None, None, None]]
@@ -552,7 +571,7 @@ class GarbageCollector:
         for step in steps:
             await step()
             while unindexed.kept and not collector.storage.offline:
-                waiting = await self._in_thread(unindexed.ledger_ids)
+                waiting = await self._in_directory(collector, unindexed.ledger_ids)
                 new = await self._in_thread(np.setdiff1d, waiting, examined, assume_unique=True)
                 if not new.size:
                     break
@@ -572,13 +591,33 @@ class GarbageCollector:
             )
             log.warning("%s", message)
             self._note_skipped(message)
-            await self._in_thread(collector.usage.drop_records, unindexed.kept)
+            await self._in_directory(collector, partial(collector.usage.drop_records, unindexed.kept))
 
     async def _in_thread(
         self, call: Callable[_Given, _Result], *given: _Given.args, **named: _Given.kwargs
     ) -> _Result:
         loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(self._thread, partial(call, *given, **named))
+        return await loop.run_in_executor(self._bookie.storage.shared_pool, partial(call, *given, **named))
+
+    async def _in_directory(
+        self, collector: DirectoryCollector, call: Callable[[], _Result], thread: Executor | None = None
+    ) -> _Result:
+        """Run a call on a directory's GC thread, or on `thread`.
+
+        Raises CompactionStoppedError as soon as the directory is offline.
+        """
+        if collector.storage.offline or self._closing:
+            raise CompactionStoppedError
+        worker = self._workers[collector]
+        job = asyncio.get_running_loop().run_in_executor(thread or worker.thread, call)
+        try:
+            await asyncio.wait((job, worker.offline), return_when=asyncio.FIRST_COMPLETED)
+            if not job.done():
+                raise CompactionStoppedError
+            return job.result()
+        finally:
+            job.cancel()
+            del job  # its error would form a cycle with this frame
 
     def _delete_dead(self, collector: DirectoryCollector) -> None:
         # Check again, because the refresh may have been slow, and on another disk every log would look dead.

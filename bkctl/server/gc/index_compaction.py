@@ -12,16 +12,17 @@ import random
 import threading
 import time
 from collections.abc import Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.ledger_storage import LedgerStorage
 
 log = logging.getLogger(__name__)
 
 
 class IndexCompaction:
-    """Compacts the indexes on its own thread: periodically in `run`, or on request with `start`.
+    """Compacts each index on its own thread: periodically in `run`, or on request with `start`.
 
     Compacting 3,000,000 entries, half of them deleted, takes 0.8 s.
     """
@@ -35,7 +36,7 @@ class IndexCompaction:
         self._storage = storage
         self._interval_s = interval_s
         self._stop = threading.Event()
-        self._thread = ThreadPoolExecutor(1, "index-compaction")
+        self._threads: dict[DirectoryStorage, DiskExecutor] = {}
         self._requested: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
@@ -64,8 +65,9 @@ class IndexCompaction:
             if directory.offline:
                 self.in_progress.discard(path)
                 continue
+            thread = self._threads.setdefault(directory, DiskExecutor(1, "index-compaction"))
             try:
-                await loop.run_in_executor(self._thread, directory.compact_locations, self._stop)
+                await loop.run_in_executor(thread, directory.compact_locations, self._stop)
             except OSError as error:  # the old files stay in place
                 log.error("the index %s was not compacted: %s", path, error)
             else:
@@ -74,9 +76,15 @@ class IndexCompaction:
             finally:
                 self.in_progress.discard(path)
 
-    def close(self) -> None:
-        """Stop compacting, and block until the current key range is finished."""
+    def directories_changed(self) -> None:
+        """Stop waiting for the directories that have gone offline."""
+        for directory in [each for each in self._threads if each.offline]:
+            self._threads.pop(directory).abandon()
+
+    async def close(self) -> None:
+        """Stop compacting, and wait until the current key range is finished."""
         if self._requested is not None:
             self._requested.cancel()
         self._stop.set()
-        self._thread.shutdown(cancel_futures=True)
+        for thread in [*self._threads.values()]:
+            await asyncio.to_thread(thread.shutdown, cancel_futures=True)

@@ -185,7 +185,7 @@ class PreBootCheck:
         """
         currents = self._storage.online_directories
         lost = loss = LostDirectories.of(self._settings, validation.empty)
-        if may_have_lost_unsynced(self._settings, currents):
+        if await asyncio.to_thread(may_have_lost_unsynced, self._settings, currents):
             log.warning("the last shutdown was unclean: acknowledged entries may not be on disk")
             loss |= LostDirectories.of_journals(self._settings, range(loss.journal_count))
         for reason in self._stale.values():
@@ -195,7 +195,7 @@ class PreBootCheck:
             await asyncio.get_running_loop().run_in_executor(None, self._distrust_stored_ledgers)
             await self.run(self._loss)
         for number in lost.journals:
-            delete_last_marks(fs, currents, number, lost.journal_count)
+            await asyncio.to_thread(delete_last_marks, fs, currents, number, lost.journal_count)
         if validation.empty:
             await stamp_cookies(validation, self._bookie_id, self._store, fs)
 

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,7 +27,7 @@ from bkctl.server.scrub.index_markers import IndexMarkers
 from bkctl.server.scrub.repair import EntryRepair
 from bkctl.server.scrub.throttle import ScrubThrottle, wait_for
 from bkctl.storage.entry_log import log_ids
-from bkctl.storage.fs import read_file, write_file
+from bkctl.storage.fs import Fs, read_file, write_file
 from bkctl.storage.scrub.index_search import DanglingFilter, IndexPage, RangeFilter, pages_from, pages_of
 from bkctl.storage.scrub.log_scan import LogScan
 from bkctl.storage.scrub.uncached import file_size
@@ -56,13 +57,12 @@ class DirectoryScrubber:
         read_bytes: The bytes that were scanned since startup.
     """
 
-    def __init__(self, environment: ScrubEnvironment, number: int) -> None:
-        """Load the state of the last run. This blocks for one small read."""
+    def __init__(self, environment: ScrubEnvironment, number: int, state: ScrubState) -> None:
+        """`state` is the result of `load_state`."""
         self._environment = environment
         self._storage = environment.bookie.storage.directories[number]
         self._reports = reports = self._storage.corruption
         self._path = self._storage.directory / scrub_state.NAME
-        state = self._load()
         self.progress, self._ranges = state.progress, state.ranges
         reports.unrepaired.update(state.unrepaired)
         reports.corrupt_logs.update(state.corrupt_logs)
@@ -227,10 +227,12 @@ class DirectoryScrubber:
         first = progress.next_log_id
         # The second listing finds the output of a compaction that did not see the result of the first.
         for _ in range(2):
-            found = await environment.in_thread(log_ids, self._storage.directory, environment.fs)
+            found = await environment.in_thread(
+                self._storage, log_ids, self._storage.directory, environment.fs
+            )
             remaining = [log_id for log_id in found if 0 <= first <= log_id]
             unscanned.update(remaining)
-        sizes = await environment.in_thread(lambda: sum(map(self._log_size, remaining)))
+        sizes = await environment.in_thread(self._storage, lambda: sum(map(self._log_size, remaining)))
         self.total_bytes = progress.scanned_bytes + sizes
         rate: float = progress.bytes_per_s
         if rate == FOLLOW_PERIOD:
@@ -294,7 +296,7 @@ class DirectoryScrubber:
             page = next(pages, None)
             return page, [] if page is None else page.select(chosen(page.locations))
 
-        page, keys = await self._environment.in_thread(read)
+        page, keys = await self._environment.in_thread(self._storage, read)
         if page is not None:
             await self._examine(keys)
             record_bytes = self.progress.scanned_bytes / max(self.progress.scanned_entries, 1)
@@ -308,7 +310,9 @@ class DirectoryScrubber:
         self._scanning.append(log_id)
         try:
             await throttle.begin()
-            scan = await self._environment.in_thread(LogScan, self._storage, self._environment.fs, log_id)
+            scan = await self._environment.in_thread(
+                self._storage, LogScan, self._storage, self._environment.fs, log_id
+            )
             if await self._scan_windows(scan, log_id, throttle):
                 await self._finish_scan(scan, log_id, throttle)
         finally:
@@ -320,14 +324,15 @@ class DirectoryScrubber:
     async def _scan_windows(self, scan: LogScan, log_id: int, throttle: ScrubThrottle) -> bool:
         """Examine all records of the log. Return False if a restart of the pass interrupted the scan."""
         in_thread, in_pass = self._environment.in_thread, throttle is self._throttle
-        window = await in_thread(scan.read, throttle.window_bytes)
+        window = await in_thread(self._storage, scan.read, throttle.window_bytes)
         while window is not None:
             following, findings = await asyncio.gather(
-                in_thread(scan.read, throttle.window_bytes), in_thread(scan.compare, window)
+                in_thread(self._storage, scan.read, throttle.window_bytes),
+                in_thread(self._storage, scan.compare, window),
             )
             if findings.without_crc:
                 digesters = await self.repair.digesters(findings.without_crc)
-                findings.keys += await in_thread(scan.verify, window, findings, digesters)
+                findings.keys += await in_thread(self._storage, scan.verify, window, findings, digesters)
             await self._examine(findings.keys, log_id)
             self.read_bytes += window.size_bytes
             if in_pass:
@@ -342,7 +347,7 @@ class DirectoryScrubber:
         return True
 
     async def _finish_scan(self, scan: LogScan, log_id: int, throttle: ScrubThrottle) -> None:
-        summary = await self._environment.in_thread(scan.finish)
+        summary = await self._environment.in_thread(self._storage, scan.finish)
         if summary.corruption and log_id not in self._reports.corrupt_logs:
             log.error("%s is corrupt: %s", self._storage.directory / file_name(log_id), summary.corruption)
             self._reports.corrupt_logs.add(log_id)
@@ -423,7 +428,7 @@ class DirectoryScrubber:
         self._to_scan |= affected.difference(reports.corrupt_logs, self._scanning)
         reports.corrupt_logs |= affected
         for log_id in affected:
-            if not await self._environment.in_thread(self._log_size, log_id):
+            if not await self._environment.in_thread(self._storage, self._log_size, log_id):
                 reports.forget_log(log_id)
         if self._to_scan:
             self._logs_reported.set()
@@ -438,15 +443,6 @@ class DirectoryScrubber:
 
     # -- state -----------------------------------------------------------------------------------
 
-    def _load(self) -> ScrubState:
-        fs = self._environment.fs
-        try:
-            if fs.exists(self._path):
-                return scrub_state.decode(read_file(fs, self._path, scrub_state.BYTES_MAX))
-        except (OSError, CorruptDataError) as error:
-            log.warning("%s cannot be read, so the scrub starts from the beginning: %s", self._path, error)
-        return ScrubState()
-
     async def _save(self) -> None:
         """Store the state. If that fails, as on a full disk, a restart only repeats more work."""
         async with self._saving:
@@ -459,16 +455,27 @@ class DirectoryScrubber:
                 self.history.recent(),
             )
             try:
-                await self._environment.in_thread(self._write, scrub_state.encode(state))
+                await self._environment.in_thread(self._storage, self._write, scrub_state.encode(state))
             except OSError as error:
                 log.info("%s cannot be written: %s", self._path, error)
 
     def _write(self, data: bytes) -> None:
         fs, temporary = self._environment.fs, self._path.with_suffix(".new")
-        self._environment.check_directories()
+        self._environment.check_directory(self._storage.directory)
         write_file(fs, temporary, data, sync=True)
         fs.rename(temporary, self._path)
         fs.fsync_dir(self._path.parent)
+
+
+def load_state(fs: Fs, current: Path) -> ScrubState:
+    """Return the state of a directory's last run. Blocks."""
+    path = current / scrub_state.NAME
+    try:
+        if fs.exists(path):
+            return scrub_state.decode(read_file(fs, path, scrub_state.BYTES_MAX))
+    except (OSError, CorruptDataError) as error:
+        log.warning("%s cannot be read, so the scrub starts from the beginning: %s", path, error)
+    return ScrubState()
 
 
 def _set_soon(loop: asyncio.AbstractEventLoop, event: asyncio.Event) -> None:

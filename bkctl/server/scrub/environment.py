@@ -2,8 +2,10 @@
 
 import asyncio
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TypeVar, TypeVarTuple
 
 from bkctl.metadata.ledgers import LedgerManager
@@ -11,10 +13,11 @@ from bkctl.metadata.underreplication import Underreplication
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.check import Peers
+from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.types import BookieId
 
-_THREADS_MAX = 2  # of the read pool, so that clients always find the others free
+_THREADS_MAX = 2  # of a directory's read pool, so that clients always find the others free
 
 _Given = TypeVarTuple("_Given")
 _Result = TypeVar("_Result")
@@ -32,7 +35,7 @@ class ScrubEnvironment:
         period_s: The interval between passes; 0 if they start only on request.
         repair_bytes_per_s: The rate of repairs, and of the scan of a log in which corruption was reported.
         flush: Makes all earlier changes durable in the entry logs and indexes.
-        check_directories: Raises OSError if a directory has been replaced. It blocks.
+        check_directory: Raises OSError if this `current` directory or its index was replaced. It blocks.
         suspect_disk: Is called after an I/O error, so that the bookie checks whether a whole disk has failed.
     """
 
@@ -46,14 +49,16 @@ class ScrubEnvironment:
     repair_bytes_per_s: int
     repair_limiter: RateLimiter
     flush: Callable[[], Awaitable[None]]
-    check_directories: Callable[[], None]
+    check_directory: Callable[[Path], None]
     suspect_disk: Callable[[], None] = lambda: None
     now_ms: Callable[[], int] = _now_ms
-    _threads: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_THREADS_MAX))
+    _threads: defaultdict[Path, asyncio.Semaphore] = field(
+        default_factory=lambda: defaultdict(lambda: asyncio.Semaphore(_THREADS_MAX))
+    )
 
-    async def in_thread(self, call: Callable[[*_Given], _Result], *given: *_Given) -> _Result:
-        """Run a blocking call on the read pool."""
-        async with self._threads:
-            return await asyncio.get_running_loop().run_in_executor(
-                self.bookie.storage.shared_pool, call, *given
-            )
+    async def in_thread(
+        self, storage: DirectoryStorage, call: Callable[[*_Given], _Result], *given: *_Given
+    ) -> _Result:
+        """Run a blocking call on a directory's read pool. Raises OSError if the directory goes offline."""
+        async with self._threads[storage.directory]:
+            return await asyncio.get_running_loop().run_in_executor(storage.read_pool, call, *given)

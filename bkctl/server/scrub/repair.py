@@ -139,7 +139,9 @@ class EntryRepair:
         examined = {key for key in keys if unpack_ledger_key(key) not in unreadable}
         self._forget(examined.difference(fault.key for fault in faults))
         if faults:
-            await self._environment.in_thread(self._environment.check_directories)
+            await self._environment.in_thread(
+                self._storage, self._environment.check_directory, self._storage.directory
+            )
         for ledger_id, group in groupby(sorted(faults), lambda fault: unpack_ledger_key(fault.key)):
             suspects = list(group)
             ledger = await self._read_ledger(ledger_id)
@@ -151,7 +153,9 @@ class EntryRepair:
     async def _find_faults(self, keys: Sequence[bytes], digesters: Mapping[int, Digester]) -> list[Fault]:
         environment = self._environment
         return (
-            await environment.in_thread(find_faults, self._storage, environment.fs, keys, digesters)
+            await environment.in_thread(
+                self._storage, find_faults, self._storage, environment.fs, keys, digesters
+            )
             if keys
             else []
         )
@@ -167,7 +171,9 @@ class EntryRepair:
             return None
         digester: Digester | None = Digester.of(metadata)
         if metadata.digest_type is None:  # metadata format 1
-            detected = await self._environment.in_thread(detect_digest, self._storage, ledger_id)
+            detected = await self._environment.in_thread(
+                self._storage, detect_digest, self._storage, ledger_id
+            )
             digester = None if detected is None else Digester(detected, b"")
         elif digester and any(descriptor.master_key) and digester.master_key != descriptor.master_key:
             return None  # another ledger has reused the id

@@ -1,11 +1,13 @@
 """A bookie's scrubber: one `DirectoryScrubber` for each ledger directory, controlled and reported as one."""
 
 import asyncio
+from pathlib import Path
 
 from bkctl.formats.scrub import IDLE, LEDGERS_MAX, PAUSED, SCRUBBING, ScrubStatus
-from bkctl.formats.scrub_state import Incident
-from bkctl.server.scrub.directory import DirectoryScrubber
+from bkctl.formats.scrub_state import Incident, ScrubState
+from bkctl.server.scrub.directory import DirectoryScrubber, load_state
 from bkctl.server.scrub.environment import ScrubEnvironment
+from bkctl.storage.directory_storage import DirectoryStorage
 
 _OVERDUE_PERIODS = 2
 
@@ -17,14 +19,21 @@ class Scrubber:
         self._environment = environment
         self._directories: dict[int, DirectoryScrubber] = {}
         self._detached = ScrubStatus()  # the counters of detached directories, so that no total decreases
+        self._loaded: dict[Path, ScrubState] = {}
+
+    async def load(self, storage: DirectoryStorage) -> None:
+        """Read the state of a directory's last run, which `attach` requires. Raises OSError."""
+        environment, current = self._environment, storage.directory
+        self._loaded[current] = await environment.in_thread(storage, load_state, environment.fs, current)
 
     def attach(self, number: int, *, scrub_now: bool = False) -> None:
-        """Start scrubbing a ledger directory, unless it is already attached.
+        """Start scrubbing a ledger directory, if it has been loaded and is not attached yet.
 
         With `scrub_now`, a pass starts at once, as a directory that returns after a failure requires.
         """
-        if number not in self._directories:
-            directory = DirectoryScrubber(self._environment, number)
+        current = self._environment.bookie.storage.directories[number].directory
+        if number not in self._directories and current in self._loaded:
+            directory = DirectoryScrubber(self._environment, number, self._loaded.pop(current))
             directory.passes = min((each.passes for each in self._directories.values()), default=0)
             paused = any(each.progress.paused for each in self._directories.values())
             self._directories[number] = directory

@@ -21,6 +21,7 @@ from bkctl.formats.entry_log import file_name
 from bkctl.formats.index import entry_key
 from bkctl.formats.small_files import decode_last_mark
 from bkctl.server import disk_monitor, lifecycle
+from bkctl.server.directories import threads
 from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.gc import collector
 from bkctl.server.identity import DirectoryLocks
@@ -104,6 +105,8 @@ class _Thread(InlineExecutor):
 class _DiskThread(_Thread):
     """A `DiskExecutor`. Simulated disks do not hang, but a job may be abandoned while it is paused."""
 
+    oldest_ticks = 0
+
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._awaited: list[asyncio.Future[Any]] = []
@@ -118,8 +121,8 @@ class _DiskThread(_Thread):
             raise offline_error()
         return fn(*arguments)
 
-    def tick(self) -> int:
-        return 0
+    def tick(self) -> None:
+        """No job lasts as long as a tick."""
 
     def abandon(self) -> None:
         self.closed = True
@@ -483,7 +486,7 @@ def bookies_on(mounts: Mounts) -> Iterator[None]:
             patch.object(ledger_storage, "ThreadPoolExecutor", _Thread),
             *(
                 patch.object(each, "DiskExecutor", _DiskThread)
-                for each in (directory_storage, offline_directory)
+                for each in (directory_storage, offline_directory, threads)
             ),
             patch.object(collector, "ThreadPoolExecutor", _Thread),
             patch.multiple(

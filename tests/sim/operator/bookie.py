@@ -21,6 +21,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.formats.index import entry_key
 from bkctl.runtime import sharded_dict
 from bkctl.server import lifecycle
+from bkctl.server.directories import threads
 from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.gc import collector
 from bkctl.server.identity import DirectoryLocks
@@ -120,6 +121,15 @@ class _Journal(SteppedJournal):
         self._due = False
         self.step()
         self._schedule()  # one group may not take the whole queue
+
+
+class _DiskExecutor(InlineExecutor):
+    """Finishes every job at once, so that none ages or is abandoned."""
+
+    busy, oldest_ticks = False, 0
+
+    def __init__(self, *_threads: object) -> None:
+        self.tick = self.abandon = lambda: None
 
 
 class _BookieProcess(Process):
@@ -306,7 +316,7 @@ def simulated_bookies() -> Iterator[None]:
                 open_log_metadata=lambda current: SimEntryLogMetadataIndex(_indexes(), current / "metadata"),
             ),
             patch.multiple(ledger_storage, ThreadPoolExecutor=inline, new_block_cache=lambda *_: None),
-            patch.object(directory_storage, "DiskExecutor", inline),
+            *(patch.object(each, "DiskExecutor", _DiskExecutor) for each in (directory_storage, threads)),
             patch.object(collector, "ThreadPoolExecutor", inline),
             patch.object(DiskMonitor, "_missing", lambda *_path: None),  # this and the next two only save CPU
             patch.object(sharded_dict, "_PARTS", 1),

@@ -51,7 +51,7 @@ async def compacting(storage: Any, interval_s: float, until: Callable[[], bool])
                 await asyncio.sleep(0.001)
     finally:
         task.cancel()
-        compaction.close()
+        await compaction.close()
 
 
 def test_every_directory_is_compacted_again_and_again_off_the_loop() -> None:
@@ -88,7 +88,7 @@ def test_the_interval_is_stretched_by_up_to_as_much_again(monkeypatch: pytest.Mo
         compaction = IndexCompaction(Storage(), [], 100)  # type: ignore[arg-type]
         with pytest.raises(asyncio.CancelledError):
             await compaction.run()
-        compaction.close()
+        await compaction.close()
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
     monkeypatch.setattr(random, "random", iter([i / 200 for i in range(200)]).__next__)
@@ -116,7 +116,7 @@ def test_an_operator_compacts_one_index_once() -> None:
         async with asyncio.timeout(60):
             while compaction.in_progress:
                 await asyncio.sleep(0.001)
-        compaction.close()
+        await compaction.close()
         assert (one.count, other.count) == (1, 1)
 
     asyncio.run(run())

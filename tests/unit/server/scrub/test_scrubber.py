@@ -166,6 +166,7 @@ async def test_a_directory_that_returns_is_scrubbed_at_once(tmp_path: Path) -> N
         await pair.write(1)
         await pair.one.scrubber.detach(0)
         pair.one.flip(1, 3)
+        await pair.one.server.prepare_directory(pair.one.server.storage.directories[0])
         pair.one.server.directories_changed()
         await eventually_async(lambda: pair.one.scrubber.status().repaired_entries)
 

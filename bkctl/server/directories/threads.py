@@ -1,0 +1,152 @@
+"""Lets work that spans directories continue when one of their disks hangs.
+
+Such work leaves each disk access to a thread of that ledger directory, and waits for the result. When the
+directory goes offline, the wait ends with OSError, so the caller treats a hung disk like a failed one.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any, TypeVar, cast
+
+from bkctl.config.bookie import BookieSettings
+from bkctl.server.directories.probe import is_separable, paths_of
+from bkctl.storage.disk_executor import DiskExecutor
+from bkctl.storage.fs import Fs
+
+TICK_S = 1.0
+_THREADS_MAX = 4  # per directory
+
+_Result = TypeVar("_Result")
+
+
+@dataclass(slots=True)
+class _Disk:
+    """The threads of a ledger directory and its index directory, and the files that they have opened."""
+
+    executor: DiskExecutor = field(default_factory=lambda: DiskExecutor(_THREADS_MAX, "directory"))
+    fds: set[int] = field(default_factory=set)
+    abandoned: bool = False
+
+
+class DirectoryThreads:
+    """Runs short calls on the threads of the directory that they access, if that directory can go offline.
+
+    A path must be a configured directory, its `current` directory or a file in that. `fs` passes every call
+    to `run`. A call that already runs on these threads must use neither.
+    """
+
+    def __init__(self, settings: BookieSettings, fs: Fs) -> None:
+        numbers = [n for n in range(len(settings.ledger_directories)) if is_separable(settings, n)]
+        self._disks = {number: _Disk() for number in numbers}
+        self._roots = {Path(path): number for number in numbers for path in paths_of(settings, number)}
+        self._currents = {path / "current": number for path, number in self._roots.items()}
+        self._timeout_s = settings.directory_timeout_s
+        self._fs = fs
+        self.fs = cast(Fs, _DelegatingFs(fs, self._find)) if numbers else fs
+
+    def run(self, path: str | Path, call: Callable[..., _Result], *arguments: object) -> _Result:
+        """Run a call that accesses `path`, and block. Raises OSError once its directory is abandoned."""
+        return _run(self._find(Path(path)), call, *arguments)
+
+    def start(self, path: str, call: Callable[..., _Result], *arguments: object) -> asyncio.Future[_Result]:
+        """Start such a call from the event loop. The caller need not wait for it."""
+        disk = self._find(Path(path))
+        future = asyncio.get_running_loop().run_in_executor(disk.executor if disk else None, call, *arguments)
+        future.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return future
+
+    def tick(self) -> None:
+        """Note that `TICK_S` has passed. Unlike a clock, this ignores a pause of the whole process."""
+        for disk in self._disks.values():
+            disk.executor.tick()
+
+    @property
+    def hung(self) -> list[int]:
+        """The directories with a call that has exceeded the timeout, except those already abandoned."""
+        return [n for n, disk in self._disks.items() if not disk.abandoned and self.is_overdue(disk.executor)]
+
+    def is_overdue(self, executor: DiskExecutor) -> bool:
+        """Return whether a job of an executor has exceeded the timeout."""
+        return executor.oldest_ticks * TICK_S > self._timeout_s
+
+    def abandon(self, number: int) -> None:
+        """Fail the current and later calls of a directory, until `reset`."""
+        self._disks[number].abandoned = True
+        self._disks[number].executor.abandon()
+
+    def is_blocked(self, number: int) -> bool:
+        """Return whether an abandoned call of this directory has not returned yet."""
+        disk = self._disks.get(number)
+        return disk is not None and disk.abandoned and disk.executor.busy
+
+    def release(self, number: int) -> None:
+        """Wait for a directory's threads, and close the files of abandoned work. Blocks."""
+        disk = self._disks[number]
+        disk.executor.shutdown()
+        while disk.fds:
+            with suppress(OSError):
+                self._fs.close(disk.fds.pop())
+
+    def reset(self, number: int) -> None:
+        """Accept calls again for a directory that is about to come online. Blocks."""
+        if number in self._disks and self._disks[number].abandoned:
+            self.release(number)
+            self._disks[number] = _Disk()
+
+    def close(self) -> None:
+        """Stop the threads, without waiting for abandoned calls. Blocks."""
+        for disk in self._disks.values():
+            disk.executor.shutdown(wait=not disk.abandoned)
+
+    def _find(self, path: Path) -> _Disk | None:
+        number = self._roots.get(path, self._currents.get(path, self._currents.get(path.parent)))
+        return None if number is None else self._disks[number]
+
+
+class _DelegatingFs:
+    """Implements the methods of `Fs` whose first argument is a path or a descriptor.
+
+    It has its own descriptors, because `release` may close a file that a caller still refers to.
+    """
+
+    def __init__(self, fs: Fs, find: Callable[[Path], _Disk | None]) -> None:
+        self._fs = fs
+        self._find = find
+        self._files: dict[int, tuple[_Disk | None, int]] = {}
+        self._descriptors = count()
+
+    def open(self, path: Path, flags: int) -> int:
+        disk, descriptor = self._find(path), next(self._descriptors)
+        self._files[descriptor] = disk, _run(disk, self._open, disk, path, flags)
+        return descriptor
+
+    def _open(self, disk: _Disk | None, path: Path, flags: int) -> int:
+        fd = self._fs.open(path, flags)
+        if disk is not None:
+            disk.fds.add(fd)
+        return fd
+
+    def close(self, descriptor: int) -> None:
+        disk, fd = self._files.pop(descriptor)
+        _run(disk, self._close, disk, fd)
+
+    def _close(self, disk: _Disk | None, fd: int) -> None:
+        if disk is not None:
+            disk.fds.discard(fd)
+        self._fs.close(fd)
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        return partial(self._delegate, getattr(self._fs, name))
+
+    def _delegate(self, method: Callable[..., _Result], file: Path | int, *arguments: object) -> _Result:
+        disk, target = self._files[file] if isinstance(file, int) else (self._find(file), file)
+        return _run(disk, method, target, *arguments)
+
+
+def _run(disk: _Disk | None, call: Callable[..., _Result], *arguments: object) -> _Result:
+    return call(*arguments) if disk is None else disk.executor.call(call, *arguments)
