@@ -21,9 +21,11 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol
 
 from bkctl.formats.small_files import LogMark
+from bkctl.runtime.tasks import cancel
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.journal.files import read_last_marks, write_last_mark
@@ -111,7 +113,7 @@ class Checkpointer:
                 data is lost: the marks are unchanged, and the next checkpoint retries.
         """
         async with self._lock:
-            self.check_directories()
+            await self._keep_flushing(self._check, resume_writers)
             await self._flush(resume_writers)
             marks = [journal.mark() for journal in self._journals]
             self._appended = [journal.appended for journal in self._journals]
@@ -119,16 +121,49 @@ class Checkpointer:
                 frozen = directory.offline or directory.rotate()
                 assert frozen, "rotated only when clean"
             await self._flush(resume_writers)
-            if len(self._storage.directories) > 1:
-                await self._retain_unflushed()
-                await self._write_marks(marks)
-            loop = asyncio.get_running_loop()
-            await loop.run_in_executor(self._storage.threads[0], self._persist, marks)
-            self._persisted = marks
+            await self._keep_flushing(partial(self._advance_marks, marks), resume_writers)
+
+    async def _advance_marks(self, marks: list[LogMark]) -> None:
+        if len(self._storage.directories) > 1:
+            await self._retain_unflushed()
+            await self._write_marks(marks)
+        await asyncio.get_running_loop().run_in_executor(self._storage.mark_thread, self._persist, marks)
+        self._persisted = marks
+
+    async def _keep_flushing(
+        self, step: Callable[[], Awaitable[None]], resume_writers: Callable[[], None]
+    ) -> None:
+        """Run a step that accesses every disk. While one delays it, flush the write caches that fill up."""
+        if len(self._storage.directories) == 1:
+            await step()
+            return
+        flushing = asyncio.ensure_future(self._flush_meanwhile(resume_writers))
+        try:
+            await step()
+        finally:
+            await cancel([flushing])
+        await self._flush(resume_writers)
+
+    async def _flush_meanwhile(self, resume_writers: Callable[[], None]) -> None:
+        await asyncio.sleep(_SLOW_SECONDS)
+        await self._await_journals()
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        done.set_result(None)
+        flushes = dict.fromkeys(self._storage.directories, done) | self._start_flushes()
+        try:
+            while True:
+                await self._flush_others(flushes, resume_writers)
+                await asyncio.sleep(_CAPACITY_POLL_SECONDS)
+        finally:
+            for flush in flushes.values():
+                flush.cancel()  # the next `_flush` completes it
+
+    async def _check(self) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._storage.mark_thread, self.check_directories)
 
     async def _retain_unflushed(self) -> None:
         """Retain the journal records of the directories that have gone offline."""
-        self.check_directories()  # a directory that goes offline after this has flushed to the right disk
+        await self._check()  # a directory that goes offline after this has flushed to the right disk
         for number, directory in enumerate(self._storage.directories):
             if isinstance(directory, OfflineDirectory) and not directory.records_retained:
                 assert self._retain is not None
@@ -159,12 +194,7 @@ class Checkpointer:
     async def _flush(self, resume_writers: Callable[[], None]) -> None:
         """Flush and release every rotated directory. A directory that fails keeps its frozen data."""
         await self._await_journals()
-        loop = asyncio.get_running_loop()
-        flushes = {
-            directory: loop.run_in_executor(thread, directory.flush)
-            for directory, thread in zip(self._storage.directories, self._storage.threads, strict=True)
-            if directory.flushing is not None
-        }
+        flushes = self._start_flushes()
         if not flushes:
             return
         try:
@@ -175,6 +205,14 @@ class Checkpointer:
                 flush.cancel()  # its thread continues, but its result is no longer reported
         for error in filter(None, errors):
             raise error
+
+    def _start_flushes(self) -> dict[DirectoryStorage, asyncio.Future[None]]:
+        loop = asyncio.get_running_loop()
+        return {
+            directory: loop.run_in_executor(thread, directory.flush)
+            for directory, thread in zip(self._storage.directories, self._storage.threads, strict=True)
+            if directory.flushing is not None
+        }
 
     async def _await_journals(self) -> None:
         while any(j.written < count for j, count in zip(self._journals, self._appended, strict=True)):
@@ -247,15 +285,19 @@ class Checkpointer:
 
     async def _write_marks(self, marks: Sequence[LogMark]) -> None:
         """Write lastMark on each directory's own thread, so that a hung disk blocks no other directory."""
-        self.check_directories()
+        await self._check()
         loop = asyncio.get_running_loop()
         writes = {
             directory: loop.run_in_executor(thread, self._write_marks_of, directory, marks)
             for directory, thread in zip(self._storage.directories, self._storage.threads, strict=True)
             if not directory.offline
         }
-        await wait_for_disks(writes.values(), self._timeout_s)
-        hung = [directory for directory, write in writes.items() if not write.done()]
+        waited_s = 0.0
+        while (
+            hung := [d for d in writes if not (writes[d].done() or d.offline)]
+        ) and waited_s < self._timeout_s:
+            await asyncio.wait([writes[directory] for directory in hung], timeout=_STEP_SECONDS_MAX)
+            waited_s += _STEP_SECONDS_MAX
         for directory in hung:
             directory.flush_errors = [TimeoutError(f"no result in {self._timeout_s:g} s")]
         if hung:
@@ -269,7 +311,7 @@ class Checkpointer:
                 )
 
     def _persist(self, marks: Sequence[LogMark]) -> None:
-        """Write lastMark, then delete the journal files before it. Runs on a storage thread."""
+        """Write lastMark, then delete the journal files before it. Runs on `mark_thread`."""
         self.check_directories()  # again, to confirm that the flush went to the right disks
         count = len(self._journals)
         for number, (journal, mark) in enumerate(zip(self._journals, marks, strict=True)):
