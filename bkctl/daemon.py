@@ -5,14 +5,16 @@ import logging
 import os
 import signal
 import sys
+import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from bkctl.client.config_check import log_warnings, own_client_warning, with_usable_client_key
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.security import client_conf_of
 from bkctl.config.temporary import TEMPORARY_RISK, temporary_directories
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, CorruptDataError, MetadataStoreError
+from bkctl.runtime.background_log import BackgroundLog
 from bkctl.runtime.log_format import log_to
 from bkctl.runtime.python_gc import freeze_long_lived_objects
 
@@ -27,6 +29,37 @@ log = logging.getLogger("bkctl.bookie")
 # Next to a busy event loop, a journal thread waits this long for the GIL after every system call. The default
 # of 5 ms costs 20% of the throughput.
 _SWITCH_INTERVAL_S = 0.0002
+_LOG_WAIT_S = 2.0
+_EXIT_MARGIN_S = 15  # for closing autorecovery and the metadata store
+
+
+class _Exit:
+    """Ends the process without waiting for threads that a disk blocks. The journal makes that safe."""
+
+    def __init__(self) -> None:
+        self.log = BackgroundLog(sys.stderr)
+        self._cancelled = threading.Event()
+
+    def now(self, exit_code: int) -> NoReturn:
+        self.log.drain(_LOG_WAIT_S)
+        os._exit(exit_code)
+
+    def after(self, timeout_s: int, exit_code: int) -> None:
+        """Exit unless `close` is called in time. This does not depend on the event loop."""
+
+        def wait() -> None:
+            if not any(self._cancelled.wait(1) for _ in range(timeout_s)):  # a paused process loses one step
+                log.error("exiting, because the shutdown has not finished in %d s", timeout_s)
+                self.now(exit_code)
+
+        threading.Thread(target=wait, name="exit", daemon=True).start()
+
+    def close(self, exit_code: int) -> None:
+        """Prepare a normal exit, or exit now if the log is blocked."""
+        self._cancelled.set()
+        if not self.log.drain(_LOG_WAIT_S):
+            os._exit(exit_code)
+        self.log.close()
 
 
 def run_bookie(
@@ -45,35 +78,54 @@ def run_bookie(
         log.warning("%s", warning)
     log_warnings(settings)
     if settings.startup_errors:
-        return _fail_startup("; ".join(settings.startup_errors), BookieExitCode.CONFIGURATION)
+        return _fail_startup(
+            sys.stderr.write, "; ".join(settings.startup_errors), BookieExitCode.CONFIGURATION
+        )
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
+    exits, exit_code = _Exit(), int(BookieExitCode.BOOKIE)
+    try:
+        exit_code = _run_loop(settings, replaying, on_ready, exits)
+    finally:
+        exits.close(exit_code)
+    return exit_code
+
+
+def _run_loop(
+    settings: BookieSettings,
+    replaying: "ReplayCallback | None",
+    on_ready: Callable[[], None] | None,
+    exits: _Exit,
+) -> int:
     import uvloop
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         try:
-            return runner.run(_serve(settings, replaying, on_ready))
+            return runner.run(_serve(settings, replaying, on_ready, exits))
         except BookieStartError as error:
-            return _fail_startup(str(error), error.exit_code)
+            return _fail_startup(exits.log.write, str(error), error.exit_code)
         except BadInputError as error:
-            return _fail_startup(str(error), BookieExitCode.CONFIGURATION)
+            return _fail_startup(exits.log.write, str(error), BookieExitCode.CONFIGURATION)
         except MetadataStoreError as error:
-            return _fail_startup(str(error), BookieExitCode.METADATA)
+            return _fail_startup(exits.log.write, str(error), BookieExitCode.METADATA)
         except (CorruptDataError, OSError) as error:
-            return _fail_startup(str(error), BookieExitCode.BOOKIE)
+            return _fail_startup(exits.log.write, str(error), BookieExitCode.BOOKIE)
 
 
-def _fail_startup(reason: str, exit_code: int) -> int:
-    print(f"bkctl: the bookie does not start: {reason}", file=sys.stderr)
+def _fail_startup(write: Callable[[str], object], reason: str, exit_code: int) -> int:
+    write(f"bkctl: the bookie does not start: {reason}\n")
     return exit_code
 
 
 async def _serve(
-    settings: BookieSettings, replaying: "ReplayCallback | None", on_ready: Callable[[], None] | None
+    settings: BookieSettings,
+    replaying: "ReplayCallback | None",
+    on_ready: Callable[[], None] | None,
+    exits: _Exit,
 ) -> int:
     from bkctl.admin.component import AdminComponent
     from bkctl.client.factory import configure_process, open_store
     from bkctl.client.repair.peers import ClientPeers
-    from bkctl.server.lifecycle import BookieServer
+    from bkctl.server.lifecycle import BookieServer, stop_timeout_s
     from bkctl.server.sd_notify import notify_service_manager
     from bkctl.storage.fs import NativeFs
 
@@ -97,20 +149,22 @@ async def _serve(
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
         if not starting.done():
             log.warning("interrupted during startup; the next startup begins again")
-            os._exit(
-                BookieExitCode.INTERRUPTED
-            )  # a replay cannot be cancelled, and nothing has been acknowledged yet
+            exits.now(BookieExitCode.INTERRUPTED)  # a replay cannot be cancelled
         await starting
         freeze_long_lived_objects()
-        _warn_temporary_directories(settings)
-        if on_ready is not None:
-            on_ready()
-        print(f"ready {server.bookie_id} at {server.address}", flush=True)
+        announcing = asyncio.ensure_future(asyncio.to_thread(_announce, server, exits.log, on_ready))
+        waited: set[asyncio.Future[Any]] = {server.failed, stopping}
+        await asyncio.wait(waited | {announcing}, return_when=asyncio.FIRST_COMPLETED)
+        if announcing.done():
+            announcing.result()
         notify_service_manager("READY=1")
         autorecovery_task = _start_autorecovery(settings, server.bookie_id, recovery) if recovery else None
-        waited: set[asyncio.Future[object]] = {server.failed, stopping}  # type: ignore[arg-type]
         await asyncio.wait(waited, return_when=asyncio.FIRST_COMPLETED)
         failure = server.failed.result() if server.failed.done() else None
+        exit_code: int = BookieExitCode.STOPPED if failure is None else BookieExitCode.BOOKIE
+        if isinstance(failure, BookieStartError):  # it could not re-register
+            exit_code = failure.exit_code
+        exits.after(stop_timeout_s(settings) + _EXIT_MARGIN_S, exit_code)
         notify_service_manager("STOPPING=1")
         if failure is None:
             log.info("received a signal, shutting down; a second signal exits immediately")
@@ -119,15 +173,21 @@ async def _serve(
             await asyncio.wait([autorecovery_task])
         await server.stop()
         log.info("stopped")
-        exit_code: int = BookieExitCode.STOPPED if failure is None else BookieExitCode.BOOKIE
-        if isinstance(failure, BookieStartError):  # it could not re-register
-            exit_code = failure.exit_code
         if server.abandoned:  # a normal exit would wait for the threads that a hung disk blocks
             await store.close()
-            os._exit(exit_code)
+            exits.now(exit_code)
         return exit_code
     finally:
         await store.close()
+
+
+def _announce(server: "BookieServer", queued: BackgroundLog, on_ready: Callable[[], None] | None) -> None:
+    """Print the `ready` line after the log of the startup. Blocks."""
+    _warn_temporary_directories(server.usable_settings)
+    queued.drain(_LOG_WAIT_S)
+    if on_ready is not None:
+        on_ready()
+    print(f"ready {server.bookie_id} at {server.address}", flush=True)
 
 
 def _warn_temporary_directories(settings: BookieSettings) -> None:
