@@ -8,6 +8,7 @@ All file access in `bkctl.storage` goes through an `Fs`, except RocksDB's. Invar
 - An OSError is propagated unchanged for the caller to interpret.
 """
 
+import _thread
 import errno
 import fcntl
 import logging
@@ -338,8 +339,15 @@ class NativeFs(OsFs):
 
     A `write_synced` of 100 KB to disk is 2% faster next to an event loop that is busy half the time, and 14%
     faster next to a saturated one. With an idle loop there is no difference. Without the C extension, this
-    class behaves like `OsFs`.
+    class behaves like `OsFs`, except for `close`.
     """
+
+    def close(self, fd: int) -> None:
+        """Close a file. The main thread runs the event loop, so its finalizers leave that to another."""
+        if threading.get_ident() != threading.main_thread().ident:
+            os.close(fd)
+        else:  # `threading` takes locks that the code which a finalizer interrupts may hold
+            _thread.start_new_thread(os.close, (fd,))
 
     def read_parts(self, parts: list[tuple[int, int, int]]) -> list[bytes | OSError]:
         if _read_parts is None:
