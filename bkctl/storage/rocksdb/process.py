@@ -61,6 +61,8 @@ class _Process:
             self.child = _spawn(directory, stdin, passed)
             _children.difference_update([each for each in _children.copy() if each.poll() is not None])
             _children.add(self.child)
+            relay = partial(_log_lines, directory, self.child)
+            threading.Thread(target=relay, name="index-log", daemon=True).start()
             weakref.finalize(self, near.pop_all().close).atexit = False
 
     def call(self, number: int, method: str, arguments: tuple[object, ...]) -> tuple[Any, int]:
@@ -98,6 +100,14 @@ def _pipe(reader: ExitStack, writer: ExitStack) -> tuple[int, int]:
     return read_fd, write_fd
 
 
+def _log_lines(directory: Path, child: "subprocess.Popen[bytes]") -> None:
+    """Log a child's error output. With the bookie's own stderr, a hung log disk would block its start."""
+    assert child.stderr is not None
+    with child.stderr as lines:
+        for line in lines:
+            log.error("index process of %s: %s", directory, line.decode(errors="replace").rstrip())
+
+
 def _spawn(directory: Path, stdin: int, connections: list[int]) -> "subprocess.Popen[bytes]":
     rocksdict = find_spec("rocksdict")
     if rocksdict is None or rocksdict.origin is None:
@@ -106,7 +116,9 @@ def _spawn(directory: Path, stdin: int, connections: list[int]) -> "subprocess.P
     command = [sys.executable, "-S", "-P", "-c", _PROGRAM, *map(str, arguments)]
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED)  # the child inherits the mask
     try:
-        return subprocess.Popen(command, stdin=stdin, stdout=subprocess.DEVNULL, pass_fds=connections)
+        return subprocess.Popen(
+            command, stdin=stdin, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, pass_fds=connections
+        )
     except FileNotFoundError as error:  # its own message would be mistaken for a corrupt index
         raise RuntimeError(f"{sys.executable} no longer exists; restart the bookie") from error
     finally:
