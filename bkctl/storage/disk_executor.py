@@ -7,9 +7,19 @@ from concurrent.futures import Executor, Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 _Result = TypeVar("_Result")
+
+
+class Outcome(Protocol):
+    """The methods of a `Future` that the executor calls, from any thread."""
+
+    def set_running_or_notify_cancel(self) -> bool: ...
+    def running(self) -> bool: ...
+    def cancel(self) -> object: ...
+    def set_result(self, result: Any, /) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...
 
 
 class DiskExecutor(Executor):
@@ -24,25 +34,29 @@ class DiskExecutor(Executor):
         self._name = name
         self._lock = threading.Lock()
         self._threads: list[threading.Thread] = []
-        self._queue: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
-        self._unfinished: dict[Future[Any], int] = {}  # with the number of ticks for which each has run
+        self._queue: SimpleQueue[tuple[Outcome, Callable[[], Any]] | None] = SimpleQueue()
+        self._unfinished: dict[Outcome, int] = {}  # with the number of ticks for which each has run
         self._closed = self._abandoned = False
 
     def submit(self, fn: Callable[..., _Result], /, *args: Any, **kwargs: Any) -> Future[_Result]:
         """Queue a job. After `abandon` or `shutdown`, its future fails with OSError."""
         future: Future[_Result] = Future()
+        self.enqueue(future, partial(fn, *args, **kwargs))
+        return future
+
+    def enqueue(self, future: Outcome, call: Callable[[], Any]) -> None:
+        """Queue a job whose result goes to `future`."""
         with self._lock:
             if self._closed:
                 future.set_exception(offline_error())
-                return future
+                return
             if len(self._unfinished) >= len(self._threads) < self._threads_max:
                 name = f"{self._name}_{len(self._threads)}"
                 thread = threading.Thread(target=self._work, name=name, daemon=True)
                 thread.start()
                 self._threads.append(thread)
             self._unfinished[future] = 0
-            self._queue.put((future, partial(fn, *args, **kwargs)))
-        return future
+            self._queue.put((future, call))
 
     def call(self, fn: Callable[..., _Result], /, *args: Any) -> _Result:
         """Run a job, and block until it ends or is abandoned. A job of this executor must not call this."""
@@ -79,7 +93,7 @@ class DiskExecutor(Executor):
         for thread in self._threads if wait else ():
             thread.join()
 
-    def _close(self, *, abandon: bool = False) -> list[Future[Any]]:
+    def _close(self, *, abandon: bool = False) -> list[Outcome]:
         with self._lock:
             self._closed = True
             self._abandoned |= abandon
@@ -92,7 +106,7 @@ class DiskExecutor(Executor):
             self._run(*job)
             del job  # an idle thread must not keep a result in memory
 
-    def _run(self, future: Future[Any], call: Callable[[], Any]) -> None:
+    def _run(self, future: Outcome, call: Callable[[], Any]) -> None:
         with self._lock:
             if self._abandoned or not future.set_running_or_notify_cancel():
                 del self._unfinished[future]

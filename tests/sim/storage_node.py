@@ -46,6 +46,17 @@ class InlineExecutor(Executor):
             future.set_exception(error)
         return future
 
+    def enqueue(self, outcome: Any, call: Callable[[], Any]) -> None:
+        """Run the job through the event loop, so that a simulated one decides when."""
+
+        def settle(done: asyncio.Future[Any]) -> None:
+            if error := done.exception():
+                outcome.set_exception(error)
+            else:
+                outcome.set_result(done.result())
+
+        asyncio.get_running_loop().run_in_executor(self, call).add_done_callback(settle)
+
     def call(self, fn: Callable[..., Any], /, *arguments: Any) -> Any:
         return fn(*arguments)
 
