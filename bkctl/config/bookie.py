@@ -167,7 +167,10 @@ class BookieSettings(SecuritySettings):
     if `nettyMaxFrameSizeBytes` exceeds 6 MiB.
     """
     read_cache_mib: int = _setting("dbStorage_readAheadCacheMaxSizeMb", 64, low=1)
-    """The read cache in MiB, for all ledger directories together. Each MiB holds at most 2,048 entries."""
+    """The read cache in MiB, for all ledger directories together.
+
+    Each MiB holds at most 2,048 entries, and the locations of about 6,900 consecutive entries.
+    """
     read_ahead_count: int = _setting("dbStorage_readAheadCacheBatchSize", 100, low=0)
     """The number of entries to read ahead for a sequential reader. 0 disables read-ahead."""
     throttle_ms_max: int = _setting("dbStorage_maxThrottleTimeMs", 10_000, low=0)

@@ -23,7 +23,9 @@
     DO(create_future) DO(done) DO(exception) DO(packing) DO(result) DO(run) DO(set_exception) DO(set_result) \
     DO(ack_quorum_size) DO(created_ms) DO(creator_token) DO(ctime_ms) DO(custom_metadata) DO(digest_type) DO(ensemble) \
     DO(ensemble_size) DO(first_entry_id) DO(format_version) DO(last_entry_id) DO(length) DO(password) DO(segments) \
-    DO(state) DO(write_quorum_size)
+    DO(state) DO(write_quorum_size) \
+    DO(_being_deleted) DO(_deleted) DO(active) DO(flushing) DO(index) DO(last_entry) DO(ledgers) DO(parts) \
+    DO(read_cache) DO(view) DO(write_cache_hits)
 
 #define DECLARE(name) PyObject *name;
 typedef struct {
@@ -31,7 +33,7 @@ typedef struct {
     PyObject *copy_context_function, *outcome_type, *run_callbacks_function; /* of outcome.c */
     PyObject *acks_type, *adds_type, *path_type, *pending_type; /* of fast_path.c */
     PyObject *appends_type; /* of append_queue.c */
-    PyObject *ledger_state_type;
+    PyObject *ledger_state_type, *read_cache_type;
 } Names;
 #undef DECLARE
 
@@ -186,11 +188,15 @@ typedef struct {
 
 void summarize_part(GroupSummary *summary, const unsigned char *at, size_t size, int has_records);
 
-extern PyType_Spec appends_spec, intake_spec, ledger_state_spec, outcome_spec;
+/* Return whether the entry has a valid CRC32 or CRC32C. This does not need the GIL. */
+int entry_matches_crc(const unsigned char *entry, Py_ssize_t size);
+
+extern PyType_Spec appends_spec, intake_spec, ledger_state_spec, outcome_spec, read_cache_spec;
 
 PyObject *add_few(PyObject *module, PyObject *arguments);
 PyObject *count_values(PyObject *module, PyObject *arguments);
 PyObject *decode_ledger(PyObject *module, PyObject *arguments);
+PyObject *fetch_reads(PyObject *module, PyObject *arguments);
 PyObject *gather_records(PyObject *module, PyObject *arguments);
 PyObject *has_crc(PyObject *module, PyObject *entry);
 PyObject *new_outcome(PyObject *module, PyObject *loop);
@@ -204,10 +210,10 @@ PyObject *pack_batch(PyObject *module, PyObject *arguments);
 PyObject *payload_sizes(PyObject *module, PyObject *payloads);
 PyObject *pick_records(PyObject *module, PyObject *arguments);
 PyObject *plain_read(PyObject *module, PyObject *arguments);
-PyObject *plain_read_responses(PyObject *module, PyObject *found);
 PyObject *read_responses(PyObject *module, PyObject *arguments);
 PyObject *run_callbacks(PyObject *module, PyObject *waiting);
 PyObject *scan_records(PyObject *module, PyObject *arguments);
+PyObject *serve_reads(PyObject *module, PyObject *arguments);
 PyObject *settle_appends(PyObject *module, PyObject *arguments);
 PyObject *settle_records(PyObject *module, PyObject *arguments);
 PyObject *split_records(PyObject *module, PyObject *arguments);
@@ -226,7 +232,6 @@ int64_t monotonic_ns(void);
 /* Write all parts, modifying `parts`. Return 0 or errno. */
 int write_parts(int fd, struct iovec *parts, int count, off_t offset);
 
-PyObject *read_cached(PyObject *module, PyObject *arguments);
 PyObject *read_parts(PyObject *module, PyObject *wanted);
 PyObject *send_whole(PyObject *module, PyObject *arguments);
 PyObject *write_synced(PyObject *module, PyObject *arguments);

@@ -6,6 +6,7 @@ static PyMethodDef methods[] = {
     {"add_few", add_few, METH_VARARGS, NULL},
     {"count_values", count_values, METH_VARARGS, NULL},
     {"decode_ledger", decode_ledger, METH_VARARGS, NULL},
+    {"fetch_reads", fetch_reads, METH_VARARGS, NULL},
     {"gather_records", gather_records, METH_VARARGS, NULL},
     {"has_crc", has_crc, METH_O, NULL},
     {"new_outcome", new_outcome, METH_O, NULL},
@@ -19,10 +20,10 @@ static PyMethodDef methods[] = {
     {"payload_sizes", payload_sizes, METH_O, NULL},
     {"pick_records", pick_records, METH_VARARGS, NULL},
     {"plain_read", plain_read, METH_VARARGS, NULL},
-    {"plain_read_responses", plain_read_responses, METH_O, NULL},
     {"read_responses", read_responses, METH_VARARGS, NULL},
     {"run_callbacks", run_callbacks, METH_O, NULL},
     {"scan_records", scan_records, METH_VARARGS, NULL},
+    {"serve_reads", serve_reads, METH_VARARGS, NULL},
     {"settle_appends", settle_appends, METH_VARARGS, NULL},
     {"settle_records", settle_records, METH_VARARGS, NULL},
     {"split_records", split_records, METH_VARARGS, NULL},
@@ -33,7 +34,6 @@ static PyMethodDef methods[] = {
     {"user_records", user_records, METH_VARARGS, NULL},
     {"without_crc", without_crc, METH_O, NULL},
 #ifdef __linux__
-    {"read_cached", read_cached, METH_VARARGS, NULL},
     {"read_parts", read_parts, METH_O, NULL},
     {"send_whole", send_whole, METH_VARARGS, NULL},
     {"write_synced", write_synced, METH_VARARGS, NULL},
@@ -65,6 +65,9 @@ static int fill(PyObject *module)
     names->ledger_state_type = PyType_FromModuleAndSpec(module, &ledger_state_spec, NULL);
     if (!names->ledger_state_type || PyModule_AddObjectRef(module, "LedgerState", names->ledger_state_type) < 0)
         return -1;
+    names->read_cache_type = PyType_FromModuleAndSpec(module, &read_cache_spec, NULL);
+    if (!names->read_cache_type || PyModule_AddObjectRef(module, "ReadCache", names->read_cache_type) < 0)
+        return -1;
 #ifdef __linux__
     PyObject *queue_type = PyType_FromModuleAndSpec(module, &group_queue_spec, NULL);
     added = queue_type ? PyModule_AddObjectRef(module, "GroupQueue", queue_type) : -1;
@@ -88,6 +91,7 @@ static int traverse(PyObject *module, visitproc visit, void *arg)
     VISIT(outcome_type)
     VISIT(path_type)
     VISIT(pending_type)
+    VISIT(read_cache_type)
     VISIT(run_callbacks_function)
     return 0;
 }
@@ -105,6 +109,7 @@ static int clear(PyObject *module)
     CLEAR(outcome_type)
     CLEAR(path_type)
     CLEAR(pending_type)
+    CLEAR(read_cache_type)
     CLEAR(run_callbacks_function)
     return 0;
 }

@@ -1,8 +1,11 @@
-/* Decodes plain version 3 reads, and encodes their responses. Python version: wire/plain_v3.py. */
+/* Decodes plain reads, and encodes their responses. See wire/plain_v3.py and formats/request_v2.py. */
 
 #include "protobuf.h"
+#include "reads.h"
 
-enum { LENGTH_BYTES = 4, IDS_BYTES = 16, HEADER_BYTES_MAX = 15, HEAD_BYTES_MAX = 96, TAIL_BYTES_MAX = 11 };
+enum { LENGTH_BYTES = 4, V3_FIRST_BYTE = 0x0A };
+enum { V2_READ = 0x02020000, V2_READ_BYTES = 24, V2_HEAD_BYTES = 28 };
+enum { V2_BATCH = 0x02070000, V2_BATCH_BYTES = 44, V2_BATCH_HEAD_BYTES = 36 };
 
 /* Parse the request between `at` and `end` into `key`. Return its header, after the size byte, or NULL. */
 static const unsigned char *read_request(const unsigned char *at, const unsigned char *end, unsigned char *key)
@@ -48,12 +51,82 @@ PyObject *plain_read(PyObject *module, PyObject *arguments)
     return result;
 }
 
-/* One response frame: the bytes before the entry, the entry, and the bytes after it. */
-typedef struct {
-    unsigned char head[HEAD_BYTES_MAX], tail[TAIL_BYTES_MAX];
-    const unsigned char *entry;
-    Py_ssize_t head_bytes, entry_bytes, tail_bytes;
-} Response;
+Py_ssize_t decode_read(const unsigned char *frame, Py_ssize_t available, int version2, int batch_bytes_max, Read *read)
+{
+    int64_t size = available < LENGTH_BYTES ? INT64_MAX : LENGTH_BYTES + (int64_t)read_u32(frame);
+    if (size > available || size > FRAME_BYTES_MAX)
+        return 0;
+    const unsigned char *body = frame + LENGTH_BYTES;
+    unsigned char key[IDS_BYTES];
+    *read = (Read){.count = 1};
+    if (version2 && size == V2_READ_BYTES && read_u32(body) == V2_READ) {
+        read->first = read_ids(body + 4);
+    } else if (version2 && size == V2_BATCH_BYTES && read_u32(body) == V2_BATCH) {
+        int64_t bytes_max = read_i64(body + 32) < batch_bytes_max ? read_i64(body + 32) : batch_bytes_max;
+        read->first = read_ids(body + 4);
+        read->count = (int32_t)read_u32(body + 28);
+        read->bytes_max = bytes_max > V2_BATCH_HEAD_BYTES ? (int32_t)bytes_max - V2_BATCH_HEAD_BYTES : 0;
+    } else if (!version2 && read_request(body, frame + size, key)) {
+        read->first = read_ids(key);
+    } else {
+        return 0;
+    }
+    memcpy(read->frame, frame, (size_t)size);
+    int valid_ids = read->first.ledger_id >= 0 && read->first.entry_id >= 0 && read->first.entry_id < INT64_MAX - ENTRIES_MAX;
+    return valid_ids && read->count > 0 && read->count <= BATCH_ENTRIES_MAX ? (Py_ssize_t)size : 0;
+}
+
+static int is_version2(const Read *read)
+{
+    return read->frame[LENGTH_BYTES] != V3_FIRST_BYTE;
+}
+
+int is_batch(const Read *read)
+{
+    return read_u32(read->frame + LENGTH_BYTES) == V2_BATCH;
+}
+
+int unpack_read(PyObject *packed, Read *read)
+{
+    Read queued;
+    if (PyBytes_CheckExact(packed) && PyBytes_Size(packed) == sizeof queued) {
+        memcpy(&queued, PyBytes_AsString(packed), sizeof queued);
+        if (decode_read(queued.frame, FRAME_BYTES_MAX, is_version2(&queued), 0, read)) {
+            read->lac = queued.lac;
+            read->bytes_max = queued.bytes_max;
+            return 0;
+        }
+    }
+    PyErr_SetString(PyExc_ValueError, "fetch_reads: not a read from serve_reads");
+    return -1;
+}
+
+int fitting_records(const Read *read, const unsigned char *const *records, int found, int64_t *size_bytes, int *complete)
+{
+    *size_bytes = *complete = 0;
+    if (!found)
+        return 0;
+    *size_bytes = record_bytes(records[0]);
+    /* As upstream, the size of the first entry limits the count, even if later entries are smaller. */
+    int64_t wanted = read->bytes_max / *size_bytes < read->count ? read->bytes_max / *size_bytes : read->count;
+    int count = 1;
+    while (count < wanted && count < found && *size_bytes + record_bytes(records[count]) <= read->bytes_max)
+        *size_bytes += record_bytes(records[count++]);
+    *complete = count >= wanted || count < found;
+    return count;
+}
+
+void clear_responses(Responses *responses)
+{
+    responses->count = responses->piece_count = responses->size_bytes = responses->entries = responses->entry_bytes = 0;
+}
+
+static void add_piece(Responses *responses, const unsigned char *start, int64_t size)
+{
+    responses->pieces[responses->piece_count].start = start;
+    responses->pieces[responses->piece_count++].size = (size_t)size;
+    responses->size_bytes += (Py_ssize_t)size;
+}
 
 static unsigned char *write_bytes(unsigned char *at, const void *bytes, Py_ssize_t count)
 {
@@ -61,67 +134,46 @@ static unsigned char *write_bytes(unsigned char *at, const void *bytes, Py_ssize
     return at + count;
 }
 
-/* Encode the response for a (header, entry, LAC) tuple. Return -1 on error. */
-static int encode(PyObject *found, Response *response)
+/* Write what precedes the entry in a version 3 response, after the frame's length, and return its end. */
+static unsigned char *write_v3_head(unsigned char *at, const Read *read, uint64_t entry_bytes, Py_ssize_t tail_bytes)
 {
-    const char *header;
-    Py_ssize_t header_bytes;
-    long long lac;
-    if (!PyTuple_Check(found)) {
-        PyErr_SetString(PyExc_TypeError, "plain_read_responses: no tuple");
-        return -1;
-    }
-    if (!PyArg_ParseTuple(found, "y#y#L", &header, &header_bytes, &response->entry, &response->entry_bytes, &lac))
-        return -1;
-    if (header_bytes > HEADER_BYTES_MAX || response->entry_bytes < IDS_BYTES) {
-        PyErr_SetString(PyExc_ValueError, "plain_read_responses: no header or no entry");
-        return -1;
-    }
-    unsigned char start[HEAD_BYTES_MAX], *at = write_bytes(start, "\x08\x00\x10", 3); /* status; ledgerId */
-    at = write_varint(at, (uint64_t)read_i64(response->entry));
-    *at++ = 0x18; /* entryId */
-    at = write_varint(at, (uint64_t)read_i64(response->entry + 8));
-    *at++ = 0x22; /* body */
-    Py_ssize_t start_bytes = write_varint(at, (uint64_t)response->entry_bytes) - start;
-    response->tail[0] = 0x28; /* maxLAC */
-    response->tail_bytes = write_varint(response->tail + 1, (uint64_t)lac) - response->tail;
-    Py_ssize_t rest_bytes = response->entry_bytes + response->tail_bytes;
-
-    at = response->head + LENGTH_BYTES;
-    *at++ = 0x0A;
-    *at++ = (unsigned char)header_bytes;
-    at = write_bytes(write_bytes(at, header, header_bytes), "\x10\x00\xA2\x06", 4); /* status; readResponse */
-    at = write_varint(at, (uint64_t)(start_bytes + rest_bytes));
-    response->head_bytes = write_bytes(at, start, start_bytes) - response->head;
-    write_u32(response->head, (uint32_t)(response->head_bytes - LENGTH_BYTES + rest_bytes));
-    return 0;
+    unsigned char fields[ENVELOPE_BYTES_MAX], *end = write_bytes(fields, "\x08\x00\x10", 3); /* status; ledgerId */
+    end = write_varint(end, (uint64_t)read->first.ledger_id);
+    *end++ = 0x18; /* entryId */
+    end = write_varint(end, (uint64_t)read->first.entry_id);
+    *end++ = 0x22; /* body */
+    end = write_varint(end, entry_bytes);
+    const unsigned char *header = read->frame + LENGTH_BYTES; /* with its tag and size */
+    at = write_bytes(write_bytes(at, header, 2 + header[1]), "\x10\x00\xA2\x06", 4); /* status; readResponse */
+    at = write_varint(at, (uint64_t)(end - fields + tail_bytes) + entry_bytes);
+    return write_bytes(at, fields, end - fields);
 }
 
-PyObject *plain_read_responses(PyObject *module, PyObject *found)
+void add_response(Responses *responses, const Read *read, const unsigned char *const *records, int count)
 {
-    (void)module;
-    PyObject *held = PySequence_Tuple(found), *frames = NULL;
-    if (!held)
-        return NULL;
-    Py_ssize_t count = PyTuple_Size(held), encoded = 0, total = 0;
-    Response *responses = PyMem_Calloc((size_t)count + 1, sizeof *responses);
-    if (!responses)
-        PyErr_NoMemory();
-    for (; responses && encoded < count && encode(PyTuple_GetItem(held, encoded), &responses[encoded]) == 0; encoded++)
-        total += responses[encoded].head_bytes + responses[encoded].entry_bytes + responses[encoded].tail_bytes;
-    if (responses && encoded == count)
-        frames = PyBytes_FromStringAndSize(NULL, total);
-    if (frames) {
-        unsigned char *at = (unsigned char *)PyBytes_AsString(frames);
-        PyThreadState *released = release_gil_for((size_t)total);
-        for (const Response *each = responses; each < responses + count; each++) {
-            at = write_bytes(at, each->head, each->head_bytes);
-            at = write_bytes(at, each->entry, each->entry_bytes);
-            at = write_bytes(at, each->tail, each->tail_bytes);
-        }
-        regain_gil(released);
+    unsigned char *tail = responses->envelopes[responses->count++], *head = tail, *end;
+    Py_ssize_t before = responses->size_bytes;
+    int skipped = is_batch(read) ? 0 : SIZE_BYTES; /* only a batch has size fields */
+    if (is_version2(read)) {
+        /* The request's header, the result code, and the request's ids. */
+        end = write_bytes(write_bytes(head + LENGTH_BYTES, read->frame + LENGTH_BYTES, 4), "\0\0\0\0", 4);
+        end = write_bytes(end, read->frame + 8, (is_batch(read) ? V2_BATCH_HEAD_BYTES : V2_HEAD_BYTES) - (end - head));
+    } else {
+        tail[0] = 0x28; /* maxLAC */
+        head = write_varint(tail + 1, (uint64_t)read->lac);
+        end = write_v3_head(head + LENGTH_BYTES, read, read_u32(records[0]), head - tail);
     }
-    PyMem_Free(responses);
-    Py_DECREF(held);
-    return frames;
+    add_piece(responses, head, end - head);
+    for (int n = 0; n < count; n++)
+        add_piece(responses, records[n] + skipped, record_bytes(records[n]) - skipped);
+    add_piece(responses, tail, head - tail);
+    write_u32(head, (uint32_t)(responses->size_bytes - before - LENGTH_BYTES));
+    responses->entries += count;
+    responses->entry_bytes += responses->size_bytes - before - (end - tail);
+}
+
+void copy_responses(const Responses *responses, char *to)
+{
+    for (Py_ssize_t n = 0; n < responses->piece_count; to += responses->pieces[n++].size)
+        memcpy(to, responses->pieces[n].start, responses->pieces[n].size);
 }

@@ -9,6 +9,10 @@
 #include <fcntl.h>
 #include <unistd.h>
 
+#ifndef RWF_NOWAIT
+#define RWF_NOWAIT 8
+#endif
+
 typedef struct {
     PyObject *found;
     char *to;
@@ -32,9 +36,20 @@ static void read_part(Part *part)
     }
 }
 
-/* Submit all ranges to the disk at once, and then read them. */
+/* Read a part from the page cache. Return 0 if it is not all there, or the file system cannot tell. */
+static int read_resident(Part *part)
+{
+    struct iovec to = {part->to, (size_t)part->size};
+    ssize_t count = preadv2(part->fd, &to, 1, part->offset, RWF_NOWAIT);
+    part->count = count > 0 ? count : 0;
+    return count == part->size;
+}
+
+/* From the first range that is not in the page cache, submit all to the disk at once, and then read them. */
 static void read_all(Part *parts, Py_ssize_t count)
 {
+    while (count > 1 && read_resident(parts))
+        parts++, count--;
     for (Py_ssize_t i = 0; count > 1 && i < count; i++)
         posix_fadvise(parts[i].fd, parts[i].offset, parts[i].size, POSIX_FADV_WILLNEED);
     for (Py_ssize_t i = 0; i < count; i++)

@@ -92,6 +92,12 @@ static int matches_crc(const unsigned char *entry, Py_ssize_t size)
     return (uint32_t)~advance_crc32c(header, digest + CRC32C_BYTES, size - CRC32C_BYTES) == read_u32(digest);
 }
 
+int entry_matches_crc(const unsigned char *entry, Py_ssize_t size)
+{
+    pthread_once(&tables_filled, fill_tables);
+    return matches_crc(entry, size);
+}
+
 PyObject *has_crc(PyObject *module, PyObject *entry)
 {
     (void)module;
@@ -99,8 +105,7 @@ PyObject *has_crc(PyObject *module, PyObject *entry)
     Py_ssize_t size;
     if (PyBytes_AsStringAndSize(entry, &data, &size) < 0)
         return NULL;
-    pthread_once(&tables_filled, fill_tables);
-    return PyBool_FromLong(matches_crc((const unsigned char *)data, size));
+    return PyBool_FromLong(entry_matches_crc((const unsigned char *)data, size));
 }
 
 PyObject *without_crc(PyObject *module, PyObject *entries)

@@ -46,6 +46,11 @@ class CorruptionReports:
         self.index_error = ""
         self._without_crc: set[bytes] = set()  # ledger keys
 
+    @property
+    def unchecked_ledgers(self) -> set[bytes] | None:
+        """The keys of the ledgers whose entries need no CRC check, or None if no entry needs one."""
+        return None if self.notify is None else self._without_crc
+
     def check_entries(self, entries: Iterable[bytes]) -> None:
         """Report the entries that match no CRC."""
         if self.notify is not None:

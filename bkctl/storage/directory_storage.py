@@ -1,7 +1,7 @@
 """Storage for one ledger directory and its indexes: caches, flushes, reads and ledger state.
 
-Each method's summary ends with the thread that may call it, in parentheses. `cached_*` and
-`in_memory` never wait for the disk. `load_*` read from disk and run on `read_pool`.
+Each method's summary ends with the thread that may call it, in parentheses. `cached_*` use only the
+process's memory. `fetch` and `load_*` read from disk and run on `read_pool`.
 
 Invariants:
 
@@ -31,6 +31,7 @@ from typing import cast
 import numpy as np
 from numpy.typing import NDArray
 
+from bkctl import native
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as entry_log_format
 from bkctl.formats import index as fmt
@@ -46,7 +47,7 @@ from bkctl.storage.journal.entry_logs import JournalLogs
 from bkctl.storage.ledger_descriptor import Descriptor
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_states import LedgerChanges, LedgerStates
-from bkctl.storage.read_ahead import ReadAhead
+from bkctl.storage.read_ahead import ReadAhead, consecutive_locations
 from bkctl.storage.read_cache import ReadCache
 from bkctl.storage.write_cache import WriteCache
 
@@ -88,6 +89,8 @@ def _lost_from_index(ledger_id: int, entry_id: int) -> CorruptDataError:
 
 
 LedgerDescriptor = Descriptor["DirectoryStorage"]
+Fetched = tuple[int, bytes, int, int, list[bytes]]
+"""The number of reads taken, their responses, the count and size of the entries, and the declined reads."""
 
 
 class DirectoryStorage(LedgerStates["DirectoryStorage"]):
@@ -135,16 +138,9 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self.accepts_adds = self.accepts_recovery_adds = True
         self.flush_errors: list[BaseException] = []  # the last two, since a flush succeeded
         self.write_cache_hits = 0  # in entries
-        self.memory_reads = 0  # entries that `in_memory` found in the page cache
         self.fill_limit = 1.0  # fraction of the write cache that adds may fill; see `checkpoint`
 
     # Ledgers (extends LedgerStates)
-
-    def create_ledger(self, ledger_id: int, master_key: bytes) -> LedgerDescriptor:
-        """Create a ledger, evicting cached entries of a deleted ledger with the same id (event loop)."""
-        if self._pending_deletion(ledger_id):
-            self.read_cache.discard((), [ledger_id])
-        return super().create_ledger(ledger_id, master_key)
 
     def delete_ledger(self, ledger_id: int) -> None:
         """Delete a ledger and its entries (event loop).
@@ -180,7 +176,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             if position is not None and fmt.unpack_ledger_key(key) not in self._deleted:
                 self.write_cache_hits += 1
                 return self.flushing.entry_at(position)
-        return self.read_cache.get(key)
+        return None if self._pending_deletion(fmt.unpack_ledger_key(key)) else self.read_cache.get(key)
 
     def is_unflushed(self, key: bytes) -> bool:
         """Return whether a write cache has the entry, which supersedes any copy on disk (event loop)."""
@@ -246,9 +242,26 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         indexed = np.empty(0, np.int64) if deleted else self._locations.entry_ids(ledger_id)
         return ascending_ids(indexed, np.array(entry_ids, np.int64))
 
-    def in_memory(self, key: bytes) -> bytes | None:
-        """Return the entry from a cache (event loop). If None, use `load_entries`."""
-        return self.cached(key)
+    def fetch(self, reads: list[bytes], bytes_max: int) -> Fetched:
+        """Build the responses to the leading `reads`, which the compiled `serve_reads` missed (any thread).
+
+        It takes at least one read, and as many as fit in about `bytes_max`. It declines a read whose entry is
+        missing, unreadable or too large. Raises OSError or CorruptDataError if none can be served.
+        """
+        assert native.compiled is not None
+        fetched: Fetched
+        fetched, suspects = native.compiled.fetch_reads(
+            reads,
+            bytes_max,
+            self._read_ahead.count,
+            self.read_cache,
+            self._locations.get,
+            self._reader.read_spans,
+            self.corruption.unchecked_ledgers,
+        )
+        for key in suspects:
+            self.corruption.report_entry(key)
+        return fetched
 
     def load_entries(
         self, wanted: Sequence[tuple[int, int]], bytes_max: int = UNBOUNDED
@@ -281,7 +294,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             with suppress(OSError, CorruptDataError):
                 if (location := self._locations.get([key])[0]) is not None:
                     return self._reader.exact_entry(EntryLocation(location, ledger_id, entry_id))
-        return error
+        return error.with_traceback(None)  # which could leave it to the event loop to close a log
 
     def load_records(
         self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int
@@ -309,16 +322,20 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
     def _load_records(
         self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int
     ) -> tuple[bytes, int]:
-        deleted = self._pending_deletion(ledger_id)
-        locations = self._locations.consecutive(ledger_id, first_entry_id, count_max)
-        if deleted or not locations:
+        if self._pending_deletion(ledger_id):
+            return b"", 0
+        wanted = ledger_id, first_entry_id, count_max
+        locations = self.read_cache.consecutive_locations(*wanted) or [
+            *consecutive_locations(self._locations, *wanted)
+        ]
+        if not locations:
             return b"", 0
         return self._reader.records(locations, ledger_id, first_entry_id, bytes_max)
 
     def _load(self, wanted: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | Exception | None]:
         deleted = {ledger_id for ledger_id, _ in wanted if self._pending_deletion(ledger_id)}
         results: list[bytes | Exception | None] = [None] * len(wanted)
-        entries: dict[bytes, bytes] = {}
+        entries: list[bytes] = []
         epoch = self.read_cache.epoch
         try:
             locations = self._locations.get([fmt.entry_key(*ids) for ids in wanted])
@@ -338,13 +355,13 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
                         results[i] = NotLoadedError("the response is full")
                     continue
                 loaded = self._reader.extract_entries(near, window)
-                entries.update((e[: fmt.ENTRY_KEY_BYTES], e) for e in loaded if isinstance(e, bytes))
+                entries += (entry for entry in loaded if isinstance(entry, bytes))
                 for (_, i), entry in zip(span, loaded, strict=False):  # read-ahead entries follow these
                     results[i] = entry
                     loaded_bytes += len(entry) if isinstance(entry, bytes) else 0
         except (OSError, CorruptDataError) as exc:  # the index cannot be read
             return [exc] * len(wanted)
-        self.corruption.check_entries(entries.values())
+        self.corruption.check_entries(entries)
         self.read_cache.add(entries, epoch)
         return results
 
@@ -392,7 +409,8 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             # Delete first, so that a ledger that was deleted and recreated keeps its new entries.
             self._locations.delete_ledgers(deleted)
         self._locations.put(keys, locations)
-        self.read_cache.discard(frozen.cache.index.keys(), deleted)
+        self.read_cache.discard(keys, deleted)
+        self.read_cache.add_locations(keys, locations)
         if keys or deleted:
             self._locations.sync()
         if any(frozen.ledgers):
@@ -483,8 +501,10 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         found = self._locations.get(keys)
         unchanged = [i for i, old in enumerate(found) if old is not None and old >> 32 in source_ids]
         moved = [keys[i] for i in unchanged]
-        self._locations.put(moved, [locations[i] for i in unchanged])
-        self.read_cache.discard(moved, ())  # the scrubber cannot find corruption at a former location
+        try:
+            self._locations.put(moved, [locations[i] for i in unchanged])
+        finally:  # a failed write may have moved some
+            self.read_cache.discard(moved, ())
         return len(unchanged)
 
     def sync_locations(self) -> None:

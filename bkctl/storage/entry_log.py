@@ -63,26 +63,15 @@ class EntryLogReader:
         head = self._fs.read(file.fd, fmt.ENTRY_HEAD.size, position - fmt.SIZE_BYTES)
         return self._large_entry(file, position, fmt.unpack_entry_size(head, 0, *wanted[1:]))
 
-    def cached_entry(self, location: int, key: bytes) -> bytes | None:
-        """Return the entry that starts with `key` if its log is open and it is in the page cache.
-
-        This never waits for the disk. It also returns None for entries over 4 KiB and on any error, which a
-        normal read will report.
-        """
-        file = self._files.get(location >> 32)  # no lock, because its holder may be waiting for the disk
-        if file is None:
-            return None
-        start = (location & 0xFFFF_FFFF) - fmt.SIZE_BYTES
-        window = self._fs.read_cached(file.fd, self._expected_bytes, start)
-        if len(window) == self._expected_bytes == fmt.SIZE_BYTES + int.from_bytes(window[: fmt.SIZE_BYTES]):
-            return window[fmt.SIZE_BYTES :] if window.startswith(key, fmt.SIZE_BYTES) else None
-        end = fmt.SIZE_BYTES + int.from_bytes(window[: fmt.SIZE_BYTES])
-        if fmt.SIZE_BYTES <= len(window) < end <= _ENTRY_GUESS_BYTES:
-            window = self._fs.read_cached(file.fd, end, start)
-        if len(window) >= end:
-            self._expect(end)
-        entry = window[fmt.SIZE_BYTES : end]
-        return entry if end <= len(window) and entry.startswith(key) else None
+    def read_spans(self, spans: list[tuple[int, int, int]]) -> list[bytes | OSError]:
+        """Read (log id, size, offset) ranges all at once. Raises OSError if a log cannot be opened."""
+        files: dict[int, _File] = {}  # keeps them open
+        parts = []
+        for log_id, size_bytes, offset in spans:
+            if log_id not in files:
+                files[log_id] = self._file(log_id)
+            parts.append((files[log_id].fd, size_bytes, offset))
+        return self._fs.read_parts(parts)
 
     def read_windows(
         self, parts: Sequence[Sequence[EntryLocation]], bytes_max: int

@@ -17,7 +17,6 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from functools import cache
 from pathlib import Path
 from typing import Protocol
 
@@ -35,12 +34,9 @@ DIRECT_ALIGNMENT = 4096  # of the buffer, offset and size of an uncached read
 _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 _NOT_SUPPORTED = frozenset((errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOTTY, errno.EINVAL))
 
-_NO_WAIT: int | None = getattr(os, "RWF_NOWAIT", None)  # Linux only
-_read_cached = getattr(native.compiled, "read_cached", None)  # Linux only, like the next two
-_read_parts = getattr(native.compiled, "read_parts", None)
+_read_parts = getattr(native.compiled, "read_parts", None)  # Linux only, like the next
 _write_synced = getattr(native.compiled, "write_synced", None)
 
-_MOUNTS = Path("/proc/self/mountinfo")
 _ZEROS = bytes(1 << 20)
 _BUFFERS_PER_CALL = min(os.sysconf("SC_IOV_MAX"), 1024)
 
@@ -61,9 +57,6 @@ class Fs(Protocol):
 
     def read(self, fd: int, size_bytes: int, offset: int) -> bytes:
         """Read `size_bytes` bytes at `offset`. The result is shorter only at the end of the file."""
-
-    def read_cached(self, fd: int, size_bytes: int, offset: int) -> bytes:
-        """Read from the page cache only, without waiting for the disk. The result may be short or empty."""
 
     def read_uncached(self, fd: int, buffer: memoryview, offset: int) -> int:
         """Fill `buffer` from the disk, not from the page cache, and return the number of bytes read.
@@ -131,17 +124,6 @@ class Fs(Protocol):
         """Return the size of the file system of `path`."""
 
 
-@cache
-def _has_no_disk(device: int) -> bool:
-    """Return whether the device is a tmpfs, which is held in memory but does not support RWF_NOWAIT."""
-    number = f"{os.major(device)}:{os.minor(device)}"
-    try:
-        mounts = [line.partition(" - ") for line in _MOUNTS.read_text().splitlines()]
-    except OSError:
-        return False
-    return any(of.split()[2] == number and kind.startswith("tmpfs ") for of, _, kind in mounts)
-
-
 class SyncFailedError(Exception):
     """A sync failed with `error`.
 
@@ -170,22 +152,6 @@ class OsFs:
                 break
             data += more
         return data
-
-    def read_cached(self, fd: int, size_bytes: int, offset: int) -> bytes:
-        if _read_cached is not None:
-            found: bytes | None = _read_cached(fd, size_bytes, offset)
-            if found is not None:
-                return found
-        if _NO_WAIT is None:
-            return b""
-        buffer = bytearray(size_bytes)
-        try:
-            count = os.preadv(fd, [buffer], offset, _NO_WAIT)
-        except OSError as error:  # not cached, or unsupported; a normal read reports real errors
-            if error.errno == errno.EOPNOTSUPP and _has_no_disk(os.fstat(fd).st_dev):
-                return os.pread(fd, size_bytes, offset)
-            return b""
-        return bytes(buffer if count == size_bytes else memoryview(buffer)[:count])
 
     def read_uncached(self, fd: int, buffer: memoryview, offset: int) -> int:
         try:

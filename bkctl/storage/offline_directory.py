@@ -54,7 +54,7 @@ class OfflineDirectory(DirectoryStorage):
         self.active = WriteCache(mmap.PAGESIZE)
         self.flush_errors = []
         self.accepts_adds = self.accepts_recovery_adds = False
-        self.write_cache_hits = self.memory_reads = 0
+        self.write_cache_hits = 0
         self.fill_limit = 1.0
         self.replayed_fences: set[int] = set()
         self.records_retained = False

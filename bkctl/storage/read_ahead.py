@@ -1,15 +1,17 @@
-"""Read-ahead for clients that read a ledger sequentially.
+"""Read-ahead for clients that read a ledger sequentially, on the general path, and lookups of sequences.
 
 Source: upstream SingleDirectoryDbLedgerStorage.fillReadAheadCache.
 """
 
 from collections.abc import Iterator, Sequence
 
+from bkctl.formats.index import ID_MAX, entry_key
 from bkctl.storage.entry_log import EntryLocation
 from bkctl.storage.index import LocationsIndex
 
 _AHEAD_BYTES = 128 * 1024
 _FIRST_COUNT = 8
+_COUNT_MAX = 4096  # no more entries fit in _AHEAD_BYTES
 _EXPECTED_COUNT_MAX = 1024  # sequential readers that are tracked
 
 
@@ -18,7 +20,7 @@ class ReadAhead:
 
     def __init__(self, locations: LocationsIndex, count: int) -> None:
         self._locations = locations
-        self._count = count
+        self.count = min(count, _COUNT_MAX)
         # The (ledger id, entry id) that follows each recent read.
         self._expected: set[tuple[int, int]] = set()
 
@@ -30,9 +32,10 @@ class ReadAhead:
         location_min, ledger_id, last_id = near[-1]
         location_max = near[0].location + _AHEAD_BYTES
         ahead: list[EntryLocation] = []
-        if (near[0].ledger_id, near[0].entry_id) in self._expected and self._count:
-            for entry_id, location in self._following(ledger_id, last_id):
-                if entry_id != last_id + len(ahead) + 1 or not location_min < location < location_max:
+        if (near[0].ledger_id, near[0].entry_id) in self._expected and self.count:
+            following = consecutive_locations(self._locations, ledger_id, last_id + 1, self.count)
+            for entry_id, location in enumerate(following, last_id + 1):
+                if not location_min < location < location_max:
                     break
                 ahead.append(EntryLocation(location, ledger_id, entry_id))
                 location_min = location
@@ -41,9 +44,17 @@ class ReadAhead:
         self._expected.add((ledger_id, last_id + len(ahead) + 1))
         return ahead
 
-    def _following(self, ledger_id: int, entry_id: int) -> Iterator[tuple[int, int]]:
-        """Yield (entry id, location) of the next entries. A few come first, because few large ones fit."""
-        first = self._locations.following(ledger_id, entry_id, min(self._count, _FIRST_COUNT))
-        yield from first
-        if len(first) == _FIRST_COUNT < self._count:
-            yield from self._locations.following(ledger_id, first[-1][0], self._count - _FIRST_COUNT)
+
+def consecutive_locations(
+    index: LocationsIndex, ledger_id: int, first_entry_id: int, count_max: int
+) -> Iterator[int]:
+    """Yield the locations from `first_entry_id` up to the first gap. Raises OSError, CorruptDataError.
+
+    A few are looked up first, because a striped ledger soon has a gap, and few large entries fit in a read.
+    """
+    entry_ids = range(first_entry_id, min(first_entry_id + count_max, ID_MAX + 1))
+    for part in filter(None, (entry_ids[:_FIRST_COUNT], entry_ids[_FIRST_COUNT:])):
+        for location in index.get([entry_key(ledger_id, entry_id) for entry_id in part]):
+            if location is None:
+                return
+            yield location

@@ -1,7 +1,15 @@
-"""The read cache, which holds entries that were read from disk or read ahead.
+"""The read cache, which holds entries that were read from disk or read ahead, and locations of entries.
 
-It has two generations. New entries go into the young one. When that reaches half the size limit, it replaces
-the old one, which is dropped. Upstream's ring of segments evicts entries in the same order.
+The compiled class keeps the entries in a ring, and locations in a table of a 32nd of that size. The Python
+class caches no locations, and keeps two generations of entries: when the young one reaches half the size
+limit, it replaces the old one. Like upstream, both evict the oldest entries first.
+
+Nothing in the cache is stale, because:
+
+1. The storage thread calls `discard` after every change of the index, before it releases the write cache,
+   ends a pending deletion or deletes a log.
+2. A reader notes the `epoch` before it looks up a location, and adds nothing if that has changed since.
+3. Readers check the write caches first, and bypass this cache for a ledger with a pending deletion.
 
 Source: upstream ReadCache.
 """
@@ -9,15 +17,19 @@ Source: upstream ReadCache.
 import threading
 from collections.abc import Collection, Iterable, Mapping
 
-from bkctl.formats.index import LEDGER_KEY_BYTES, ledger_key
+import numpy as np
+from numpy.typing import NDArray
 
-DEFERRED_BATCH_SIZE = 32
+from bkctl.formats.index import ENTRY_KEY_BYTES, LEDGER_KEY_BYTES, ledger_key
+from bkctl.native import loop
+
 # The cache holds at most one entry per this many bytes. Each entry has 140 bytes of overhead, and resizing,
 # dropping or searching a dict of 250,000 entries blocks the event loop for 10 ms.
 _ENTRY_BYTES_MIN = 512
 _COUNT_MIN = 1024
 
 
+@loop
 class ReadCache:
     """Maps entry keys to entries, bounded in both bytes and count. Thread-safe."""
 
@@ -28,7 +40,6 @@ class ReadCache:
         self._old: dict[bytes, bytes] = {}
         self._young_bytes = 0
         self._old_bytes = 0
-        self._deferred: list[tuple[bytes, bytes, int]] = []  # (key, entry, epoch) from `add_deferred`
         self._lock = threading.Lock()  # for writers only; readers check one dict and then the other
         self.hits = 0  # of `get`
         # Counts discards. An entry whose location was looked up before a discard must not be added after it.
@@ -51,28 +62,11 @@ class ReadCache:
         """An upper bound, because discarded entries count until their generation is dropped."""
         return self._young_bytes + self._old_bytes
 
-    def add_deferred(self, key: bytes, entry: bytes, epoch: int) -> None:
-        """Add an entry later, in a batch, because adding it alone costs as much as reading it. Loop only.
-
-        This never blocks: the batch is dropped if another thread is changing the cache.
-        """
-        deferred = self._deferred
-        deferred.append((key, entry, epoch))
-        if len(deferred) < DEFERRED_BATCH_SIZE:
-            return
-        self._deferred = []
-        entries = {key: entry for key, entry, then in deferred if then == epoch}
-        if self._lock.acquire(blocking=False):
-            try:
-                self._add(entries, sum(map(len, entries.values())), epoch)
-            finally:
-                self._lock.release()
-
-    def add(self, entries: Mapping[bytes, bytes], epoch: int) -> None:
+    def add(self, entries: list[bytes], epoch: int) -> None:
         """Add `entries`, unless there has been a discard since `epoch` or they exceed half the size limit."""
-        size_bytes = sum(map(len, entries.values()))
+        size_bytes = sum(map(len, entries))
         with self._lock:
-            self._add(entries, size_bytes, epoch)
+            self._add({entry[:ENTRY_KEY_BYTES]: entry for entry in entries}, size_bytes, epoch)
 
     def _add(self, entries: Mapping[bytes, bytes], size_bytes: int, epoch: int) -> None:
         if epoch != self.epoch or size_bytes > self._generation_bytes_max:
@@ -84,8 +78,15 @@ class ReadCache:
         self._young.update(entries)
         self._young_bytes += size_bytes
 
+    def add_locations(self, keys: list[bytes], locations: NDArray[np.int64]) -> None:
+        """Offer locations that the storage thread has just written to the index, after their `discard`."""
+
+    def consecutive_locations(self, ledger_id: int, first_entry_id: int, count_max: int) -> list[int]:
+        """Return the locations of the entries from `first_entry_id` up to the first that is not cached."""
+        return []
+
     def discard(self, keys: Iterable[bytes], ledger_ids: Collection[int]) -> None:
-        """Evict these entries and all entries of these ledgers, because the index has changed."""
+        """Evict the entries and locations of these keys and ledgers, because the index has changed."""
         prefixes = {ledger_key(ledger_id) for ledger_id in ledger_ids}
         with self._lock:
             self.epoch += 1

@@ -25,7 +25,6 @@ _ADD = re.compile(
 _READ = re.compile(rb"\x0a(.)(\x08\x03\x10\x01\x18%b)\xa2\x06(.)(\x08%b\x10%b)" % ((_NUMBER,) * 3), re.DOTALL)
 _READ_HEADER = b"\x08\x03\x10\x01\x18"
 _HEADER_AT = LENGTH_BYTES + 2
-_HEADER_BYTES_MAX = len(_READ_HEADER) + 10  # with the longest txnId
 _MASK = 0xFFFF_FFFF_FFFF_FFFF  # negative numbers are encoded in 64 bits
 
 
@@ -89,25 +88,6 @@ def plain_read(buffer: bytearray, position: int, end: int, /) -> PlainRead | Non
     return ids[0], entry_key(*ids), header, stop
 
 
-@loop
-def plain_read_responses(found: list[tuple[bytes, bytes, int]], /) -> bytes:
-    """Return the response frames for plain reads, each given as its header, its entry and the ledger's LAC.
-
-    Raises ValueError if a header is too long, or an entry is too short to hold its ids.
-    """
-    parts: list[bytes] = []
-    for header, entry, lac in found:
-        if len(header) > _HEADER_BYTES_MAX or len(entry) < LAC_HEADER.size:
-            raise ValueError("plain_read_responses: no header or no entry")
-        ledger_id, entry_id = (_varint(number & _MASK) for number in LAC_HEADER.unpack_from(entry))
-        start = b"\x08\x00\x10%b\x18%b\x22%b" % (ledger_id, entry_id, _varint(len(entry)))
-        end = b"\x28" + _varint(lac & _MASK)
-        size = _varint(len(start) + len(entry) + len(end))
-        head = b"\x0a%c%b\x10\x00\xa2\x06%b%b" % (len(header), header, size, start)
-        parts += LENGTH.pack(len(head) + len(entry) + len(end)), head, entry, end
-    return b"".join(parts)
-
-
 def _end_of_frame(buffer: bytearray, position: int, end: int) -> int:
     """Return the end of the frame at `position`, or 0 if it is incomplete."""
     if end - position < LENGTH_BYTES:
@@ -121,12 +101,3 @@ def _number(varint: bytes) -> int:
     for byte in reversed(varint):
         value = value << 7 | byte & 0x7F
     return value & _MASK
-
-
-def _varint(number: int) -> bytes:
-    found = bytearray()
-    while number > 0x7F:
-        found.append(number & 0x7F | 0x80)
-        number >>= 7
-    found.append(number)
-    return bytes(found)

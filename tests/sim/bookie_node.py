@@ -125,9 +125,6 @@ class _Directory(DirectoryStorage):
     def load_last_entry_id(self, _ledger_id: int) -> int:
         return -1
 
-    def in_memory(self, _key: bytes) -> bytes | None:
-        return None
-
     def load_entries(
         self, wanted: Sequence[tuple[int, int]], _bytes_max: int
     ) -> list[bytes | Exception | None]:

@@ -183,8 +183,6 @@ class SimFs:
     def read(self, fd: int, size_bytes: int, offset: int) -> bytes:
         return bytes(self._open[fd][0].data[offset : offset + size_bytes])
 
-    read_cached = read
-
     def read_uncached(self, fd: int, buffer: memoryview, offset: int) -> int:
         data = self.read(fd, len(buffer), offset)
         buffer[: len(data)] = data

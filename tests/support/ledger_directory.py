@@ -25,11 +25,14 @@ def entry_of(ledger_id: int, entry_id: int, mark: int = 0) -> bytes:
 class Disk:
     """One ledger directory with its garbage collector. An entry log holds about seven entries."""
 
-    def __init__(self, path: Path, fs: OsFs | None = None, log_bytes: int = 8 * KIB) -> None:
+    def __init__(
+        self, path: Path, fs: OsFs | None = None, log_bytes: int = 8 * KIB, read_cache_bytes: int = 0
+    ) -> None:
         self.current = path / "current"
         self.fs = fs or OsFs()
         self.storage = LedgerStorage(
-            StorageSettings([path], [path], 512 * KIB, 0, entry_log_bytes_max=log_bytes), self.fs
+            StorageSettings([path], [path], 512 * KIB, read_cache_bytes, entry_log_bytes_max=log_bytes),
+            self.fs,
         )
         self.storage.open()
         self.directory: DirectoryStorage = self.storage.directories[0]

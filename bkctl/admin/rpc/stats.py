@@ -63,7 +63,7 @@ def cache_counts(server: BookieServer) -> CacheCounts:
     return CacheCounts(
         write_hits=sum(directory.write_cache_hits for directory in directories),
         read_hits=sum(directory.read_cache.hits for directory in directories),
-        misses=server.statistics.disk_reads + sum(directory.memory_reads for directory in directories),
+        misses=server.statistics.disk_reads,
     )
 
 

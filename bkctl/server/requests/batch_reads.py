@@ -1,4 +1,4 @@
-"""Serves batch reads by copying runs of stored records from a write cache or from disk.
+"""The general path for batch reads, which copies runs of stored records from a write cache or from disk.
 
 Source: upstream BatchedReadEntryProcessor.
 """
@@ -15,7 +15,6 @@ from bkctl.server.requests.missing_entry import missing_entry_error
 from bkctl.server.requests.reads import LAST_ENTRY, ReadPeer, ReadProcessor
 from bkctl.storage.directory_storage import LedgerDescriptor
 
-_AT_ONCE = 4  # concurrent batches, one per read thread; the event loop copies their results
 _RECORDS_PER_STEP = 512
 _STEP_BYTES_MAX = 1 << 20  # per step, although a single entry may be larger
 _COPIED_BYTES_MAX = 256 << 10  # per step that copies from a cache on the event loop
@@ -28,7 +27,6 @@ class BatchReads:
     def __init__(self, bookie: Bookie, reads: ReadProcessor) -> None:
         self._bookie = bookie
         self._reads = reads
-        self._slots = asyncio.Semaphore(_AT_ONCE)
 
     async def batch(
         self,
@@ -55,7 +53,7 @@ class BatchReads:
             raise missing_entry_error(descriptor, first_entry_id)
         bytes_left = bytes_max - BATCH_READ_RESPONSE.size
         wanted = count_max if count_max > 0 else _ENTRIES_MAX
-        async with self._slots:
+        async with self._reads.of(descriptor.directory).batch_slots:
             with peer.account.growing(held_bytes) as growing:
                 parts, count = await self._records(
                     peer, descriptor, first_entry_id, wanted, bytes_left, growing
@@ -114,11 +112,10 @@ class BatchReads:
             records = b"".join(slices)
             await asyncio.sleep(0)  # yield to other connections
             return records, count
-        loop, load = asyncio.get_running_loop(), directory.load_records
         began_ns = self._bookie.statistics.now_ns()
         try:
-            loaded = await loop.run_in_executor(
-                directory.read_pool, load, ledger_id, entry_id, count, bytes_max
+            loaded = await self._reads.run(
+                directory, directory.load_records, ledger_id, entry_id, count, bytes_max
             )
         except (OSError, CorruptDataError) as error:
             raise ReadError(str(error)) from error

@@ -23,7 +23,6 @@ from bkctl.server.requests.connection_memory import ConnectionLimits, Connection
 from bkctl.server.requests.handler import RequestHandler
 from bkctl.server.requests.memory_limiter import MOVED_BYTES_MAX, REQUEST_HEADROOM_BYTES, MemoryLimiter
 from bkctl.server.requests.read_throttle import ThrottleState
-from bkctl.server.requests.reads import READ_FRAME_BYTES
 from bkctl.server.requests.rejection_log import RejectionLog
 from bkctl.server.requests.v2 import RequestProcessor
 
@@ -38,6 +37,7 @@ _NO_MEMORY, _YIELDING = "no memory", "yielding to other peers"  # pause reasons
 _REQUESTS_PER_ITERATION = 16  # requests or runs before yielding to other peers; some take 60 us
 _HANDSHAKE_BYTES_MAX = 64 << 10  # limits a frame before authentication, and a TLS handshake's memory
 _OUTSIDE_S_MAX = 10.0  # timeout for the TLS handshake, and for authentication
+_READ_FRAME_BYTES_MAX = 48  # of a plain read; an add is longer
 _TLS_HANDSHAKE = 22  # first byte of a TLS handshake record; a frame starts with 0
 
 
@@ -143,17 +143,20 @@ class Connection(asyncio.BufferedProtocol):
         return self._memory.receive_buffer_at(begun)
 
     def buffer_updated(self, nbytes: int) -> None:
-        if nbytes == READ_FRAME_BYTES and not self._buffered and self._serve_single_read():
-            self.account.moved(nbytes)
-            self.coalescing.other_request = True
-            return
-        self._process_received(nbytes)
+        short = self._memory.held_bytes > self._memory.low_usage_bytes
+        self.throttle_state.on_received(nbytes, short)
+        served = 0
+        if (nbytes <= _READ_FRAME_BYTES_MAX or not self.throttle_state.adds) and not short:
+            served = self._serve_reads(nbytes)
+            if served == nbytes:
+                self.account.moved(nbytes)
+                return
+        self._process_received(nbytes, served)
         if self._coalescer is not None and self._deadline is None:  # not before it is authorized
             self._coalescer.on_received(self)
 
-    def _process_received(self, nbytes: int) -> None:
+    def _process_received(self, nbytes: int, served: int) -> None:
         view, begun = self._memory.view, len(self._buffered)
-        self.throttle_state.on_received(nbytes, self._memory.held_bytes > self._memory.low_usage_bytes)
         if self._skipped_bytes:
             self._skip(nbytes)
             return
@@ -162,9 +165,9 @@ class Connection(asyncio.BufferedProtocol):
             if begun + nbytes >= self._wanted_bytes:
                 self._process_buffered()
         else:
-            taken, end = 0, begun + nbytes
+            taken, end = served, begun + nbytes
             if end >= self._wanted_bytes:
-                taken = self._process(self._memory.buffer, view, 0, end)
+                taken = self._process(self._memory.buffer, view, served, end)
             if taken == end and not begun:  # the usual case: nothing was buffered, and nothing is left
                 self.account.moved(nbytes)
                 return
@@ -172,15 +175,15 @@ class Connection(asyncio.BufferedProtocol):
                 self._buffered = bytearray(view[taken:end])
         self._received(nbytes)
 
-    def _serve_single_read(self) -> bool:
-        """Serve a single read frame on the fast path. Return False if `_process` must handle it."""
-        memory, transport = self._memory, self._transport
-        held_up = self._skipped_bytes or self._pauses or self._unsent is not None
-        if held_up or self._handler is not self._requests or memory.held_bytes > memory.low_usage_bytes:
-            return False
-        if not self.version2 or transport is None or transport.is_closing():
-            return False
-        return self._requests.reads.respond_to_single_read(self, memory.buffer)
+    def _serve_reads(self, nbytes: int) -> int:
+        """Serve the plain reads at the start of the received bytes without dispatching; return their size."""
+        held_up = self._buffered or self._skipped_bytes or self._pauses or self._unsent is not None
+        if held_up or self.closed or self._handler is not self._requests:
+            return 0
+        served = self._requests.plain_reads.serve(self, self._memory.buffer, 0, nbytes)
+        if served:
+            self.coalescing.other_request = True
+        return served
 
     def _skip(self, nbytes: int) -> None:
         skipped = min(self._skipped_bytes, nbytes)

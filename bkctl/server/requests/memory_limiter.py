@@ -119,13 +119,13 @@ class MemoryLimiter:
             self._wanted.set()
 
     @property
-    def _short(self) -> bool:
+    def short(self) -> bool:
         """Whether any connection is waiting for memory."""
         return bool(self._little or self._much)
 
     def admit_soon(self) -> None:
         """Schedule a check of the waiting requests, after memory was freed or a connection closed."""
-        if self._short and not self._admitting:
+        if self.short and not self._admitting:
             self._admitting = True
             asyncio.get_running_loop().call_soon(self._admit)
 
@@ -152,7 +152,7 @@ class MemoryLimiter:
         now_s = asyncio.get_running_loop().time
         took_s = 0.0
         while True:
-            if self._short:
+            if self.short:
                 await asyncio.sleep(max(_CHECK_SHORT_S, _CHECK_SHARE * took_s))
             else:
                 self._wanted.clear()
@@ -166,7 +166,7 @@ class MemoryLimiter:
 
     async def _check_stalls(self) -> None:
         now_s = asyncio.get_running_loop().time
-        short = self._short
+        short = self.short
         stalled: list[MemoryHolder] = []
         for number, holder in enumerate(list(self._holders), 1):
             if number % _CHECKED_AT_ONCE == 0:
@@ -180,7 +180,7 @@ class MemoryLimiter:
             return
         for holder in sorted(stalled, key=lambda holder: holder.held_bytes, reverse=True):
             self._admit()  # the recount may have found enough free memory
-            if not self._short:
+            if not self.short:
                 break
             holder.disconnect_stalled(short=True)
         self._admit()

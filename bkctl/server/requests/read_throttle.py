@@ -11,7 +11,7 @@ Invariants:
   data from one socket read. A request waits only for the pauses of its own batch and the previous one.
 - A batch that is long, or may have been truncated, causes no pause, because many requests may follow it.
 - A single read causes no pause, because a client that waits for each response uses little CPU.
-- Reads from the active write cache cause no pause, so that tailing readers keep up with their writers.
+- Reads from the write caches cause no pause, so that tailing readers keep up with their writers.
 - Together, readers are served for at least `share` of the time.
 """
 

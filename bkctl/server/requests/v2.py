@@ -17,10 +17,12 @@ from bkctl.errors import (
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.entry import HEADER_BYTES, LAC_HEADER
 from bkctl.formats.frame import LENGTH, LENGTH_BYTES, V3_FIRST_BYTE
+from bkctl.formats.request_v3 import decode_request as decode_v3_request
 from bkctl.formats.result_code import code_of_error
 from bkctl.server.bookie import Bookie
 from bkctl.server.fence_check import FenceCheckPendingError
 from bkctl.server.requests.batch_reads import BatchReads
+from bkctl.server.requests.plain_reads import PlainReads
 from bkctl.server.requests.reads import ReadPeer, ReadProcessor, v2_rc
 from bkctl.server.requests.rejection_log import RejectionLog
 from bkctl.server.requests.v3 import RequestProcessorV3
@@ -31,7 +33,6 @@ from bkctl.wire.plain_v3 import begins_read, plain_add
 AUTH_DISABLED = "AuthDisabledPlugin"
 _ADD_KINDS = (0x0201, 0x0101)  # version and opcode; version 0 has no flags, so the slow path decodes it
 _ADD_FRAME_BYTES_MIN = v2.ADD_PREFIX.size + HEADER_BYTES
-_READ_FRAME_BYTES = v2.READ_REQUEST.size
 
 
 class RequestProcessor:
@@ -42,6 +43,7 @@ class RequestProcessor:
     ) -> None:
         self._bookie = bookie
         self.reads = reads
+        self.plain_reads = PlainReads(bookie, reads, self._handle_declined, batch_read_bytes_max)
         self._batches = BatchReads(bookie, reads)
         self._v3 = v3
         self._batch_read_bytes_max = batch_read_bytes_max
@@ -74,10 +76,9 @@ class RequestProcessor:
             peer.coalescing.other_request = True
             if not peer.has_response_memory():
                 return start
-            if size == _READ_FRAME_BYTES:
-                taken = self.reads.process_reads(peer, buffer, start, end)
-                if taken > start:
-                    return taken
+            taken = self.plain_reads.serve(peer, buffer, start, end)
+            if taken > start:
+                return taken
             request = v2.decode_request(bytes(view[start + LENGTH_BYTES : stop]))
             return stop if self._handle_decoded(peer, request) else start
         except FenceCheckPendingError as unknown:
@@ -143,7 +144,7 @@ class RequestProcessor:
             peer.coalescing.other_request = True
             if not peer.has_response_memory():
                 return start
-            taken = self.reads.process_v3_reads(peer, buffer, start, end)
+            taken = self.plain_reads.serve(peer, buffer, start, end)
             if taken > start:
                 return taken
         elif plain_add(buffer, start, stop) is not None:
@@ -154,6 +155,13 @@ class RequestProcessor:
                 pass  # the same checks reject it below
         peer.coalescing.other_request = True
         return stop if self._v3.handle(peer, bytes(view[start + LENGTH_BYTES : stop])) else start
+
+    def _handle_declined(self, peer: ReadPeer, body: bytes) -> None:
+        """Process a plain read that the fast path has queued but could not serve."""
+        if body[0] == V3_FIRST_BYTE:
+            self._v3.plain_read(peer, decode_v3_request(body))
+        else:
+            self._handle_decoded(peer, v2.decode_request(body))
 
     def _handle_decoded(self, peer: ReadPeer, request: v2.Request) -> bool:
         if isinstance(request, v2.AddRequest):

@@ -124,9 +124,10 @@ class RequestProcessorV3:
         elif read.HasField("previousLAC"):
             self._long_poll(peer, request)
         else:
-            self._plain_read(peer, request)
+            self.plain_read(peer, request)
 
-    def _plain_read(self, peer: ReadPeer, request: pb.Request) -> None:
+    def plain_read(self, peer: ReadPeer, request: pb.Request) -> None:
+        """Process a read that neither fences nor waits for a LAC."""
         read = request.readRequest
         descriptor = self._bookie.storage.ledger(read.ledgerId)
         # The response includes the LAC, which may have to be loaded first.

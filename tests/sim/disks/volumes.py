@@ -345,9 +345,6 @@ class VolumeFs:
             raise _error(errno.EIO, name)
         return bytes(file.data[offset : offset + size_bytes])
 
-    def read_cached(self, fd: int, size_bytes: int, offset: int) -> bytes:
-        return b""  # so that every read meets the faults of the volume
-
     def read_uncached(self, fd: int, buffer: memoryview, offset: int) -> int:
         data = self.read(fd, len(buffer), offset)
         buffer[: len(data)] = data

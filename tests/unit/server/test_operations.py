@@ -15,7 +15,6 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.requests.reads import ReadProcessor
-from bkctl.storage.fs import OsFs
 from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
 
@@ -322,10 +321,10 @@ def test_many_v3_reads_at_once_leave_others_their_turn(tmp_path: Path) -> None:
                 turns += 1
                 loop.call_soon(count)
 
-            wire.send(b"".join(wire.v3_frame(pb.READ_ENTRY, ledgerId=7, entryId=0) for _ in range(960)))
+            wire.send(wire.v3_frame(pb.READ_ENTRY, ledgerId=7, entryId=0) * 30 * 256)  # 256 per iteration
             await wire.frame()
             count()
-            for _ in range(959):
+            for _ in range(30 * 256 - 1):
                 assert v3.decode_response(await wire.frame()).readResponse.body == entry(7, 0)
             assert turns > 20
             assert await other.ask(read(7, 0)) == v2.ReadResponse(0, 7, 0, entry(7, 0))
@@ -526,13 +525,8 @@ def test_a_read_only_bookie_serves_reads_fences_and_recovery_adds(tmp_path: Path
     run(scenario())
 
 
-@pytest.mark.parametrize("in_memory", [False, True])
-def test_more_reads_than_are_worked_on_at_once_are_all_answered(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_memory: bool
-) -> None:
-    """From disk, or from what the system holds of it: the bookie was restarted. The bounds per peer pause
-    it and let it go on."""
-    monkeypatch.setattr(OsFs, "read_cached", OsFs.read if in_memory else lambda *_: b"")
+def test_more_reads_than_are_worked_on_at_once_are_all_answered(tmp_path: Path) -> None:
+    """After a restart they come from the disk, and the limits pause and resume the peer."""
     metadata = MemoryStore()
 
     async def scenario() -> None:
@@ -549,8 +543,7 @@ def test_more_reads_than_are_worked_on_at_once_are_all_answered(
             single = [a for a in answers if isinstance(a, v2.ReadResponse)]
             assert sorted(a.entry_id for a in single) == sorted([*range(500)] * 10)
             assert all(a.entry == entry(7, a.entry_id) for a in single)
-            if in_memory:  # the index comes to memory with the first reads
-                assert server.statistics.disk_reads < 2500
+            assert server.statistics.disk_reads < 2500
             batches = [a for a in answers if isinstance(a, v2.BatchReadResponse)]
             assert {a.request_id: len(v2.unpack_records(a.records)) for a in batches} == dict.fromkeys(
                 range(400), 3

@@ -22,7 +22,7 @@ from tests.support.embedded_bookie import Wire, add, read, running_bookie
 
 _FULL_SYNC = 51  # F_FULLFSYNC of macOS
 _MIB = 1 << 20
-_LINUX_ALONE = ("RWF_NOWAIT", "posix_fallocate", "posix_fadvise", "fdatasync", "O_TMPFILE")
+_LINUX_ALONE = ("posix_fallocate", "posix_fadvise", "fdatasync", "O_TMPFILE")
 
 
 @pytest.fixture

@@ -13,7 +13,6 @@ from bkctl.formats.journal import JournalRecord, RecordKind
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import OsFs
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
-from bkctl.storage.read_cache import DEFERRED_BATCH_SIZE, ReadCache
 from bkctl.storage.write_cache import WriteCache
 from tests.unit.storage.faulty_fs import FaultyFs
 
@@ -98,39 +97,6 @@ def test_an_entry_is_readable_at_every_stage_of_its_way(directory: DirectoryStor
     assert directory.load_entries([(1, 1), (2, 0)]) == [None, None]
 
 
-def test_no_more_is_read_from_memory_than_entries_need(
-    directory: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As far as the last ones tell; a larger one takes a second look."""
-    expected = [bytes(100), bytes(100), bytes(3000), bytes(100)]
-    for entry_id, text in enumerate(expected):
-        add(directory, 1, entry_id, text)
-    flush(directory)
-    keys = [entry_key(1, entry_id) for entry_id in range(len(expected))]
-    directory.load_entries([(1, 0)])
-    directory.read_cache.discard((), [1])
-    sizes: list[int] = []
-
-    def read_cached(fs: FaultyFs, fd: int, size: int, at: int) -> bytes:
-        sizes.append(size)
-        return fs.read(fd, size, at)
-
-    monkeypatch.setattr(FaultyFs, "read_cached", read_cached)
-    small, large = (4 + len(entry_of(1, n, expected[n])) for n in (0, 2))
-    for _ in range(40):
-        assert directory.in_memory(keys[0]) == entry_of(1, 0, expected[0])
-        directory.read_cache.discard((), [1])
-    assert 3000 < sizes[0] <= 4096
-    assert sizes[-1] == small
-    sizes.clear()
-    for key, entry_id in zip(keys, range(4), strict=True):
-        assert directory.in_memory(key) == entry_of(1, entry_id, expected[entry_id])
-    assert sizes == [small, small, small, large, large]
-    for _ in range(100):
-        assert directory.in_memory(keys[2]) == entry_of(1, 2, expected[2])
-    assert len(sizes) < 50  # the read cache has it now
-
-
 def test_the_disk_gets_entries_that_are_far_apart_at_once(
     directory: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -154,59 +120,6 @@ def test_the_disk_gets_entries_that_are_far_apart_at_once(
     asked.clear()
     assert directory.load_entries(wanted[:1]) == [entry_of(1, 0, expected[0])]
     assert asked == [("read", places[0])]
-
-
-def test_what_changes_while_it_is_read_is_not_kept(directory: DirectoryStorage) -> None:
-    add(directory, 1, 0)
-    flush(directory)
-    directory.load_entries([(1, 0)])
-    directory.read_cache.discard((), [1])
-    cache, key = directory.read_cache, entry_key(1, 0)
-
-    def put(entry: bytes, epoch: int) -> None:
-        for _ in range(DEFERRED_BATCH_SIZE):
-            cache.add_deferred(key, entry, epoch)
-
-    put(b"old", cache.epoch - 1)
-    with cache._lock:  # of another thread
-        put(b"old", cache.epoch)
-    for _ in range(DEFERRED_BATCH_SIZE - 1):
-        cache.add_deferred(key, b"old", cache.epoch)
-    cache.discard([key], ())
-    cache.add_deferred(entry_key(1, 1), b"new", cache.epoch)
-    assert cache.get(key) is None
-    assert cache.get(entry_key(1, 1)) == b"new"
-    put(b"new", cache.epoch)
-    assert cache.get(key) == b"new"
-
-
-def test_what_memory_has_of_the_disk_is_read_without_a_wait(
-    directory: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """None wherever that is not certain: a read that may wait knows."""
-    expected = [bytes(10), bytes(5000), b"last"]
-    for entry_id, text in enumerate(expected):
-        add(directory, 1, entry_id, text)
-    flush(directory)
-    keys = [entry_key(1, entry_id) for entry_id in range(4)]
-    memory = {"bytes": 4096}
-    monkeypatch.setattr(
-        FaultyFs, "read_cached", lambda fs, fd, size, at: fs.read(fd, min(size, memory["bytes"]), at)
-    )
-    assert [directory.in_memory(key) for key in keys] == [None] * 4  # nobody has opened the log yet
-    directory.load_entries([(1, 0), (1, 2)])
-    directory.read_cache.discard((), [1])
-    found = entry_of(1, 0, expected[0]), None, entry_of(1, 2, expected[2]), None
-    assert tuple(directory.in_memory(key) for key in keys) == found
-    assert directory.memory_reads == 2
-    directory.read_cache.discard((), [1])
-    for memory["bytes"] in (0, 2, 4, 30):
-        assert [directory.in_memory(key) for key in keys] == [None] * 4
-    memory["bytes"] = 4096
-    directory._locations.put(keys[:2], directory.locations([keys[2], keys[0]]))  # type: ignore[arg-type]
-    assert [directory.in_memory(key) for key in keys[:2]] == [None, None]  # another entry stands there
-    directory.delete_ledger(1)
-    assert directory.in_memory(keys[2]) is None
 
 
 def test_random_entries_survive_flush_and_reopen(
@@ -546,25 +459,6 @@ def test_a_write_cache_forgets_all_of_a_ledger_and_nothing_of_its_neighbours() -
     assert [*cache.index] == [entry_key(*pair) for pair in ids if pair[0] != 255]
 
 
-def test_the_read_cache_forgets_the_oldest_and_keeps_to_its_bytes() -> None:
-    cache = ReadCache(4000)
-    keys = [entry_key(1, e) for e in range(100)]
-    for key in keys:
-        cache.add({key: key + bytes(84)}, cache.epoch)
-    kept = [key for key in keys if cache.get(key) is not None]
-    assert kept == keys[-len(kept) :]
-    assert 20 <= len(kept) <= 40
-    cache.add({entry_key(2, 0): bytes(2001)}, cache.epoch)
-    assert cache.get(entry_key(2, 0)) is None
-    stale = cache.epoch
-    cache.discard([keys[-1]], [])
-    assert (cache.get(keys[-1]), cache.get(keys[-2])) == (None, keys[-2] + bytes(84))
-    cache.add({keys[-1]: b"read before the discard"}, stale)
-    assert cache.get(keys[-1]) is None
-    cache.discard((), [1])
-    assert [key for key in keys if cache.get(key) is not None] == []
-
-
 def test_records_are_sorted_by_ledger_and_entry_across_all_steps_of_the_sort(
     loops: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -701,13 +595,6 @@ def test_replay_flushes_when_the_cache_is_full(storage: LedgerStorage, directory
     assert directory.load_entries([(1, 0)]) == [huge.body]
 
 
-def test_the_read_cache_holds_a_bounded_number_of_small_entries() -> None:
-    cache, keys = ReadCache(4 << 20), [n.to_bytes(16) for n in range(20_000)]
-    for key in keys:
-        cache.add({key: bytes(32)}, cache.epoch)
-    assert [key for key in keys if cache.get(key)] == keys[3 * 4_096 :]
-
-
 def test_read_ahead_looks_up_few_entries_if_they_are_large(
     directory: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -715,11 +602,9 @@ def test_read_ahead_looks_up_few_entries_if_they_are_large(
     for entry_id in range(120):
         add(directory, 1, entry_id, bytes(100))
     flush(directory)
-    following, counts = directory._locations.following, []
-    monkeypatch.setattr(
-        directory._locations, "following", lambda *what: counts.append(what[2]) or following(*what)
-    )
+    get, counts = directory._locations.get, []
+    monkeypatch.setattr(directory._locations, "get", lambda keys: counts.append(len(keys)) or get(keys))
     for entry_id in range(2):
         directory.load_entries([(1, entry_id)])
-    assert counts == [8]
+    assert counts == [1, 1, 8]
     assert [directory.cached_entry(1, entry_id) is not None for entry_id in (2, 3, 4)] == [True, True, False]

@@ -13,8 +13,6 @@ from bkctl.storage import fs as fs_module
 from bkctl.storage.fs import NativeFs, OsFs, SyncFailedError, read_file, write_file
 from bkctl.storage.scrub.uncached import new_buffer, read_range
 
-_RWF_NOWAIT = 8  # of Linux; a Python that was built for old systems lacks it
-
 
 def written(path: Path, buffers: Sequence[bytes | memoryview], offset: int) -> bytes:
     fs = OsFs()
@@ -45,37 +43,6 @@ def test_short_reads_are_finished(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert read_file(OsFs(), tmp_path / "f", 80) == b"0123456789"
 
 
-def test_a_read_that_does_not_wait_gives_what_is_in_memory(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """And nothing where the system would have to wait, or cannot tell."""
-    in_memory = 6
-
-    def preadv(fd: int, buffers: Sequence[bytearray], offset: int, flags: int) -> int:
-        assert flags == _RWF_NOWAIT
-        found = os.pread(fd, min(len(buffers[0]), max(0, in_memory - offset)), offset)
-        if not found:
-            raise BlockingIOError(errno.EAGAIN, "not in memory")
-        buffers[0][: len(found)] = found
-        return len(found)
-
-    (tmp_path / "f").write_bytes(b"0123456789")
-    fs = OsFs()
-    fd = fs.open(tmp_path / "f", os.O_RDONLY)
-    try:
-        assert b"3456".startswith(fs.read_cached(fd, 4, 3))  # the real one, whatever this file system can
-        assert b"3456789".startswith(fs.read_cached(fd, 100, 3))
-        assert fs.read_cached(fd, 4, 100) == b""
-        monkeypatch.setattr(fs_module, "_read_cached", None)  # what runs where nothing was compiled
-        monkeypatch.setattr(fs_module, "_NO_WAIT", _RWF_NOWAIT)
-        monkeypatch.setattr(os, "preadv", preadv)
-        assert fs.read_cached(fd, 2, 3) == b"34"
-        assert fs.read_cached(fd, 100, 3) == b"345"
-        assert fs.read_cached(fd, 4, 6) == b""
-    finally:
-        fs.close(fd)
-
-
 @pytest.mark.parametrize("kind", [OsFs, NativeFs])
 def test_parts_of_files_are_read_together_and_each_may_fail(tmp_path: Path, kind: type[OsFs]) -> None:
     (tmp_path / "f").write_bytes(b"0123456789")
@@ -91,34 +58,6 @@ def test_parts_of_files_are_read_together_and_each_may_fail(tmp_path: Path, kind
         assert fs.read_parts([]) == []
     finally:
         fs.close(folder)
-        fs.close(fd)
-
-
-@pytest.mark.parametrize(("kind", "found"), [("tmpfs", b"34"), ("overlay", b"")])
-def test_a_file_system_in_memory_needs_no_such_read(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, found: bytes
-) -> None:
-    def preadv(*_: object) -> int:
-        raise OSError(errno.EOPNOTSUPP, "Operation not supported")
-
-    (tmp_path / "f").write_bytes(b"0123456789")
-    fs = OsFs()
-    fd = fs.open(tmp_path / "f", os.O_RDONLY)
-    device = os.fstat(fd).st_dev
-    mounts = [
-        "22 1 0:999 / /proc rw,nosuid - tmpfs proc rw",
-        f"23 1 {os.major(device)}:{os.minor(device)} / /a\\040-\\040b rw shared:1 master:2 - {kind} none rw",
-    ]
-    (tmp_path / "mounts").write_text("\n".join(mounts))
-    monkeypatch.setattr(fs_module, "_MOUNTS", tmp_path / "mounts")
-    monkeypatch.setattr(fs_module, "_NO_WAIT", _RWF_NOWAIT)
-    monkeypatch.setattr(os, "preadv", preadv)
-    monkeypatch.setattr(fs_module, "_read_cached", lambda *_: None)  # it cannot tell, either
-    fs_module._has_no_disk.cache_clear()
-    try:
-        assert fs.read_cached(fd, 2, 3) == found
-    finally:
-        fs_module._has_no_disk.cache_clear()
         fs.close(fd)
 
 

@@ -132,18 +132,19 @@ def test_a_log_that_a_compaction_deleted_meanwhile_is_asked_for_once_more(
 ) -> None:
     entries = [add(directory, 1, n) for n in range(3)]
     flush(directory)
-    consecutive = directory._locations.consecutive
+    directory.read_cache.discard((), [1])
+    get = directory._locations.get
     asked = []
 
-    def first_the_old_log(*what: int) -> list[int]:
-        asked.append(what)
-        found = consecutive(*what)
+    def first_the_old_log(keys: list[bytes]) -> list[int]:
+        asked.append(keys)
+        found = get(keys)
         return [at + (9 << 32) for at in found] if len(asked) == 1 else found
 
-    monkeypatch.setattr(directory._locations, "consecutive", first_the_old_log)
+    monkeypatch.setattr(directory._locations, "get", first_the_old_log)
     assert some(directory, 1, 0, 3, 1 << 20) == entries
     assert len(asked) == 2
-    monkeypatch.setattr(directory._locations, "consecutive", lambda *_: [(9 << 32) + 2000])
+    monkeypatch.setattr(directory._locations, "get", lambda *_: [(9 << 32) + 2000])
     with pytest.raises(FileNotFoundError):
         directory.load_records(1, 0, 3, 1 << 20)
 

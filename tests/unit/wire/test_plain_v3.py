@@ -9,7 +9,6 @@ from bkctl import native
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.index import ID_MAX, entry_key
 from bkctl.formats.pb import wire_pb2 as pb
-from bkctl.formats.result_code import ResultCode
 from bkctl.wire.plain_v3 import begins_read, plain_add
 
 
@@ -22,25 +21,14 @@ def request(txn_id: int, ledger_id: int, entry_id: int, **more: object) -> pb.Re
 
 
 @pytest.mark.parametrize("ids", [(0, 0), (127, 128), (1 << 14, 300), (ID_MAX, ID_MAX)])
-@pytest.mark.parametrize(
-    ("txn_id", "lac", "size"), [(0, -1, 32), (200, 5, 100), ((1 << 64) - 1, ID_MAX, 70_000)]
-)
-def test_the_answer_to_a_plain_read_is_that_of_protobuf(
-    loops: Any, ids: tuple[int, int], txn_id: int, lac: int, size: int
-) -> None:
-    asked, entry = request(txn_id, *ids), entry_key(*ids) + bytes(range(256)) * (size // 256 + 1)
+@pytest.mark.parametrize("txn_id", [0, 200, (1 << 64) - 1])
+def test_a_plain_read_is_decoded_once_it_is_complete(loops: Any, ids: tuple[int, int], txn_id: int) -> None:
+    asked = request(txn_id, *ids)
     frame = bytearray(b"before" + v3.encode(asked))
     ledger_id, key, header, end = loops.plain_read(frame, 6, len(frame))
     assert (ledger_id, key, end) == (ids[0], entry_key(*ids), len(frame))
-    expected = v3.encode_response(asked, ResultCode.EOK, body=entry, maxLAC=lac)
-    assert loops.plain_read_responses([(header, entry, lac)] * 5) == expected * 5
+    assert header == asked.header.SerializeToString()
     assert [cut for cut in range(6, len(frame)) if loops.plain_read(frame, 6, cut)] == []
-
-
-@pytest.mark.parametrize("found", [(bytes(16), bytes(32), 0), (b"header", bytes(15), 0)])
-def test_a_response_needs_a_header_and_an_entry(loops: Any, found: tuple[bytes, bytes, int]) -> None:
-    with pytest.raises(ValueError, match="no header or no entry"):
-        loops.plain_read_responses([found])
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,6 @@ from bkctl.formats.service_info import ADMIN_GRPC, BOOKIE_RPC, BookieServiceInfo
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.server.lifecycle import BookieServer
-from bkctl.storage.fs import OsFs
 from bkctl.types import Address, BookieId, EntryId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import KEY, Wire, add, fence, metadata_store, read, running_bookie
 from tests.support.ports import free_port
@@ -133,9 +132,8 @@ def test_reads_of_the_lac_alone_leave_statistics_that_can_be_reported(tmp_path: 
     run(scenario())
 
 
-def test_reads_from_disk_are_misses_of_the_caches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_from_disk_are_misses_of_the_caches(tmp_path: Path) -> None:
     """Also where the system has in memory what was on disk."""
-    monkeypatch.setattr(OsFs, "read_cached", OsFs.read)
 
     async def scenario() -> None:
         async with administered_bookie(tmp_path) as server, client_of(server) as client:

@@ -152,7 +152,7 @@ class _StuckPeer:
 class _OnDisk:
     read_pool = InlineExecutor()
 
-    def in_memory(self, _key: bytes) -> None:
+    def cached_entry(self, _ledger_id: int, _entry_id: int) -> None:
         return None
 
     def load_entries(self, wanted: list[tuple[int, int]], _bytes_max: int) -> list[bytes]:
@@ -162,6 +162,7 @@ class _OnDisk:
 def test_entries_on_disk_are_not_loaded_for_a_peer_that_does_not_read() -> None:
     descriptor = SimpleNamespace(ledger_id=7, directory=_OnDisk(), limbo=False)
     bookie = SimpleNamespace(ledger=lambda _ledger_id: descriptor, statistics=BookieStatistics())
+    bookie.storage = SimpleNamespace(directories=[descriptor.directory])
 
     async def scenario() -> int:
         peer: Any = _StuckPeer()

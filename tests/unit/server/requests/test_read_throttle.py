@@ -12,7 +12,8 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.server.requests import read_throttle
 from bkctl.server.requests.read_throttle import ReadThrottle, ThrottleState
 from bkctl.server.statistics import BookieStatistics
-from bkctl.storage.fs import OsFs
+from bkctl.storage import directory_storage
+from bkctl.storage.read_cache import ReadCache
 from tests.support.embedded_bookie import KEY, Wire, add, entry, read, running_bookie
 
 MS = 1_000_000
@@ -143,7 +144,7 @@ async def two_reads(wire):
 
 
 async def batch_read(wire):
-    return (await wire.ask(v2.BatchReadRequest(0, 7, 0, 1, 1, 1 << 20))).records[4:]
+    return v2.unpack_records((await wire.ask(v2.BatchReadRequest(0, 7, 0, 1, 2, 1 << 20))).records)[0]
 
 
 async def v3_reads(wire):
@@ -195,10 +196,11 @@ async def rests(tmp_path, monkeypatch, reading, *, flushed=True, adding=None, pl
         return len(ended)
 
 
-@pytest.mark.parametrize("where", ["write cache", "page cache", "disk"])
+@pytest.mark.parametrize("where", ["write cache", "read cache", "disk"])
 @pytest.mark.parametrize("reading", [two_reads, batch_read, v3_reads])
 def test_reads_of_old_entries_are_throttled_and_all_served(tmp_path, monkeypatch, reading, where):
-    monkeypatch.setattr(OsFs, "read_cached", OsFs.read if where == "page cache" else lambda *_: b"")
+    if where == "disk":
+        monkeypatch.setattr(directory_storage, "ReadCache", lambda _: ReadCache(0))
     count = asyncio.run(rests(tmp_path, monkeypatch, reading, flushed=where != "write cache"))
     assert count == 0 if where == "write cache" else count >= 3
 
@@ -211,10 +213,11 @@ def test_a_connection_with_adds_is_never_paused(tmp_path, monkeypatch, adding, r
     assert asyncio.run(rests(tmp_path, monkeypatch, reading, adding=adding)) == 0
 
 
-@pytest.mark.parametrize("where", ["page cache", "disk"])
+@pytest.mark.parametrize("where", ["read cache", "disk"])
 @pytest.mark.parametrize("reading", [one_read, one_v3_read])
 def test_a_client_that_waits_for_each_response_is_never_paused(tmp_path, monkeypatch, reading, where):
-    monkeypatch.setattr(OsFs, "read_cached", OsFs.read if where == "page cache" else lambda *_: b"")
+    if where == "disk":
+        monkeypatch.setattr(directory_storage, "ReadCache", lambda _: ReadCache(0))
     assert asyncio.run(rests(tmp_path, monkeypatch, reading)) == 0
 
 
@@ -231,15 +234,13 @@ def test_a_long_sequence_of_reads_costs_no_pause(tmp_path, monkeypatch):
         wire.send(read(7, 0).encode() * 1_100)
         return [v2.decode_response(await wire.frame()).entry for _ in range(1_100)][-1]
 
-    monkeypatch.setattr(OsFs, "read_cached", OsFs.read)
     assert asyncio.run(rests(tmp_path, monkeypatch, many_reads)) == 0
 
 
 def test_each_sequence_has_its_own_pauses_and_no_more(tmp_path, monkeypatch):
     async def some_reads(wire):
-        wire.send(read(7, 0).encode() * 320)  # served in ten turns
-        return [v2.decode_response(await wire.frame()).entry for _ in range(320)][-1]
+        wire.send(read(7, 0).encode() * 1000)  # served in several iterations
+        return [v2.decode_response(await wire.frame()).entry for _ in range(1000)][-1]
 
-    monkeypatch.setattr(OsFs, "read_cached", OsFs.read)
     monkeypatch.setattr(read_throttle, "_BATCH_PAUSE_NS_MAX", 1)
     assert 3 <= asyncio.run(rests(tmp_path, monkeypatch, some_reads)) <= 5

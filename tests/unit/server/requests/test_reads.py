@@ -8,11 +8,9 @@ from typing import Any
 import pytest
 
 from bkctl.formats import request_v2 as v2
-from bkctl.formats.index import entry_ids_of_keys
 from bkctl.server.requests.connection import Connection
 from bkctl.server.requests.reads import LAST_ENTRY, ReadProcessor
 from bkctl.server.statistics import BookieStatistics
-from bkctl.storage.fs import OsFs
 from tests.sim.storage_node import InlineExecutor
 from tests.support.embedded_bookie import Wire, add, entry, read, running_bookie
 
@@ -35,10 +33,6 @@ class _FlushedMeanwhile:
     def cached_entry(self, ledger_id: int, entry_id: int) -> bytes | None:
         return self._cache.get((ledger_id, entry_id))
 
-    def in_memory(self, key: bytes) -> bytes | None:
-        (entry_id,) = entry_ids_of_keys([key])
-        return self._cache.get((7, entry_id))
-
     def load_entries(self, wanted: list[tuple[int, int]], _bytes_max: int) -> list[Any]:
         self._cache.clear()
         return [None for _ in wanted]
@@ -49,16 +43,14 @@ def test_the_last_entry_is_found_while_it_is_flushed() -> None:
     directory = _FlushedMeanwhile()
     descriptor = SimpleNamespace(ledger_id=7, directory=directory, last_entry_id=None, limbo=False)
     bookie = SimpleNamespace(ledger=lambda _ledger_id: descriptor, statistics=BookieStatistics())
+    bookie.storage = SimpleNamespace(directories=[directory])
     reads = ReadProcessor(bookie)
     assert asyncio.run(reads.load([(7, LAST_ENTRY)])) == [ENTRY]
 
 
-@pytest.mark.parametrize("where", ["write cache", "page cache", "disk"])
-def test_a_read_that_comes_alone_is_answered_as_one_of_many(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, where: str
-) -> None:
+@pytest.mark.parametrize("where", ["write cache", "disk"])
+def test_a_read_that_comes_alone_is_answered_as_one_of_many(tmp_path: Path, where: str) -> None:
     """It takes a shorter way, wherever the entry is, and if there is none."""
-    monkeypatch.setattr(OsFs, "read_cached", OsFs.read if where == "page cache" else lambda *_: b"")
     wanted = [read(7, 1), read(7, 2), read(7, 9), read(7, -1), read(8, 0), read(7, 0)]
 
     async def scenario() -> None:

@@ -38,9 +38,6 @@ class BadSectorFs(OsFs):
         self._check(fd, offset, size_bytes)
         return super().read(fd, size_bytes, offset)
 
-    def read_cached(self, fd: int, size_bytes: int, offset: int) -> bytes:
-        return b"" if self.bad else super().read_cached(fd, size_bytes, offset)
-
     def read_uncached(self, fd: int, buffer: memoryview, offset: int) -> int:
         self._check(fd, offset, len(buffer))
         return super().read_uncached(fd, buffer, offset)

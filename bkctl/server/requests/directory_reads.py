@@ -1,0 +1,121 @@
+"""Runs the disk reads of requests on one directory's threads, and fails them if they block other requests.
+
+Each directory has its own threads and queues, but a connection and the memory budget are shared. A request
+that waits for a hung disk counts against their limits. If such a limit is reached while a read is overdue,
+all disk reads of the directory fail until that read returns, and the clients try other bookies.
+"""
+
+import asyncio
+import errno
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from bkctl.errors import CorruptDataError
+from bkctl.storage.disk_executor import DiskExecutor, offline_error
+
+log = logging.getLogger(__name__)
+
+_BATCHES_MAX = 4  # concurrent batch reads on the general path; the event loop copies their results
+_CHECK_S = 0.5
+# After 2 s, the Java client asks another bookie anyway. Counting checks ignores a pause of the whole process.
+_OVERDUE_CHECKS = 4
+
+Completion = Callable[[Any, BaseException | None], None]
+"""Receives a job's result or its error, on the event loop."""
+
+
+class _Job:
+    """Passes an outcome to the event loop. The futures of `run_in_executor` cost more than most reads."""
+
+    __slots__ = ("_loop", "_notify", "_started", "wanted")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, notify: Callable[..., object]) -> None:
+        self._loop = loop
+        self._notify = notify
+        self._started = False
+        self.wanted = True
+
+    def set_running_or_notify_cancel(self) -> bool:
+        self._started = self.wanted
+        return self._started
+
+    def running(self) -> bool:
+        return self._started
+
+    def cancel(self) -> None:
+        self.wanted = False
+        self.set_exception(offline_error())
+
+    def set_result(self, result: object, error: BaseException | None = None) -> None:
+        with suppress(RuntimeError):  # the event loop has closed
+            self._loop.call_soon_threadsafe(self._notify, self, result, error)
+
+    def set_exception(self, error: BaseException) -> None:
+        # A traceback can keep a deleted log open, and closing that on the event loop waits for the disk.
+        expected = isinstance(error, OSError | CorruptDataError)
+        self.set_result(None, error.with_traceback(None) if expected else error)
+
+
+class DirectoryReads:
+    """The disk reads in flight for one ledger directory. All methods run on the event loop.
+
+    `is_blocked` returns whether a limit keeps a peer's further requests waiting. It is None on a bookie with
+    one directory, where those requests need the same disk.
+    """
+
+    def __init__(self, pool: DiskExecutor, is_blocked: Callable[[Any], bool] | None) -> None:
+        self.batch_slots = asyncio.Semaphore(_BATCHES_MAX)
+        self.listing = asyncio.Lock()  # entry lists can be long, so only one is built at a time
+        self._pool = pool
+        self._is_blocked = is_blocked
+        self._loop = asyncio.get_running_loop()
+        self._jobs: dict[_Job, tuple[object, Completion]] = {}  # with their peers, oldest first
+        self._checking = False
+        self._oldest_checks = 0  # since the oldest job became the oldest
+        self._overdue: _Job | None = None
+
+    def submit(self, peer: object, then: Completion, load: Callable[..., Any], *arguments: Any) -> None:
+        """Run `load` on a read thread, and call `then` in a later iteration of the event loop."""
+        if self._overdue is not None:
+            self._loop.call_soon(then, None, _timeout_error())
+            return
+        job = _Job(self._loop, self._complete)
+        self._jobs[job] = peer, then
+        self._pool.enqueue(job, partial(load, *arguments))
+        if self._is_blocked is not None and not self._checking:
+            self._checking = True
+            self._loop.call_later(_CHECK_S, self._check, self._is_blocked)
+
+    def _complete(self, job: _Job, result: object, error: BaseException | None) -> None:
+        if job is self._overdue:
+            self._overdue = None
+        if job not in self._jobs:  # it has already failed
+            return
+        if job is next(iter(self._jobs)):
+            self._oldest_checks = 0
+        _, then = self._jobs.pop(job)
+        then(result, error)
+
+    def _check(self, is_blocked: Callable[[Any], bool]) -> None:
+        self._checking = bool(self._jobs)
+        if not self._checking:
+            return
+        self._loop.call_later(_CHECK_S, self._check, is_blocked)
+        self._oldest_checks += 1
+        if self._oldest_checks > _OVERDUE_CHECKS and any(is_blocked(peer) for peer, _ in self._jobs.values()):
+            self._fail_all()
+
+    def _fail_all(self) -> None:
+        log.warning("a disk read is overdue and blocks other requests; its directory rejects reads meanwhile")
+        jobs, self._jobs, self._oldest_checks = self._jobs, {}, 0
+        self._overdue = next(iter(jobs))
+        for job, (_, then) in jobs.items():
+            job.wanted = job is self._overdue
+            self._loop.call_soon(then, None, _timeout_error())
+
+
+def _timeout_error() -> OSError:
+    return OSError(errno.ETIMEDOUT, "the directory's disk does not respond")
