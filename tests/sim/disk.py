@@ -323,9 +323,6 @@ class SimLocationsIndex:
         values = map(self._table.values.get, keys)
         return [None if value is None else fmt.unpack_location_value(value) for value in values]
 
-    def cached_location(self, key: bytes) -> int | None:
-        return self.get([key])[0]
-
     def put(self, keys: Sequence[bytes], locations: Sequence[int]) -> None:
         if keys:
             rows = dict(zip(keys, map(fmt.pack_location_value, locations), strict=True))
@@ -362,10 +359,6 @@ class SimLocationsIndex:
         stored = self._table.values.items()
         found = sorted(key + value for key, value in stored if first <= key and (end is None or key < end))
         return b"".join(found[:count_max])
-
-    def consecutive(self, ledger_id: int, first_entry_id: int, count_max: int) -> list[int]:
-        found = self.following(ledger_id, first_entry_id - 1, count_max)
-        return [location for n, (entry_id, location) in enumerate(found, first_entry_id) if entry_id == n]
 
     def following(self, ledger_id: int, entry_id: int, count_max: int) -> list[tuple[int, int]]:
         first = fmt.entry_key(ledger_id, entry_id + 1)

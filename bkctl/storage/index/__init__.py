@@ -8,7 +8,6 @@ Source: upstream EntryLocationIndex, LedgerMetadataIndex.
 
 import logging
 import shutil
-from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -127,20 +126,6 @@ class LocationsIndex:
         found = self._ledger_records(ledger_id, entry_id + 1, count_max)
         entry_ids = fmt.entry_ids_of_keys(map(_KEY_OF, found))
         return list(zip(entry_ids, fmt.unpack_location_values(map(_VALUE_OF, found)), strict=True))
-
-    def consecutive(self, ledger_id: int, first_entry_id: int, count_max: int) -> list[int]:
-        """Return the locations of the entries from `first_entry_id` up to the first missing one.
-
-        Raises OSError, CorruptDataError.
-        """
-        found = self._ledger_records(ledger_id, first_entry_id, count_max)
-
-        def follows_gap(number: int) -> bool:
-            return found[number][0] != fmt.entry_key(ledger_id, first_entry_id + number)
-
-        if found and follows_gap(len(found) - 1):
-            del found[bisect_left(range(len(found)), True, key=follows_gap) :]
-        return fmt.unpack_location_values(map(_VALUE_OF, found))
 
     def _ledger_records(
         self, ledger_id: int, first_entry_id: int, count_max: int

@@ -458,8 +458,5 @@ class _Index:
             raise OSError(errno.EBADF, "the index is closed")
         return method
 
-    def cached_location(self, key: bytes) -> None:
-        """Nothing is cached."""
-
     def close(self) -> None:
         self._closed = True

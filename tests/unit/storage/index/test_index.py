@@ -21,6 +21,7 @@ from bkctl.storage.index import (
     open_offline,
 )
 from bkctl.storage.index.database import new_block_cache
+from bkctl.storage.read_ahead import consecutive_locations
 from bkctl.storage.rocksdb.engine import Engine
 from tests.support.golden_data import fixture_path
 from tests.support.polling import eventually
@@ -477,7 +478,7 @@ def test_consecutive_locations_end_at_the_first_missing_entry(tmp_path: Path) ->
     locations = open_locations(tmp_path)
     ids = [(1, 0), (1, 1), (1, 2), (1, 4), (1, 5), (2, 6)]
     locations.put([fmt.entry_key(*each) for each in ids], range(10, 16))
-    found = [locations.consecutive(1, first, 9) for first in range(7)]
+    found = [[*consecutive_locations(locations, 1, first, 9)] for first in range(7)]
     assert found == [[10, 11, 12], [11, 12], [12], [], [13, 14], [14], []]
-    assert locations.consecutive(1, 0, 2) == [10, 11]
+    assert [*consecutive_locations(locations, 1, 0, 2)] == [10, 11]
     locations.close()
