@@ -136,6 +136,7 @@ class DiskBookieNode(BookieNode):
         fs.mkdir(_JOURNAL_DIRECTORY)
         storage.open()
         storage.threads = (InlineExecutor(),)  # type: ignore[assignment]
+        storage.directories[0].read_pool = InlineExecutor()  # type: ignore[assignment]
         for records in replay(_JOURNAL_DIRECTORY, fs, read_last_marks(fs, storage.current_directories, 0, 1)):
             storage.replay(records)
         if self.trace is not self._noted:
