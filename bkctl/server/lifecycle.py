@@ -735,7 +735,9 @@ class BookieServer:
     async def _stop(self) -> None:
         if self._component is not None:
             await self._component.serving(False)
-        if not self.failed.done():  # a failed directory that is still in service would block the last labels
+        if not self.failed.done():
+            await self.state_publisher.unregister()  # before any step that may wait for a disk
+            # A failed directory that is still in service would block the last labels.
             await self.directories.isolate_failures()
         await self.directories.stop()
         for task in list(self._tasks):
@@ -743,7 +745,6 @@ class BookieServer:
         clean = not self.failed.done()
         if clean:
             self.bookie.read_only = True
-            await self.state_publisher.unregister()
             await self.listener.close()
         if self.scrubber is not None:  # it may wait for a disk, so clients are sent away first
             await self.scrubber.close()

@@ -24,6 +24,7 @@ class StatePublisher:
     def __init__(self, registration: RegistrationManager) -> None:
         self._registration = registration
         self._readonly = False  # the mode in the metadata store
+        self._unregistered = False
         self.reasons: frozenset[str] = frozenset()  # without details; see `reason_prefixes`
 
     @property
@@ -49,7 +50,7 @@ class StatePublisher:
             words = f"read-only: {'; '.join(sorted(reasons))}" if reasons else "writable"
             log.warning("the bookie is now %s", words)
         readonly = bool(reasons)
-        if readonly != self._readonly:
+        if readonly != self._readonly and not self._unregistered:
             try:
                 await (self._registration.to_readonly() if readonly else self._registration.to_writable())
                 self._readonly = readonly
@@ -58,6 +59,7 @@ class StatePublisher:
 
     async def unregister(self) -> None:
         """Unregister the bookie. A failure is only logged, because the node expires with the session."""
+        self._unregistered = True
         try:
             await self._registration.unregister()
         except MetadataStoreError as error:

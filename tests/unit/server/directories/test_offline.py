@@ -1,5 +1,6 @@
 """A failed ledger directory goes offline, the others stay in service, and a restart changes neither."""
 
+import asyncio
 import errno
 import shutil
 from pathlib import Path
@@ -14,7 +15,7 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.journal.files import read_last_marks
 from bkctl.types import LedgerId
-from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read
+from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, metadata_store, read
 from tests.support.polling import eventually_async
 from tests.unit.server.directories.helpers import (
     EREADONLY,
@@ -265,3 +266,25 @@ async def test_a_bookie_does_not_start_without_knowing_which_directory_is_offlin
         path.write_bytes(path.read_bytes()[:-1])
     with pytest.raises(CorruptDataError, match="says which"):
         await site.bookie().__aenter__()
+
+
+@pytest.mark.fault("F50")
+async def test_a_stop_unregisters_before_it_waits_for_a_hung_directory(tmp_path: Path) -> None:
+    site = Site(tmp_path, **{"bkctl.directoryTimeoutSeconds": "600"})
+    async with site.bookie() as server:
+        site.fs.hung.add("disk-1")
+
+        async def resume_once_unregistered() -> None:
+            async def unregistered() -> bool:
+                return not (await observer.registration.sets()).registered
+
+            try:
+                await eventually_async(unregistered)
+                assert server.stopping
+            finally:
+                site.fs.resumed.set()
+
+        observer = await metadata_store(site.metadata)
+        resuming = asyncio.create_task(resume_once_unregistered())
+    await resuming
+    await observer.close()
