@@ -336,7 +336,7 @@ rollback, except in these cases:
 | Rollback | Writes that can be missing unnoticed |
 |---|---|
 | After a crash, to a snapshot that is younger than the last label update | At most the last 10 s |
-| The same, while a directory in service cannot write its label | Those since the bookie logged that failure |
+| The same, while a directory in service cannot write its label | Those until it goes offline or recovers |
 | Of all volumes, after the bookie stopped during a metadata outage | Those since the outage began |
 | Of all volumes, with a metadata store that is at least as old | All since the snapshot |
 | Within a period in which Apache BookKeeper or a release without labels ran | Those of that period |
