@@ -41,10 +41,12 @@ class ThrottleState:
     pause_budget_ns: float = 0  # pause time left for the latest batch
     paused: bool = False
     served_ns: int = 0  # when it was last served
+    has_read: bool = False  # see `ReadThrottle.served_one`
 
     def on_received(self, size_bytes: int, may_be_cut: bool) -> None:
         """Reset the pause budget for a new batch. A long or possibly truncated batch gets none."""
         self.pause_budget_ns = 0 if may_be_cut or size_bytes > _BATCH_BYTES_MAX else _BATCH_PAUSE_NS_MAX
+        self.has_read = False
 
 
 class ThrottledPeer(Protocol):
@@ -95,6 +97,12 @@ class ReadThrottle:
             state.pause_budget_ns -= pause_ns
             peer.pause(_THROTTLED)
             asyncio.get_running_loop().call_later(pause_ns / 1e9, self._resume, peer)
+
+    def served_one(self, peer: ThrottledPeer, since_ns: int) -> None:
+        """Account for one catch-up read, unless it is the first of its batch, which may be a single read."""
+        if peer.throttle_state.has_read:
+            self.served(peer, since_ns)
+        peer.throttle_state.has_read = True
 
     def _resume(self, peer: ThrottledPeer) -> None:
         peer.throttle_state.paused = False

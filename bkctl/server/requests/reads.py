@@ -24,6 +24,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.availability import encode_ids
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
+from bkctl.formats.index import ENTRY_KEY_BYTES
 from bkctl.formats.record_scan import has_crc
 from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.bookie import Bookie, Peer
@@ -115,6 +116,8 @@ class ReadProcessor:
         if entry is not None:
             respond(entry)
             self.count(1, len(entry), now_ns)
+            if not descriptor.directory.is_unflushed(entry[:ENTRY_KEY_BYTES]):
+                self.throttle.served_one(peer, now_ns)
             self._served += 1
             if self._served % _MEMORY_COUNT_MAX == 0:
                 yield_to_others(peer)
