@@ -39,6 +39,9 @@ class BookieStatistics:
     checkpoint: Histogram = field(default_factory=Histogram)
     failed_checkpoints: int = 0
     disk_reads: int = 0  # reads that went to the read pool
+    coalescing: bool = False  # whether the add coalescer is active
+    coalesced_adds: int = 0
+    coalescing_wait_ns: int = 0  # of the adds that the coalescer is reading now; otherwise 0
     _adding: threading.Lock = field(default_factory=threading.Lock)
 
     def added(self, latency_ns: int, count: int) -> None:

@@ -68,6 +68,8 @@ class BookieMetrics:
         self._summaries.write(out, "bookkeeper_server_READ_ENTRY_FENCE_REQUEST", statistics.fences.latency, 0)
         out.counter("bookie_WRITE_BYTES", statistics.adds.size_bytes)
         out.counter("bookie_READ_BYTES", statistics.reads.size_bytes)
+        out.gauge("bkctl_add_coalescing_active", statistics.coalescing)
+        out.counter("bkctl_coalesced_adds", statistics.coalesced_adds)
 
     def _write_journals(self, out: MetricsText) -> None:
         journals = self._server.journals

@@ -163,6 +163,8 @@ class StatsFeed:
             directories=disk_messages(server),
             connections=len(connections),
             paused_connections=sum(connection.paused for connection in connections),
+            add_coalescing_active=statistics.coalescing,
+            coalesced_adds_total=statistics.coalesced_adds,
             ledgers=sum(len(directory.ledgers) for directory in directories),
             rss_bytes=rss_bytes(),
             cpu_s=total_cpu_s(),

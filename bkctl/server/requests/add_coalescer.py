@@ -9,6 +9,9 @@ Invariants:
   interval, and its connection then stays with the event loop for a while.
 - A polled connection is either read at the end of each interval, or returned to the event loop.
 
+A read does not tell when each of its adds arrived. Their latency therefore counts from the middle of the
+interval, which is the mean arrival time of a steady load.
+
 Upstream instead delays its journal (journalMaxGroupWaitMSec), which saves the syncs but not the wake-ups.
 """
 
@@ -69,7 +72,8 @@ class AddCoalescer:
         self._bookie = bookie
         self._interval_s = interval_s
         self._policy = CoalescingPolicy()
-        self._active = False
+        self._statistics = bookie.statistics
+        self._interval_began_s = 0.0
         self._polled: dict[int, CoalescedPeer] = {}  # by file descriptor
         self._poll = select.poll()
 
@@ -83,10 +87,10 @@ class AddCoalescer:
             state.other_request, state.exempt_until_s = False, now_s + _EXEMPT_S
         if now_s < state.exempt_until_s:
             return
-        if not self._active:
+        if not self._statistics.coalescing:
             if not self._policy.should_start(now_s, bookie.received_adds, overlapping=bookie.adds_overlap):
                 return
-            self._active = True
+            self._statistics.coalescing, self._interval_began_s = True, now_s
             asyncio.get_running_loop().call_later(self._interval_s, self._end_interval)
         self._take_over(peer)
 
@@ -115,6 +119,9 @@ class AddCoalescer:
 
     def _end_interval(self) -> None:
         ready = [(fd, self._polled[fd]) for fd, _events in self._poll.poll(0)]
+        statistics, now_s, adds_before = self._statistics, self._now_s(), self._bookie.received_adds
+        statistics.coalescing_wait_ns = round((now_s - self._interval_began_s) / 2 * 1e9)
+        self._interval_began_s = now_s
         try:
             with self._bookie.one_group_commit() if len(ready) > 1 else _NO_CONTEXT:
                 for fd, peer in ready:
@@ -122,11 +129,13 @@ class AddCoalescer:
                     if state.polled_fd is not None and (not self._read(fd, peer) or state.other_request):
                         self.return_to_loop(peer)
         finally:  # whatever happens, no connection may be left without a reader
+            statistics.coalescing_wait_ns = 0
+            statistics.coalesced_adds += self._bookie.received_adds - adds_before
             self._continue_or_stop()
 
     def _continue_or_stop(self) -> None:
-        self._active = self._policy.should_continue(self._now_s(), self._bookie.received_adds)
-        if self._active:
+        self._statistics.coalescing = self._policy.should_continue(self._now_s(), self._bookie.received_adds)
+        if self._statistics.coalescing:
             asyncio.get_running_loop().call_later(self._interval_s, self._end_interval)
         else:
             for peer in list(self._polled.values()):
@@ -155,4 +164,4 @@ class AddCoalescer:
         return size_bytes > 0
 
     def _now_s(self) -> float:
-        return self._bookie.statistics.now_ns() / 1e9
+        return self._statistics.now_ns() / 1e9
