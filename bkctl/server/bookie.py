@@ -236,7 +236,7 @@ class Bookie:
         Raises:
             BookKeeperError: The first frame is rejected. The others were not examined.
         """
-        now_ns = self._now_ns()
+        received_ns = self._now_ns() - self.statistics.coalescing_wait_ns
         record_bytes, flags, owner, entry_id = first_add(buffer, position)
         master_key = owner[:MASTER_KEY_BYTES]
         ledger_id = int.from_bytes(owner[MASTER_KEY_BYTES:], signed=True)
@@ -280,7 +280,7 @@ class Bookie:
         records = cache.view[start : cache.used]
         self.statistics.adds.size_bytes += len(records)
         self.received_adds += count
-        self._journal(descriptor, (records,), (peer, responses, now_ns, count), start=start)
+        self._journal(descriptor, (records,), (peer, responses, received_ns, count), start=start)
         self._apply_backpressure(peer, descriptor)
         return stop
 
@@ -321,7 +321,7 @@ class Bookie:
         self._journal(
             descriptor,
             (cache.view[start : cache.used],),
-            (peer, response, self._now_ns(), 1),
+            (peer, response, self._now_ns() - self.statistics.coalescing_wait_ns, 1),
             # No force request follows a recovery add, or an entry that arrives after its writer has finished.
             deferred=deferred_sync and not recovery and descriptor.writer_checked,
             start=start,

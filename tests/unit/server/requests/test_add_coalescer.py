@@ -11,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from bkctl.admin.metrics.bookie import BookieMetrics
+from bkctl.admin.rpc.stats import StatsFeed
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
 from bkctl.formats import start_tls
@@ -330,3 +332,46 @@ async def test_adds_overlap_while_an_earlier_one_waits_for_the_journal(tmp_path:
                 assert bookie.adds_overlap == (count == 2)
         assert [await response(wire) for _ in range(2)] == [(1, 0), (2, 0)]
         assert not bookie.adds_overlap
+
+
+async def test_the_metrics_and_statistics_report_coalescing(tmp_path: Path) -> None:
+    async with coalescing(tmp_path) as control:
+
+        def assert_reported(*, active: bool, adds: int) -> None:
+            stats = StatsFeed(control.server).next()
+            assert (stats.add_coalescing_active, stats.coalesced_adds_total) == (active, adds)
+            metrics = dict(line.rsplit(" ", 1) for line in BookieMetrics(control.server).text().splitlines())
+            assert float(metrics["bkctl_add_coalescing_active"]) == active
+            assert float(metrics["bkctl_coalesced_adds"]) == adds
+
+        assert_reported(active=False, adds=0)
+        wire = await control.writer(7)
+        assert_reported(active=True, adds=0)
+        wire.send(add(7, 1).encode() + add(7, 2).encode())
+        control.wanted = False
+        await control.end_interval()
+        assert_reported(active=False, adds=2)
+
+
+@pytest.mark.parametrize("kind", ["v2", "v3", "deferred sync"])
+async def test_the_latency_of_a_coalesced_add_includes_half_of_its_interval(
+    tmp_path: Path, kind: str
+) -> None:
+    async with coalescing(tmp_path) as control:
+        control.server.bookie._now_ns = lambda: 0  # so that only the wait counts
+        control.now_s = 100
+        wire, latency = await Wire.to(control.server), control.server.statistics.adds.latency
+        for entry_id, interval_ms in enumerate((0, 2, 6, 0)):  # the event loop reads the first and the last
+            before_ns = latency.sum_ns
+            # An add with flags takes the general path, and is the last that its connection has coalesced.
+            flags = {"writeFlags": 1} if (kind, entry_id) == ("deferred sync", 2) else {}
+            fields = {"ledgerId": 7, "entryId": entry_id, "masterKey": KEY, "body": entry(7, entry_id)}
+            wire.send(
+                add(7, entry_id).encode() if kind == "v2" else wire.v3_frame(pb.ADD_ENTRY, **fields, **flags)
+            )
+            control.now_s += interval_ms / 1000
+            control.wanted = entry_id < 2
+            if interval_ms:
+                await control.end_interval()
+            await wire.frame()
+            assert (latency.count, latency.sum_ns - before_ns) == (entry_id + 1, interval_ms * 500_000)
