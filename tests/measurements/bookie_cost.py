@@ -32,6 +32,7 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats import start_tls
 from bkctl.formats.entry import HEADER_BYTES, Digester
 from bkctl.types import DigestType
+from tests.measurements.usage import Usage
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.certificates import authority
 
@@ -142,7 +143,7 @@ class Probe:
     def _totals(self) -> dict[str, float]:
         _, held_ns, takes, syncs = _COUNTERS.unpack(self._counters.read_bytes())
         cpu_us, wake_ups = dict[int, float](), 0
-        for task in Path(f"/proc/{self.pid}/task").iterdir():
+        for task in Usage(self.pid).threads():
             cpu_us[int(task.name)] = int((task / "schedstat").read_text().split()[0]) / 1000
             wake_ups += int(
                 (task / "status").read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0]

@@ -34,6 +34,7 @@ from bkctl.storage.write_cache import WriteCache
 from bkctl.types import DigestType
 from bkctl.wire.add_run import add_responses, take_add_run
 from bkctl.wire.client_connection import ClientConnectionV2
+from tests.measurements.usage import Usage
 from tests.support.bookie_process import bookies
 
 KIB = 1024
@@ -98,11 +99,12 @@ def _thread_times(pid: int) -> dict[int, tuple[str, float, float]]:
     the others are numbered in the order of their creation.
     """
     found = {}
-    tasks = sorted(Path(f"/proc/{pid}/task").iterdir(), key=lambda path: int(path.name))
-    for number, task in enumerate(tasks):
+    for number, task in enumerate(Usage(pid).threads()):
         name, _, rest = (task / "stat").read_text().partition("(")[2].rpartition(")")
         fields = rest.split()
         what = "event loop" if int(task.name) == pid else f"{name} {number}"
+        if int(task.parents[1].name) != pid:
+            what = "index processes"
         found[int(task.name)] = what, int(fields[11]) / _TICKS_S, int(fields[12]) / _TICKS_S
     return found
 
@@ -127,13 +129,13 @@ def stages(home: Path) -> Iterator[tuple[str, float]]:
 
 def _alone(work: Callable[[], object], entries: int) -> float:
     """Return the µs per entry of the fastest repetition."""
-    times = 20
+    times, usage = 20, Usage(os.getpid())
     best = float("inf")
     for _ in range(_REPEATS):
-        began_ns = time.thread_time_ns()
+        began_ns = usage.thread_time_ns()
         for _ in range(times):
             work()
-        best = min(best, (time.thread_time_ns() - began_ns) / times)
+        best = min(best, (usage.thread_time_ns() - began_ns) / times)
     return best / 1000 / entries
 
 
@@ -182,6 +184,7 @@ def _flush(home: Path) -> Iterator[tuple[str, float]]:
     for entry_id, entry in enumerate(entries):
         assert cache.put(7, entry_id, entry)
     spent: dict[str, float] = {}
+    usage = Usage(os.getpid())
     for _ in range(_REPEATS):
         began_ns = time.thread_time_ns()
         keys, positions, sizes = cache.sorted_records()
@@ -189,13 +192,14 @@ def _flush(home: Path) -> Iterator[tuple[str, float]]:
         found = writer.append(cache.view, keys, positions, sizes)
         writer.force()
         written_ns = time.thread_time_ns()
+        index_began_ns = usage.thread_time_ns()
         locations.put(keys, found)
         locations.sync()
-        ended_ns = time.thread_time_ns()
+        ended_ns = usage.thread_time_ns()
         for name, took_ns in (
             ("bookie: flush, keys in order", sorted_ns - began_ns),
             ("bookie: flush, entry log, written and synced", written_ns - sorted_ns),
-            ("bookie: flush, index", ended_ns - written_ns),
+            ("bookie: flush, index", ended_ns - index_began_ns),
         ):
             spent[name] = min(spent.get(name, float("inf")), took_ns / 1000 / _ENTRIES)
     writer.close()

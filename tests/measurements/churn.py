@@ -15,18 +15,18 @@ Each minute, it prints a line and appends a row to `churn.jsonl` in the director
 import argparse
 import asyncio
 import json
+import os
 import random
 import tempfile
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import psutil
-
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.writer import LedgerWriter
 from bkctl.runtime.histogram import Histogram
 from bkctl.types import EntryId, LedgerId
+from tests.measurements.usage import Usage
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 
 SETTINGS = [
@@ -84,7 +84,7 @@ class Churn:
     ) -> None:
         assert bookie.process is not None
         self._client = client
-        self._bookie = psutil.Process(bookie.process.pid)
+        self._bookie = Usage(bookie.process.pid)
         self._directory = bookie.directory
         self._live_bytes_max = live_bytes_max
         self._adds_per_tick = max(1, round(adds_per_s * TICK_S / OPEN_LEDGERS)) * OPEN_LEDGERS
@@ -206,7 +206,7 @@ class Churn:
             now = time.monotonic()
             self.minute.compacting_s += (now - before) * self._compacting
             before = now
-            self.minute.rss_mib_max = max(self.minute.rss_mib_max, self._bookie.memory_info().rss / MIB)
+            self.minute.rss_mib_max = max(self.minute.rss_mib_max, self._bookie.rss_bytes() / MIB)
             await asyncio.sleep(0.1)
 
     def row(self, minute: int, cpu_s: tuple[float, float]) -> dict[str, float]:
@@ -248,22 +248,17 @@ def disk_bytes(directory: Path, pattern: str) -> int:
     return 512 * sum(blocks.values())
 
 
-def cpu_s(process: psutil.Process) -> float:
-    times = process.cpu_times()
-    return times.user + times.system
-
-
 async def measure(uri: str, bookie: BookieProcess, options: argparse.Namespace, rows: Path) -> None:
     assert bookie.process is not None
-    processes = psutil.Process(bookie.process.pid), psutil.Process()
+    processes = Usage(bookie.process.pid), Usage(os.getpid())
     async with await BookKeeper.connect(uri) as client:
         churn = Churn(client, bookie, options.live_mib * MIB, options.adds_per_s)
         started = time.monotonic()
         running = asyncio.create_task(churn.run(started + options.minutes * 60))
         for minute in range(1, options.minutes + 1):
-            before = [cpu_s(process) for process in processes]
+            before = [process.cpu_s() for process in processes]
             await asyncio.wait([running], timeout=started + minute * 60 - time.monotonic())
-            used = cpu_s(processes[0]) - before[0], cpu_s(processes[1]) - before[1]
+            used = processes[0].cpu_s() - before[0], processes[1].cpu_s() - before[1]
             row = {name: round(value, 3) for name, value in churn.row(minute, used).items()}
             with open(rows, "a") as file:
                 print(json.dumps(row), file=file)

@@ -33,6 +33,7 @@ from bkctl.client.factory import configure_process
 from bkctl.config.security import read_client_conf
 from bkctl.formats.service_info import HTTP
 from bkctl.types import BookieId
+from tests.measurements.usage import Usage
 from tests.support.bookie_process import BookieProcess, bkctl
 
 NAME = BookieId("bookie-1")
@@ -84,8 +85,9 @@ def run_probed_bkctl(report: Path, arguments: Sequence[str]) -> int:
     def write_figures(*_: object) -> None:
         gc.collect()
         me, frozen = psutil.Process(), gc.get_freeze_count()
-        rss_mib, objects = me.memory_info().rss / (1 << 20), frozen + len(gc.get_objects())
-        blocks, cpu_s = sys.getallocatedblocks(), time.process_time()
+        usage = Usage(me.pid)
+        rss_mib, objects = usage.rss_bytes() / (1 << 20), frozen + len(gc.get_objects())
+        blocks, cpu_s = sys.getallocatedblocks(), usage.cpu_s()
         unfinished = report.with_suffix(".new")
         figures = Figures(rss_mib, blocks, objects, frozen, me.num_threads(), me.num_fds(), cpu_s)
         unfinished.write_text(json.dumps(figures))

@@ -24,7 +24,8 @@ from statistics import median
 
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import start_tls
-from tests.support.bookie_process import BookieProcess, bkctl, rss_mib
+from tests.measurements.usage import Usage
+from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.certificates import authority
 from tests.support.embedded_bookie import add, read
 
@@ -88,7 +89,7 @@ def _measure(bookie: BookieProcess, options: argparse.Namespace) -> None:
         for connection in held:
             connection.close()
         time.sleep(1)
-        print(f"when they have gone: {rss_mib(pid):.0f} MiB", flush=True)
+        print(f"when they have gone: {Usage(pid).rss_bytes() / (1 << 20):.0f} MiB", flush=True)
     print(bookie.log.read_text(), end="")
 
 
@@ -180,14 +181,14 @@ class _Peak:
     """Samples the peak resident memory of a process."""
 
     def __init__(self, pid: int) -> None:
-        self._pid = pid
+        self._usage = Usage(pid)
         self._peak = 0.0
         threading.Thread(target=self._look, daemon=True).start()
 
     def _look(self) -> None:
         while True:
             try:
-                self._peak = max(self._peak, rss_mib(self._pid))
+                self._peak = max(self._peak, self._usage.rss_bytes() / (1 << 20))
             except (OSError, subprocess.SubprocessError):
                 return
             time.sleep(0.05)

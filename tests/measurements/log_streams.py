@@ -31,7 +31,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import psutil
 import uvloop
 
 from bkctl.client.bookkeeper import BookKeeper
@@ -40,7 +39,7 @@ from bkctl.metadata.api import CreateOp
 from bkctl.streams import LogNamespace, WriterOptions
 from bkctl.types import DigestType
 from tests.interop.apache import JavaDriver, resolve_streams
-from tests.measurements.churn import cpu_s
+from tests.measurements.usage import Usage
 from tests.support.bookie_process import bkctl, bookies
 from tests.support.zookeeper_server import ZooKeeperServer
 
@@ -77,7 +76,7 @@ class Java:
         driver.call("namespace", name="delay", uri=uri, settings={})
 
     def cpu_s(self) -> float:
-        return cpu_s(psutil.Process(self._driver.process.pid))
+        return Usage(self._driver.process.pid).cpu_s()
 
     async def load(self, stream: str, together: int, options: argparse.Namespace) -> float:
         self._driver.call("writer", name=stream, namespace="load", stream=stream)

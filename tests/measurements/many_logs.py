@@ -7,9 +7,9 @@ of recent ledgers, and 20 ledgers that stay open throughout.
 """
 
 import argparse
+import os
 import resource
 import tempfile
-import time
 from pathlib import Path
 
 from bkctl.formats import entry_log
@@ -17,6 +17,7 @@ from bkctl.formats.entry_log_metadata import EntryLogMetadata
 from bkctl.storage.fs import OsFs
 from bkctl.storage.gc.log_usage import EntryLogUsage
 from bkctl.storage.index import EntryLogMetadataIndex
+from tests.measurements.usage import Usage
 
 _NEW_LEDGERS_PER_LOG = 50
 _LONG_LIVED = 20
@@ -43,6 +44,7 @@ def main() -> None:
             store.put(EntryLogMetadata(log_id, size_bytes, size_bytes, sizes))
             (directory / entry_log.file_name(log_id)).symlink_to("sparse")
         usage, stored = EntryLogUsage(directory, OsFs(), store), set(range(ledgers))
+        processes = Usage(os.getpid())
         steps = {
             "first collection after a start": (),
             "the oldest ledger is deleted": (0,),
@@ -51,10 +53,11 @@ def main() -> None:
         }
         for deletions, (step, deleted) in enumerate(steps.items()):
             stored.difference_update(deleted)
-            began = time.thread_time()
+            began_ns = processes.thread_time_ns()
             usage.refresh(range(logs), stored.__contains__, deletions)
-            cpu_s = time.thread_time() - began
+            cpu_s = (processes.thread_time_ns() - began_ns) / 1e9
             peak_mib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss >> 10
+            peak_mib += processes.index_rss_bytes() >> 20
             print(f"{step}: {cpu_s:.2f} s of CPU, peak {peak_mib} MiB", flush=True)
         store.close()
 

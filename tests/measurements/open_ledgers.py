@@ -16,12 +16,10 @@ import time
 from collections import deque
 from pathlib import Path
 
-import psutil
-
 from bkctl.formats import request_v2 as v2
 from bkctl.runtime.histogram import Histogram
-from tests.measurements.churn import cpu_s
 from tests.measurements.restarts import MIB, add_frames
+from tests.measurements.usage import Usage
 from tests.support.bookie_process import BookieProcess, bkctl
 
 SETTINGS = [
@@ -72,7 +70,7 @@ def measure(directory: Path, ledgers: int, adds: int) -> list[str]:
     bookie = BookieProcess(uri, directory / "bookie", "bookie-1", SETTINGS)
     bookie.start()
     assert bookie.process is not None
-    process = psutil.Process(bookie.process.pid)
+    usage = Usage(bookie.process.pid)
     load = Load(bookie.address)
     try:
         costs = []
@@ -80,9 +78,9 @@ def measure(directory: Path, ledgers: int, adds: int) -> list[str]:
         rounds = max(1, adds // ledgers)
         for first_entry_id, count in ((0, ledgers), (1, ledgers * rounds)):
             load.histogram = Histogram()
-            before = cpu_s(process)
+            before = usage.cpu_s()
             took_s = load.send(ledgers, first_entry_id, count)
-            costs.append((cpu_s(process) - before) / count * 1e6)
+            costs.append((usage.cpu_s() - before) / count * 1e6)
         first = f"{costs[0]:.1f}" if ledgers >= 1000 else ""  # CPU times have a resolution of 10 ms
         return [
             f"{ledgers:,}",
@@ -91,7 +89,7 @@ def measure(directory: Path, ledgers: int, adds: int) -> list[str]:
             f"{count / took_s:,.0f}",
             f"{load.histogram.percentile_ns(50) / 1e6:.1f}",
             f"{load.histogram.percentile_ns(99) / 1e6:.1f}",
-            f"{process.memory_info().rss / MIB:,.0f}",
+            f"{usage.rss_bytes() / MIB:,.0f}",
         ]
     finally:
         load.close()

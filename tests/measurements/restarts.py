@@ -19,13 +19,12 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import psutil
-
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.entry import HEADER, master_key
 from bkctl.storage.fs import OsFs
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
 from tests.measurements.churn import disk_bytes
+from tests.measurements.usage import Usage
 from tests.support.bookie_process import BookieProcess, bkctl
 
 KEY = master_key(b"")
@@ -131,15 +130,14 @@ class Restarts:
         self._bookie.start()
         ready_s = time.monotonic() - started
         assert self._bookie.process is not None
-        process = psutil.Process(self._bookie.process.pid)
-        times, memory = process.cpu_times(), process.memory_info()
+        usage = Usage(self._bookie.process.pid)
         ledgers = self._bookie.directory / "ledgers"
         columns = [
             f"{self._ledgers:,}",
             after,
             f"{ready_s:.2f}",
-            f"{times.user + times.system:.2f}",
-            f"{memory.rss / MIB:,.0f}",
+            f"{usage.cpu_s():.2f}",
+            f"{usage.rss_bytes() / MIB:,.0f}",
             f"{disk_bytes(ledgers / 'current', '*.log') / MIB:,.0f}",
             f"{disk_bytes(ledgers / 'current', '*/*') / MIB:,.0f}",
         ]

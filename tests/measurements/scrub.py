@@ -15,12 +15,11 @@ import time
 from collections import defaultdict
 from pathlib import Path
 
-import psutil
-
 from bkctl.operations import BlockingBookKeeperAdmin
 from bkctl.storage.fs import OsFs
 from bkctl.storage.scrub.uncached import new_buffer, read_range
 from tests.measurements.budget import bench
+from tests.measurements.usage import Usage
 from tests.support.bookie_process import BookieProcess, bookies
 
 MIB = 1 << 20
@@ -41,13 +40,13 @@ def disk_mib_per_s(bookie: BookieProcess) -> float:
 def scrub_figures(admin: BlockingBookKeeperAdmin, bookie: BookieProcess) -> tuple[float, float, float]:
     """Run a pass, and return its MiB/s, its CPU seconds per GiB, and the bookie's peak memory in MiB."""
     assert bookie.process is not None
-    process, read_bytes = psutil.Process(bookie.process.pid), admin.scrub_status(bookie.name).read_bytes
-    cpu_s, began_s, resident = sum(process.cpu_times()[:2]), time.time(), 0
+    usage, read_bytes = Usage(bookie.process.pid), admin.scrub_status(bookie.name).read_bytes
+    cpu_s, began_s, resident = usage.cpu_s(), time.time(), 0
     status = admin.start_scrub(bookie.name)
     while status.state == "scrubbing":
         time.sleep(0.2)
-        resident, status = max(resident, process.memory_info().rss), admin.scrub_status(bookie.name)
-    mib, cpu_s = (status.read_bytes - read_bytes) / MIB, sum(process.cpu_times()[:2]) - cpu_s
+        resident, status = max(resident, usage.rss_bytes()), admin.scrub_status(bookie.name)
+    mib, cpu_s = (status.read_bytes - read_bytes) / MIB, usage.cpu_s() - cpu_s
     return mib / (status.last_pass_ms / 1000 - began_s), 1024 * cpu_s / mib, resident / MIB
 
 

@@ -15,9 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import psutil
-
 from tests.interop.apache import Apache, resolve_broker
+from tests.measurements.usage import Usage
 from tests.pulsar.cluster import LOADS, Cluster, pulsar_cluster
 from tests.pulsar.worlds import settings
 
@@ -57,8 +56,8 @@ ROWS = {
 }
 
 
-def _bookies(cluster: Cluster) -> list[psutil.Process]:
-    return [psutil.Process(bookie.process.pid) for bookie in cluster.bookies if bookie.process is not None]
+def _bookies(cluster: Cluster) -> list[Usage]:
+    return [Usage(bookie.process.pid) for bookie in cluster.bookies if bookie.process is not None]
 
 
 def _publish(cluster: Cluster, name: str, seconds: float, **load: Any) -> dict[str, float]:
@@ -67,13 +66,13 @@ def _publish(cluster: Cluster, name: str, seconds: float, **load: Any) -> dict[s
     processes = _bookies(cluster)
 
     def spent_s() -> float:
-        return sum(sum(process.cpu_times()[:2]) for process in processes)
+        return sum(process.cpu_s() for process in processes)
 
     before_s = spent_s()
     cluster.client.call("publish", topic=topic, topics=4, size=1024, batches=False, **load)
     time.sleep(seconds)
     published, taken_s = cluster.client.call("published", topic=topic), spent_s() - before_s
-    memory = statistics.mean(process.memory_info().rss for process in processes)
+    memory = statistics.mean(process.rss_bytes() for process in processes)
     told = cluster.client.call("count", topic=topic)
     assert not told["failed"] + told["lost"] + told["again"] + told["disorder"], told
     return {

@@ -1,7 +1,6 @@
 """Runs real bookie processes on the loopback interface, in temporary directories."""
 
 import contextlib
-import os
 import select
 import signal
 import subprocess
@@ -181,8 +180,3 @@ def bookies(
         for bookie in started:
             if bookie.process is not None:
                 bookie.kill()
-
-
-def rss_mib(pid: int) -> float:
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return pages * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
