@@ -20,7 +20,6 @@ from tests.bench.cpu_speed import ProcessorWatch
 from tests.bench.worlds import (
     TOOL_MEMORY,
     disk_mb_per_s,
-    drop_page_cache,
     java,
     timed,
     until_it_answers,
@@ -259,7 +258,7 @@ class ContenderRun:
     def _cold(self, cell: Cell) -> list[Row]:
         self._ledger_to_read()
         self._world.restart()
-        drop_page_cache()
+        self._world.evict_files()
         return self._read(cell)
 
     def _catch_up(self, cell: Cell) -> list[Row]:

@@ -171,6 +171,20 @@ class World:
             bookie.stop()
         self.start(*self.bookies)
 
+    def evict_files(self) -> None:
+        """Evict the bookies' files, and no others, from the page cache."""
+        for directory, _, names in os.walk(self.home):
+            for name in names:
+                with contextlib.suppress(FileNotFoundError):  # a bookie has just deleted it
+                    if (path := Path(directory, name)).is_file():
+                        with path.open("rb") as file:
+                            os.fdatasync(file)  # the kernel keeps dirty pages
+                            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def disk_read_bytes(self) -> int:
+        """Return the bytes that the bookies' main processes have read from block devices."""
+        return sum(process.io_counters().read_bytes for _, process in self.processes() if process)
+
     def collect_garbage(self) -> None:
         """Free the disk space of deleted ledgers.
 
@@ -250,15 +264,6 @@ def disk_mb_per_s(home: Path) -> float:
     paths = [home / f"disk-{number}" for number in range(BOOKIES)]
     with ThreadPoolExecutor(BOOKIES) as pool:
         return sum(KIB / us for us in pool.map(lambda path: synced(path, 1 << 20), paths))
-
-
-def drop_page_cache() -> None:
-    """Drop the page cache. Raises AssertionError without the permission to do so."""
-    os.sync()
-    try:
-        Path("/proc/sys/vm/drop_caches").write_text("3\n")
-    except OSError as error:
-        raise AssertionError(f"the page cache cannot be dropped: {error.strerror}; run as root") from error
 
 
 def timed(command: list[str]) -> dict[str, Any]:

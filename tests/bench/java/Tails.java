@@ -37,8 +37,9 @@ final class Tails {
                 .execute().get();
         Writes.Pass pass = new Writes.Pass(List.of(writer), arguments, entries, seconds);
         Latencies delivered = new Latencies();
+        long pollMs = arguments.path("poll_ms").asLong(2000);
         measuring.run();
-        CompletableFuture<Void> following = CompletableFuture.runAsync(() -> deliver(reader, pass, delivered));
+        CompletableFuture<Void> following = CompletableFuture.runAsync(() -> deliver(reader, pass, pollMs, delivered));
         long began = System.nanoTime();
         pass.run();
         writer.close();
@@ -58,9 +59,12 @@ final class Tails {
         return result;
     }
 
-    private static void deliver(LedgerHandle reader, Writes.Pass pass, Latencies delivered) {
+    private static void deliver(LedgerHandle reader, Writes.Pass pass, long pollMs, Latencies delivered) {
         long next = 0;
         try {
+            while (!pass.hasResponse()) { // before its first add, bookies reject a long poll of the ledger
+                Thread.sleep(1);
+            }
             while (true) {
                 if (next <= reader.getLastAddConfirmed()) {
                     try (LedgerEntries found = reader.readAsync(next, reader.getLastAddConfirmed()).get()) {
@@ -72,7 +76,7 @@ final class Tails {
                     return;
                 } else {
                     try (LastConfirmedAndEntry found =
-                            reader.readLastAddConfirmedAndEntryAsync(next, 2000, false).get()) {
+                            reader.readLastAddConfirmedAndEntryAsync(next, pollMs, false).get()) {
                         if (found.hasEntry()) {
                             delivered.record(System.nanoTime() - pass.dueNanos(next++));
                         }

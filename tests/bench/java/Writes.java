@@ -84,6 +84,10 @@ final class Writes {
             new Random(1).nextBytes(payload);
         }
 
+        boolean hasResponse() {
+            return latencies.count() > 0 || failure.get() != 0;
+        }
+
         long dueNanos(long number) {
             return began + (long) (number * 1e9 / rate);
         }

@@ -1,7 +1,7 @@
 """Runs the measurements that a directory lacks.
 
-All clusters stay up, each with its own client, and take turns at each workload. The speed of a virtual
-machine changes within minutes, so only measurements that are close in time can be compared.
+The clusters of a phase stay up, each with its own client, and take turns at each workload. The speed of a
+virtual machine changes within minutes, so only measurements that are close in time can be compared.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ import contextlib
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from itertools import groupby
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from tests.bench.clients import JavaClient, Row
 from tests.bench.cpu_speed import ProcessorWatch
 from tests.bench.same_client import results
 from tests.bench.same_client.checkouts import Checkout
+from tests.bench.same_client.cold import read_cold, write_cold_ledgers
 from tests.bench.same_client.jit import SETTLED_CORES, JitWatch
 from tests.bench.same_client.plan import QUICK, Durations, Measurement, Setup, in_order, timed_load
 from tests.bench.worlds import World, disk_mb_per_s, world
@@ -58,7 +59,7 @@ def measure(
     server = ZooKeeperServer(apache.class_path)
     try:
         server.start()
-        for _, group in groupby(pending(home, setups, runs), key=lambda each: each.setup.contender.tls):
+        for (cold, _), group in groupby(pending(home, setups, runs), key=lambda each: each.phase):
             measurements = list(group)
             machine = describe_machine(file_system_of(home))
             machine |= {key: identity[key] for key in ("apache", "java")}
@@ -69,14 +70,21 @@ def measure(
             with contextlib.ExitStack() as stack:
                 clusters: dict[str, _Loads] = {}
                 for setup in {each.setup.name: each.setup for each in measurements}.values():
-                    uri = f"zk+hierarchical://{server.hosts}/{setup.name}"
+                    contender = replace(setup.contender, name=f"{setup.name}-cold" if cold else setup.name)
+                    uri = f"zk+hierarchical://{server.hosts}/{contender.name}"
                     program = checkouts[setup.side].program if setup.side in checkouts else ()
-                    cluster = stack.enter_context(world(setup.contender, apache, uri, home, program))
+                    cluster = stack.enter_context(world(contender, apache, uri, home, program))
                     cluster.start(*cluster.bookies)
                     client = JavaClient(apache, cluster, "v2", home / "client.log")
                     stack.callback(client.close)
                     clusters[setup.name] = _Loads(cluster, client, durations)
-                    clusters[setup.name].warm_up(setup.cells)
+                    cells = [cell for cell in setup.cells if (cell.kind == "cold") == cold]
+                    if cold:
+                        clusters[setup.name].prepare_cold(
+                            cells, sum(each.setup is setup for each in measurements)
+                        )
+                    else:
+                        clusters[setup.name].warm_up(cells)
                 for run, setup, cell in measurements:
                     row = _row(clusters[setup.name], cell)
                     common = {"run": run, "contender": setup.name, "identity": identity, "machine": machine}
@@ -103,40 +111,63 @@ class _Loads:
         self._client = client
         self._durations = durations
         self._ledger_id: int | None = None
+        self._cold_ledger_ids: list[int] = []
         self._seed = 0
         self.warmed: Row = {}  # describes the warm-up
 
     def warm_up(self, cells: Sequence[Cell]) -> None:
-        """Run rounds of all workloads until the JIT compilers of the client and the bookies are idle."""
-        began, durations = time.monotonic(), self._durations
+        """Warm up for workloads other than cold reads, and delete what that has written."""
         cells = [cell for cell in cells if cell.kind != "catch-up"] or cells  # it combines two others
+        ledger_id = self._fill(self._durations.read_entries // 10)
+        written = self._run_until_warm(cells, ledger_id)
+        asyncio.run(delete(self._cluster.uri, [ledger_id, *written]))
+        self._cluster.collect_garbage()
+
+    def prepare_cold(self, cells: Sequence[Cell], count: int) -> None:
+        """Write the ledgers for `count` measurements of cold reads, and warm up on another one."""
+        ledger_id, *self._cold_ledger_ids = write_cold_ledgers(
+            self._cluster, self._client, count + 1, self._durations.read_entries
+        )
+        # Random reads come first, so that they run the code for cache misses before the ledger is cached.
+        self._run_until_warm(sorted(cells, key=lambda cell: "random" not in cell.load), ledger_id)
+
+    def _run_until_warm(self, cells: Sequence[Cell], ledger_id: int) -> list[int]:
+        """Run rounds of the workloads until all JIT compilers are idle, and return the new ledgers."""
+        began, durations = time.monotonic(), self._durations
         seconds = durations.round_s / len(cells)
-        written = [self._fill(durations.read_entries // 10)]
+        written = []
         for _ in range(durations.rounds_max):
             jit = self._watch_jit()
             for cell in cells:
-                load = timed_load(cell, durations) | {"warmup_seconds": None}
+                load = timed_load(cell, durations) | {"warmup_seconds": None, "entries": None}
                 load["seconds"] = min(seconds, load["seconds"])
                 if cell.kind == "write":
                     load["ledgers"] = min(load["ledgers"], _WARM_UP_LEDGERS_MAX)
                     written += self._client.write(load)["ledger_ids"]
+                elif cell.kind == "tail":
+                    self._client.tail(load)
                 else:
-                    self._client.read(written[0], load)
+                    self._client.read(ledger_id, load)
             if (cores := jit.cores()) < SETTLED_CORES:
                 break
-        asyncio.run(delete(self._cluster.uri, written))
-        self._cluster.collect_garbage()
         self.warmed = {"warm_up_s": round(time.monotonic() - began, 1), "warm_up_jit_cores": cores}
+        return written
 
     def measure(self, cell: Cell) -> Row:
         """Return the validated result of one workload. `per_s` is its adds or reads per second."""
         self._seed += 1  # the same random reads again would find their entries cached
         load = timed_load(cell, self._durations) | {"seed": self._seed}
-        if cell.kind != "write" and self._ledger_id is None:
+        if cell.kind == "cold":
+            self._cluster.evict_files()
+        elif cell.kind in ("read", "catch-up") and self._ledger_id is None:
             self._ledger_id = self._fill(self._durations.read_entries)
         adds, jit = None, self._watch_jit()
         with ProcessorWatch() as processor:
-            if self._ledger_id is None or cell.kind == "write":
+            if cell.kind == "cold":
+                row = read_cold(self._cluster, self._client, self._cold_ledger_ids.pop(), load)
+            elif cell.kind == "tail":
+                row = self._client.tail(load)
+            elif self._ledger_id is None or cell.kind == "write":
                 row = adds = self._client.write(load)
             elif cell.kind == "read":
                 row = self._client.read(self._ledger_id, load)

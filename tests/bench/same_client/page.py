@@ -50,4 +50,4 @@ def _values(good: Results, cell: Cell) -> Iterator[str]:
             " : ".join(rounded(statistics.median(each)) for each in (ours, apache)) if ours and apache else ""
         )
         if has_ratio:
-            yield figure.ratio_to_apache(cell, ours, apache)
+            yield figure.ratio_to(APACHE, cell, ours, apache)

@@ -2,7 +2,7 @@
 
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from tests.bench.cells import Cell
 from tests.bench.clients import Row
@@ -21,27 +21,42 @@ _HEAD = """\
 One Java client and three bookies run on one machine, with E=3, Qw=3, Qa=2 and entries of 1 KiB unless stated.
 The figures are medians, followed by the range of the runs. A ratio is bold if it misses the project's target.
 
+The targets are a throughput above Apache BookKeeper's, no p99 above it, and a lower median for the
+long-polling reader. At the steady load, an add should take a quarter less CPU time than before, if that
+checkout is bba3dd9c. These workloads have higher targets for their throughput:
+
+{targets}
+
 Each row shows the Apache configuration with the best median for that figure. The defaults and the recommended
-settings run all plaintext workloads, "no group wait" runs the steady one, and TLS uses the recommended
-settings. Reads fetch recently written entries without dropping caches; sequential v2 reads are batched.
+settings run all plaintext workloads, "no group wait" runs the steady and long-polling ones, and TLS uses the
+recommended settings. Sequential v2 reads are batched.
+
+Reads fetch recently written entries, unless they are cold. Cold reads start on a ledger that is neither in a
+bookie's caches nor in the page cache, and fetch it once, or a twentieth of it at random. Read-ahead during a
+measurement counts, and a disk or a hypervisor may have its own cache. A long-polling reader sees an entry
+only after a later add has carried its confirmation, so its latency includes that add.
 """
+_THROUGHPUT_TARGETS = {
+    "v2-one-ledger": 2.1,
+    "v2-100-ledgers": 1.5,
+    "v2-100-outstanding": 1.35,
+    "v2-sequential": 2.0,
+    "v2-random": 1.15,
+    "v2-catch-up": 1.75,
+}
 
 
 @dataclass(frozen=True, slots=True)
 class Figure:
-    """One table. `target` bounds the ratio to Apache BookKeeper in the cells `targeted`."""
+    """One table. `targets` bounds the ratio to the side `baseline`, by the name of the cell."""
 
     title: str
     key: str
     cells: Sequence[Cell]
-    target: float
-    targeted: Sequence[Cell]
+    targets: Mapping[str, float] = field(default_factory=dict)
+    baseline: str = APACHE
+    sign: int = -1  # 1 if more is better
     unit: int = 1
-
-    @property
-    def sign(self) -> int:
-        """1 if more is better, and otherwise -1."""
-        return 1 if self.target > 1 else -1
 
     def values(self, good: Results, cell: Cell, side: str) -> tuple[Setup | None, list[float]]:
         """Return the side's setup with the best median, and its results. Without results, it is None."""
@@ -52,30 +67,38 @@ class Figure:
         ]
         return max(measured, key=lambda each: self.sign * statistics.median(each[1]), default=(None, []))
 
-    def ratio_to_apache(self, cell: Cell, ours: Sequence[float], apache: Sequence[float]) -> str:
-        """Return the ratio of the medians, in bold if it misses the target."""
-        ratio = _ratio(ours, apache)
+    def ratio_to(self, side: str, cell: Cell, ours: Sequence[float], theirs: Sequence[float]) -> str:
+        """Return the ratio of our median to that of `side`, in bold if it misses the target."""
+        ratio = _ratio(ours, theirs)
         if ratio is None:
             return ""
-        misses = cell in self.targeted and self.sign * (ratio - self.target) < 0
+        target = self.targets.get(cell.name) if side == self.baseline else None
+        misses = target is not None and self.sign * (ratio - target) < 0
         return f"**{ratio:.2f}**" if misses else f"{ratio:.2f}"
 
 
 _STEADY = [cell for cell in CELLS if cell.kind == "write" and "rate" in cell.load]
 _CATCH_UP = [cell for cell in CELLS if cell.kind == "catch-up"]
+_LEVEL = {cell.name: 1.0 for cell in CELLS}
 FIGURES = (
-    Figure("Entries per second", "per_s", [cell for cell in CELLS if cell not in _STEADY], 2, CELLS),
-    Figure("99th percentile, ms", "p99_ms", CELLS, 0.5, CELLS),
-    Figure("Median latency, ms", "p50_ms", CELLS, 0.5, ()),
-    Figure("99th percentile of the adds beside catch-up reads, ms", "meanwhile_p99_ms", _CATCH_UP, 0.5, ()),
+    Figure(
+        "Entries per second",
+        "per_s",
+        [cell for cell in CELLS if cell not in _STEADY and cell.kind != "tail"],
+        _LEVEL | _THROUGHPUT_TARGETS,
+        sign=1,
+    ),
+    Figure("99th percentile, ms", "p99_ms", CELLS, _LEVEL),
+    Figure("Median latency, ms", "p50_ms", CELLS, {"v3-tail": 1.0}),
+    Figure("99th percentile of the adds beside catch-up reads, ms", "meanwhile_p99_ms", _CATCH_UP),
     Figure(
         "CPU of the three bookies together, µs per entry",
         "bookies_cpu_us_per_entry",
         [cell for cell in CELLS if cell not in _CATCH_UP],  # their adds and reads cannot be told apart
-        0.5,
-        _STEADY,
+        {cell.name: 0.75 for cell in _STEADY},
+        baseline=BEFORE,
     ),
-    Figure("Memory of a bookie, MiB", "bookies_rss_bytes", CELLS, 0.25, (), unit=BOOKIES << 20),
+    Figure("Memory of a bookie, MiB", "bookies_rss_bytes", CELLS, unit=BOOKIES << 20),
 )
 
 
@@ -87,8 +110,11 @@ def report(rows: Sequence[Row]) -> str:
     tables = [_table(figure, good, runs) for figure in FIGURES]
     notes = "\n".join(_notes(good))
     failed = failures([row for row in rows if "error" in row])
+    titles = {cell.name: cell.title for cell in CELLS}
+    targets = "\n".join(f"- {titles[name]}: {ratio}" for name, ratio in _THROUGHPUT_TARGETS.items())
+    head = _HEAD.format(targets=targets)
     return "\n".join(
-        [_HEAD, *tables, "## Conditions\n", conditions(valid) + notes, "", java_settings(), failed]
+        [head, *tables, "## Conditions\n", conditions(valid) + notes, "", java_settings(), failed]
     )
 
 
@@ -111,9 +137,8 @@ def _table(figure: Figure, good: Results, runs: int) -> str:
         ]
         if best and lacking:
             name += f" (not measured: {', '.join(lacking)})"
-        change = _ratio(after, before)
         shown = [_spread(each, runs) for each in (apache, before, after)]
-        shown += ["" if change is None else f"{change:.2f}", figure.ratio_to_apache(cell, after, apache)]
+        shown += [figure.ratio_to(BEFORE, cell, after, before), figure.ratio_to(APACHE, cell, after, apache)]
         lines.append(f"| {cell.title} | {name} | {' | '.join(shown)} |")
     return "\n".join([*lines, ""])
 

@@ -3,18 +3,20 @@
 import os
 import threading
 import time
+from dataclasses import replace
 from itertools import groupby
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from tests.bench.same_client import results
-from tests.bench.same_client.campaign import pending
+from tests.bench.same_client.campaign import _Loads, pending
 from tests.bench.same_client.checkouts import Checkout
 from tests.bench.same_client.jit import JitWatch
 from tests.bench.same_client.page import BEGIN, END, insert
-from tests.bench.same_client.plan import CELLS, SETUPS, Durations, expected_s, in_order
+from tests.bench.same_client.plan import CELLS, QUICK, SETUPS, Durations, expected_s, in_order
 from tests.bench.same_client.report import report
 
 MACHINE = {"cpus": 2, "memory_bytes": 1 << 34, "load_1m": 0.1}
@@ -46,7 +48,7 @@ def test_the_sides_of_a_workload_follow_each_other_and_have_each_place_once() ->
 
 
 def test_a_campaign_resumes_with_what_is_missing_or_failed(tmp_path: Path) -> None:
-    setups = [setup for setup in SETUPS if setup.name == "apache-no-wait"]
+    setups = [replace(setup, cells=setup.cells[:2]) for setup in SETUPS if setup.name == "apache-no-wait"]
 
     def left() -> list[tuple[int, str]]:
         return [(run, cell.name) for run, _, cell in pending(tmp_path, setups, 2)]
@@ -90,6 +92,51 @@ def test_each_figure_is_compared_with_its_best_apache_configuration() -> None:
     assert "not fully warm" not in page
 
 
+@pytest.mark.parametrize(
+    ("cell", "title", "figures", "ratios"),
+    [
+        ("v2-random", "Entries per second", {"per_s": 1.14}, ["1.14", "**1.14**"]),
+        ("v2-random", "Entries per second", {"per_s": 1.15}, ["1.15", "1.15"]),
+        ("v2-cold-random", "Entries per second", {"per_s": 0.9}, ["0.90", "**0.90**"]),
+        ("v2-cold-random", "Entries per second", {"per_s": 1.1}, ["1.10", "1.10"]),
+        ("v3-large", "99th percentile, ms", {"p99_ms": 1.1}, ["1.10", "**1.10**"]),
+        ("v3-tail", "Median latency, ms", {"p50_ms": 1.1}, ["1.10", "**1.10**"]),
+        (
+            "v2-steady",
+            "CPU of the three bookies together, µs per entry",
+            {"bookies_cpu_us_per_entry": 0.8},
+            ["**0.80**", "0.80"],
+        ),
+    ],
+)
+def test_each_workload_has_its_own_target(cell: str, title: str, figures: Any, ratios: list[str]) -> None:
+    rows = [
+        result("apache-defaults", 1, cell),
+        result("before", 1, cell),
+        result("after", 1, cell, **figures),
+    ]
+    assert only_row(report(rows), title)[-2:] == ratios
+
+
+def test_cold_reads_take_an_unread_ledger_and_must_reach_the_disk() -> None:
+    calls = Mock()
+    cluster, client = calls.cluster, calls.client
+    cluster.processes.return_value, client.pid = [], os.getpid()
+    cluster.disk_read_bytes.side_effect = [0, 4096, 4096, 4096]
+    client.write.side_effect = [{"ledger_ids": [ledger_id]} for ledger_id in range(3)]
+    client.read.return_value = {"entries": 1, "seconds": 1, "entry_bytes": 1024, "payload_bytes": 1024}
+    loads, cells = _Loads(cluster, client, QUICK), [cell for cell in CELLS if cell.kind == "cold"]
+    loads.prepare_cold(cells, 2)
+    assert loads.measure(cells[0])["bookies_read_bytes"] == 4096
+    with pytest.raises(AssertionError, match="were not cold"):
+        loads.measure(cells[1])
+    reads = [(call.args[0], call.args[1]["entries"]) for call in client.read.mock_calls]
+    assert reads == [(0, None), (0, None), (2, 300), (1, 15)]
+    expected = ["write"] * 3 + ["restart", "read", "read"] + ["evict_files", "read"] * 2
+    names = [name.split(".")[1] for name, _, _ in calls.mock_calls]
+    assert [name for name in names if name in expected] == expected
+
+
 def test_the_report_names_what_is_missing_cold_or_behind_its_rate() -> None:
     page = report(
         [
@@ -99,7 +146,7 @@ def test_the_report_names_what_is_missing_cold_or_behind_its_rate() -> None:
         ]
     )
     assert only_row(page, "99th percentile, ms") == [
-        "defaults (not measured: recommended, no group wait)", "1", "not measured", "1", "", "**1.00**",
+        "defaults (not measured: recommended, no group wait)", "1", "not measured", "1", "", "1.00",
     ]  # fmt: skip
     assert page.count("not fully warm") == page.count("fell behind") == 1
     assert "of a core in 1 of 2 results" in page
