@@ -470,8 +470,17 @@ class Story:
 
     def _add_bookies(self) -> None:
         """Replace lost bookies with new ones, as far as the recoveries of unclosed ledgers need them."""
-        found = (ledger.metadata for ledger in self.oracle.ledgers.values() if ledger.exists)
-        needed = max((each.ensemble_size for each in found if each and not each.closed), default=0)
+        running = [bookie.server for bookie in self.bookies if bookie.server and not bookie.retired]
+        needed = max(
+            (
+                # A bookie that retains an earlier ledger with the same id cannot store this one.
+                ledger.metadata.ensemble_size
+                + sum(ledger.ledger_id in server.guard.history.retained for server in running)
+                for ledger in self.oracle.ledgers.values()
+                if ledger.exists and ledger.metadata and not ledger.metadata.closed
+            ),
+            default=0,
+        )
         for number in range(sum(not bookie.retired for bookie in self.bookies), needed):
             self.bookies.append(bookie := SimBookie(self.machines, f"new{number}", self._directory))
             self.oracle.add_bookie(bookie)
