@@ -7,6 +7,7 @@ They are stored below `ROOT/underreplication/bkctl`, because Apache BookKeeper i
     labels/BOOKIE                   the generation of its directories (`formats.directory_label`)
     timeline/generations/BOOKIE/N   only the bookie raises N, and it keeps the number on its disk, too
     timeline/restored               changes when an operator restores the store or accepts an older one
+    timeline/lost-ids/FIRST-END     ids that were skipped after a rollback, so this store never generated them
     timeline/refused/BOOKIE         the bookie found the store older; holds the id counter that it last saw
 
 `timeline` describes one particular store, so backups omit it. `server.store_guard` explains its use.
@@ -133,9 +134,7 @@ class Generations:
         """Move the id counter past the ids that the refusing bookies know, and let these bookies start."""
         refusing = await self.refusing_bookies()
         for bookie_id in refusing:
-            await self.skip_ledger_ids(
-                await _number(self._tree, f"{self._timeline}/refused/{bookie_id}") or 0
-            )
+            await self.skip_lost_ids(await _number(self._tree, f"{self._timeline}/refused/{bookie_id}") or 0)
         await mark_restored(self._tree, self._root)
         for bookie_id in refusing:
             await self.clear_refusal(bookie_id)
@@ -147,6 +146,19 @@ class Generations:
         stat = await self._tree.exists(self._counter_path(high))
         low = 0 if stat is None else stat.next_sequence
         return high << 32 | low
+
+    async def skip_lost_ids(self, end: int) -> None:
+        """Skip the ids below `end` after a rollback, and record them for the bookies that check later."""
+        if (first := await self.next_ledger_id()) < end:
+            with suppress(NodeExistsError):
+                await self._tree.create(f"{self._timeline}/lost-ids/{first}-{end}", parents=True)
+            await self.skip_ledger_ids(end)
+
+    async def lost_ids(self) -> list[range]:
+        """Return the ranges that `skip_lost_ids` has skipped."""
+        path = f"{self._timeline}/lost-ids"
+        bounds = (name.encode().partition(b"-") for name in await self._children(path))
+        return [range(_parse(first, path), _parse(end, path)) for first, _, end in bounds]
 
     async def skip_ledger_ids(self, end: int, progress: Callable[[float, str], None] | None = None) -> None:
         """Make sure that the store generates no id below `end`.

@@ -82,7 +82,7 @@ class LedgerIdGenerator:
                     f"the metadata store has gone back to before ledger {self._highest_id}, so no ledger is"
                     " created until the bookies have had time to check it"
                 )
-            await self._counter.skip_ledger_ids(self._highest_id + 1 + _ROLLBACK_MARGIN)
+            await self._counter.skip_lost_ids(self._highest_id + 1 + _ROLLBACK_MARGIN)
         self._skip_at_s = self._uses_long_ids = self._hob = None
 
     async def _generate(self) -> LedgerId:

@@ -209,7 +209,7 @@ class StoreGuard:
         if record.generation and not retained_before:
             self._record = replace(record, retained_since_ms=known_ms)
         await self._retain(np.setdiff1d(local, known, assume_unique=True))
-        await self.generations.skip_ledger_ids(max(record.next_ledger_id, self._newest_ledger_id + 1))
+        await self.generations.skip_lost_ids(max(record.next_ledger_id, self._newest_ledger_id + 1))
 
     async def _retain_unconfirmed(self) -> None:
         """Retain the ledgers that arrived after the last generation, if the store never generated their ids.
@@ -217,20 +217,22 @@ class StoreGuard:
         Either the store has gone back by a few seconds, or a client chose the id and deleted the ledger.
         A bookie that does not check first adds cannot tell, because its ledgers need not have had metadata.
         """
-        first = max(self._record.newest_ledger_id + 1, await self.generations.next_ledger_id())
+        first, next_id = self._record.newest_ledger_id + 1, await self.generations.next_ledger_id()
         if self._bookie.fence_check is None or not self._record.generation or first > self._newest_ledger_id:
             return
         local = await self._in_thread(self._storage.ledger_ids)
+        lost = await self.generations.lost_ids()  # another process may have advanced the counter already
         recent = local[(local >= first) & (local <= self._newest_ledger_id)].tolist()
         unknown = [
             ledger_id
             for ledger_id in recent
-            if not await self.store.ledgers.exists(ledger_id)
+            if (ledger_id >= next_id or any(ledger_id in each for each in lost))
+            and not await self.store.ledgers.exists(ledger_id)
             and (await held_entries(self._storage, ledger_id)).size
         ]
         if unknown:
             await self.add_retained(np.array(unknown, np.int64))
-            await self.generations.skip_ledger_ids(unknown[-1] + 1)
+            await self.generations.skip_lost_ids(unknown[-1] + 1)
 
     async def add_retained(self, ledger_ids: LedgerIdArray) -> None:
         """Retain these ledgers too."""

@@ -417,3 +417,15 @@ async def test_a_start_with_an_index_that_lacks_a_retained_ledger_does_not_relea
         await w.stop()
         await w.start()
         assert w.retained() == {ledger_id}
+
+
+async def test_a_short_rollback_is_noticed_after_another_bookie_has_skipped_its_ids(tmp_path: Path) -> None:
+    async with world(tmp_path) as w:
+        older = await backup(w)
+        w.server.bookie.on_new_ledger = lambda _ledger_id: None  # the crash comes before the next generation
+        ledger_id = await w.written(OPEN_HERE)
+        await crash(w)
+        w.go_back(older)
+        await w.generations.skip_lost_ids(ledger_id + 1)
+        await w.start(**{"bkctl.checkFirstAdds": "true"})
+        assert w.retained() == {ledger_id}
