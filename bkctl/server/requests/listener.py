@@ -35,6 +35,7 @@ async def reject_connections(sock: socket.socket) -> asyncio.Server:
     return await asyncio.get_running_loop().create_server(_RejectingProtocol, sock=sock.dup(), backlog=1024)
 
 
+_ACCEPT_S = 1e-6
 _FRAMES_MIN = 4  # the memory budget always covers this many frames of the maximum size
 
 
@@ -109,7 +110,10 @@ class Listener:
     async def close(self) -> None:
         """Stop accepting connections, and abort the remaining ones."""
         if self._server is not None:
+            # asyncio leaks a socket that it has accepted but not yet attached. A timer resumes after that.
+            await asyncio.sleep(_ACCEPT_S)
             self._server.close()
+            await asyncio.sleep(0)  # so that the newest connections have a transport to abort
         for connection in list(self.connections):
             connection.drop()
         if self._watch is not None:
