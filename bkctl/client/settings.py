@@ -1,6 +1,6 @@
 """The settings of a client, other than the metadata service URI."""
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 
 from bkctl.config.security import AccessSettings
 from bkctl.errors import BadInputError
@@ -159,7 +159,7 @@ class ClientSettings(AccessSettings):
     """The groups to use when those have too few writable bookies (secondaryIsolationBookieGroups)."""
     allow_shared_hosts: bool = False
     """For development: ignore which bookies share a host (bkctl.allowSharedHosts)."""
-    slow_bookie_ms: int = 20
+    slow_bookie_ms: int = field(default=20, kw_only=True)  # so that no released argument moves
     """A bookie that keeps delaying adds this long, and four times as long as its peers, is replaced.
 
     0 disables this, and so do `delay_ensemble_change` and `ensemble_changes_max`.
