@@ -103,7 +103,7 @@ def _files_below(directory: Path) -> Iterator[Path]:
     except FileNotFoundError:
         return
     for entry in entries:
-        if entry.name == small_files.LOST_AND_FOUND:
+        if entry.name == small_files.LOST_AND_FOUND and entry.is_dir(follow_symlinks=False):
             continue
         if entry.is_dir(follow_symlinks=False):
             yield from _files_below(Path(entry.path))
