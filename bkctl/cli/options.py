@@ -73,6 +73,17 @@ def global_options() -> GlobalOptions:
     return options
 
 
+def with_global_options(call: Callable[[], None]) -> Callable[[], None]:
+    """Return `call` in a form that can use `global_options` on another thread."""
+    context = click.get_current_context()
+
+    def run() -> None:
+        with context.scope(cleanup=False):
+            call()
+
+    return run
+
+
 def _store(ctx: click.Context, param: click.Parameter, value: Any) -> None:
     """Store an option's value. The last occurrence wins, except that --filter accumulates."""
     if value is None or value is False or value == 0 or value == ():

@@ -25,7 +25,7 @@ from bkctl.cli.bookie_options import (
 )
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, with_global_options
 from bkctl.cli.render import Column, Row, emit, sort_for_output
 from bkctl.errors import (
     BadInputError,
@@ -165,9 +165,8 @@ def start(
     if pid_file is not None:
         _take_pid_file(pid_file)
     try:
-        code = run_bookie(
-            loaded, replay_bar(), partial(announce_standalone, standalone) if standalone else None
-        )
+        on_ready = with_global_options(partial(announce_standalone, standalone)) if standalone else None
+        code = run_bookie(loaded, replay_bar(), on_ready)
     finally:
         if pid_file is not None:
             pid_file.unlink(missing_ok=True)
