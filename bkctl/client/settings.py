@@ -166,13 +166,13 @@ class ClientSettings(AccessSettings):
     """
 
     def __post_init__(self) -> None:
-        for field in fields(self):
-            value = getattr(self, field.name)
+        for setting in fields(self):
+            value = getattr(self, setting.name)
             if not isinstance(value, int) or isinstance(value, bool):
                 continue
-            lowest = 0 if field.name in _MAY_BE_ZERO else 1
+            lowest = 0 if setting.name in _MAY_BE_ZERO else 1
             if value < lowest:
-                raise BadInputError(f"client setting {field.name}: {value} is less than {lowest}")
+                raise BadInputError(f"client setting {setting.name}: {value} is less than {lowest}")
         policy_of(self)
 
     @property
