@@ -241,9 +241,30 @@ def _unclosed_findings(
     if not schedule.covers_ensemble(responding):
         blocks = state is MetadataState.IN_RECOVERY and not for_restart
         yield StopFinding(StopRisk.RECOVERY, blocks, first, len(responding), schedule.ensemble_size)
-    if state is not MetadataState.OPEN:
-        return
-    usable = bookies.writable_left
+    if state is MetadataState.OPEN:
+        yield from _writer_findings(schedule, segment, bookies, for_restart)
+
+
+def writer_risk(metadata: LedgerMetadata, bookies: StopScenario) -> StopFinding | None:
+    """Return the risk for the writer of an open ledger, even if none of its own bookies stops."""
+    return next(
+        _writer_findings(RoundRobinSchedule.of(metadata), metadata.last_segment, bookies, False), None
+    )
+
+
+def takes_scarce_spare(metadata: LedgerMetadata, bookies: StopScenario) -> bool:
+    """Return whether an open ledger's ensemble keeps running, but few replacements remain for it."""
+    if metadata.state is not MetadataState.OPEN or not metadata.segments:
+        return False
+    ensemble = metadata.last_segment.ensemble
+    spares = bookies.writable_left.difference(ensemble)
+    return bookies.stopping.isdisjoint(ensemble) and len(spares) <= len(ensemble) == metadata.ensemble_size
+
+
+def _writer_findings(
+    schedule: RoundRobinSchedule, segment: Segment, bookies: StopScenario, for_restart: bool
+) -> Iterator[StopFinding]:
+    first, ensemble, usable = segment.first_entry_id, segment.ensemble, bookies.writable_left
     gone = [bookie_id for bookie_id in ensemble if bookie_id not in usable]
     spare = bookies.hosts.count_replaceable(ensemble, schedule.write_quorum_size, gone, usable)
     if len(gone) <= spare:

@@ -34,7 +34,14 @@ from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import Hosts
 from bkctl.placement.selection import hosts_suffice
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.quorum.stop_safety import StopFinding, StopRisk, StopScenario, assess_stop, bookies_to_verify
+from bkctl.quorum.stop_safety import (
+    StopFinding,
+    StopRisk,
+    StopScenario,
+    assess_stop,
+    bookies_to_verify,
+    takes_scarce_spare,
+)
 from bkctl.replicas.checker import LIST_TIMEOUT_MS, ReplicaLister
 from bkctl.runtime.connection_errors import strip_bookie_prefix
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
@@ -198,7 +205,7 @@ class _Scan:
         self.newest_sizes = metadata.ensemble_size, metadata.write_quorum_size
         if not metadata.closed:
             self.open_sizes = max(self.open_sizes or self.newest_sizes, self.newest_sizes)
-        if not _names_any(metadata, self.scenario.stopping):
+        if not (found or _names_any(metadata, self.scenario.stopping)):
             return
         self.affected += 1
         self.sample.add(ledger_id, ledger_bookies(metadata) & self.scenario.left)
@@ -365,8 +372,10 @@ async def _scan_ledgers(
 
     async def query(ledger_id: LedgerId, metadata: LedgerMetadata) -> _Findings | BkctlError:
         try:
-            missing = await _marked_missing(store, ledger_id) if any_marked else frozenset()
-            missing |= await _still_incomplete(scan, ledger_id, metadata)
+            missing = _NO_BOOKIES
+            if _names_any(metadata, scan.scenario.stopping):
+                missing = await _marked_missing(store, ledger_id) if any_marked else frozenset()
+                missing |= await _still_incomplete(scan, ledger_id, metadata)
             return await _assess_with_evidence(store, scan, ledger_id, metadata, missing)
         except MetadataStoreError:
             raise
@@ -392,7 +401,7 @@ async def _scan_ledgers(
                 ledger_id: found
                 for ledger_id, found in group
                 if isinstance(found, LedgerMetadata)
-                and _names_any(found, scenario.stopping)
+                and (_names_any(found, scenario.stopping) or takes_scarce_spare(found, scenario))
                 and (any_marked or scan.incomplete or scan.needs_evidence(found))
             }
             results = await asyncio.gather(*starmap(query, affected.items()))
@@ -415,6 +424,8 @@ async def _assess_with_evidence(
     evidence = scan.evidence
     scenario = scan.scenario if evidence is None else await evidence.writer_scenario(ledger_id, metadata)
     found = assess_stop(metadata, scenario, missing, for_restart=scan.for_restart)
+    if evidence is not None and (spare := evidence.find_needed_spare(metadata, scenario)):
+        found = spare, *found
     if evidence is None or scan.writers_only or any(each.reason is StopRisk.LAST_COPY for each in found):
         return found
     if (last_copy := await evidence.find_last_copy(ledger_id, metadata, missing)) is None:

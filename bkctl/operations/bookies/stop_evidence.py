@@ -17,9 +17,10 @@ from bkctl.quorum.stop_safety import (
     StopFinding,
     StopRisk,
     StopScenario,
-    assess_stop,
     bookies_to_verify,
     find_uncovered,
+    takes_scarce_spare,
+    writer_risk,
 )
 from bkctl.replicas.checker import ReplicaLister
 from bkctl.replicas.reader import NO_RESPONSE
@@ -28,7 +29,6 @@ from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId, LedgerId, LedgerMet
 
 _IN_FLIGHT_S = 1.0  # for the newest adds to reach the rest of their write sets
 _REQUESTS_PER_BOOKIE = 16
-_WRITER_RISKS = (StopRisk.ACK_QUORUM, StopRisk.NO_REPLACEMENT)
 
 
 class StopEvidence:
@@ -58,11 +58,23 @@ class StopEvidence:
             return self._scenario
         confirmed, ensemble = replace(self._scenario, writable=frozenset()), metadata.last_segment.ensemble
         for bookie_id in sorted(self._scenario.writable_left, key=lambda b: (b not in ensemble, b)):
-            if not any(each.reason in _WRITER_RISKS for each in assess_stop(metadata, confirmed)):
+            if writer_risk(metadata, confirmed) is None:
                 break
             if await self._last_entry(ledger_id, bookie_id) is not None:
                 confirmed = replace(confirmed, writable=confirmed.writable | {bookie_id})
         return confirmed
+
+    def find_needed_spare(self, metadata: LedgerMetadata, confirmed: StopScenario) -> StopFinding | None:
+        """Return a finding if a writer needs a stopping bookie to replace one that has failed already.
+
+        `confirmed` is the result of `writer_scenario`.
+        """
+        risk = writer_risk(metadata, confirmed) if takes_scarce_spare(metadata, self._scenario) else None
+        if risk is None or risk.reason is not StopRisk.ACK_QUORUM:
+            return None
+        writable = confirmed.writable | (self._scenario.writable & confirmed.stopping)
+        without_stop = replace(confirmed, stopping=confirmed.reserved, writable=writable)
+        return None if writer_risk(metadata, without_stop) else risk
 
     async def find_last_copy(
         self, ledger_id: LedgerId, metadata: LedgerMetadata, missing: frozenset[BookieId]

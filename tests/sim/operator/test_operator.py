@@ -26,6 +26,9 @@ def test_no_invariant_breaks(profile):
         pytest.param(235579, "undo during a move", id="the target stores entries while it registers"),
         pytest.param(245270, "moves back and forth", id="a loss is accepted after a session has expired"),
         pytest.param(1165, "random commands", id="a new ledger names a bookie that was just lost"),
+        pytest.param(6844, "older store", id="another bookie has skipped the lost ids"),
+        pytest.param(7637, "older store", id="two bookies retain a reused id"),
+        pytest.param(10331, "two operators", id="a writer needs the stopping bookie as a replacement"),
     ],
 )
 def test_no_invariant_breaks_in_a_rare_story(seed, profile):
