@@ -200,7 +200,7 @@ class Machine:
         self.process: BookieProcess | None = None
         self.server: lifecycle.BookieServer | None = None
         self.refusal: Exception | None = None  # why the last process did not start
-        self.restarted = False  # in this round
+        self.replayed = False  # a journal was replayed in this round
         self.traps: list[_Trap] = []
         self.replacing = 0  # calls of `bring_online` in progress
         self._stopping = False
@@ -274,7 +274,7 @@ class Machine:
     def start(self, done: Callable[[], None] = lambda: None, **changed: Any) -> None:
         """Start the bookie with these settings, unless it is running. Call `done` if it serves or refuses."""
         if self.process is None:
-            self.refusal, self.restarted, self._stopping = None, True, False
+            self.refusal, self.replayed, self._stopping = None, True, False
             self.process = BookieProcess(self._machines, self.name, self._mounts, self._before_io)
             self.process.call(self._start(self.process, replace(self.settings, **changed), done))
 
@@ -375,6 +375,7 @@ class Machine:
     async def bring_online(self, number: int, *, keep_data: bool) -> None:
         process = self.process
         self.replacing += 1
+        self.replayed |= keep_data  # the retained journal files are applied to the old disk
         try:
             await self.server.directories.bring_online(number, keep_data=keep_data)
         finally:

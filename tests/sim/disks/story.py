@@ -659,8 +659,8 @@ class Story:
             if self.faults.store_restored:
                 self._finish(machine.process, machine.release_retained())
             # A recovery or a replay writes entries again. A corrupt record that they supersede is garbage.
-            self._await_reclaim(machine, [ledger for ledger in kept if ledger.recovered or machine.restarted])
-            machine.restarted = False
+            self._await_reclaim(machine, [ledger for ledger in kept if ledger.recovered or machine.replayed])
+            machine.replayed = False
         self._ledgers = {"P": kept[0]} if kept else {}
         self._writers = {}  # a ledger that was still being created at the end of the faults has one
         self._ensembles, self._calls, self._offline_commands = {}, [], []
