@@ -173,6 +173,10 @@ class DiskMonitor:
         """Return whether a directory has vanished or been replaced. Blocks."""
         return self._missing(path) is not None
 
+    def note_replaced(self, path: str) -> None:
+        """Treat a directory as replaced, although its device and inode are unchanged."""
+        self._gone[path] = "is another one than at the start (it has an older label); check its mount"
+
     def ignore(self, paths: Collection[str]) -> None:
         """Stop checking directories that have gone offline."""
         self._offline = self._offline.union(paths)

@@ -25,7 +25,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BkctlError, NoNodeError
 from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLabels, describe_positions
 from bkctl.metadata.api import SessionState
-from bkctl.server.directories.probe import paths_of, positions_of
+from bkctl.server.directories.probe import is_separable, paths_of, positions_of
 from bkctl.server.directories.startup import StartPlan
 from bkctl.server.directories.threads import DirectoryThreads
 from bkctl.server.disk_monitor import DiskMonitor
@@ -78,6 +78,8 @@ class LabelWriter:
         self._offline_paths = offline_paths
         self._members = {each.path: _Member(each.path, each.positions, each.label) for each in plan.observed}
         self._stale = {each.path for each in plan.observed if each.current in plan.verdict.stale}
+        numbers = [n for n in range(len(settings.ledger_directories)) if is_separable(settings, n)]
+        self._separable = {path for number in numbers for path in paths_of(settings, number)}
         self._committed = plan.verdict.committed
         self._generation = max(self._committed, *(each.generation for each in plan.observed))
         self._joined = dict(plan.published.joined)
@@ -123,7 +125,7 @@ class LabelWriter:
     async def run(self, count_writes: Callable[[], int]) -> None:
         """Update the labels after each interval in which the result of `count_writes` has changed.
 
-        It ends only with UnexpectedLabelError, on which the bookie must stop.
+        It ends only with UnexpectedLabelError, if a directory that cannot go offline has gone back in time.
         """
         covered = 0
         while True:
@@ -147,7 +149,8 @@ class LabelWriter:
         except UnexpectedLabelError:
             raise
         except (BkctlError, OSError) as error:
-            level = logging.DEBUG if was_behind else logging.WARNING
+            is_routine = isinstance(error, BlockingIOError)  # a directory is going offline or online
+            level = logging.DEBUG if was_behind or is_routine else logging.WARNING
             log.log(level, "cannot update the directory labels yet: %s", str(error) or "timed out")
 
     async def close(self) -> None:
@@ -212,6 +215,8 @@ class LabelWriter:
             else:
                 replace_label(self._fs, Path(member.path, "current"), member.label, label)
         except OSError as error:
+            if isinstance(error, UnexpectedLabelError) and member.path in self._separable:
+                self._monitor.note_replaced(member.path)  # the next disk check takes it offline
             return gone if self._monitor.is_gone(member.path) else error.with_traceback(None)
         member.label = label
         return None

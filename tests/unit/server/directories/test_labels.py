@@ -210,6 +210,20 @@ async def test_a_rollback_under_a_running_bookie_stops_it(tmp_path):
     await assert_denies_nothing(site, 2)
 
 
+@pytest.mark.fault("F54")
+async def test_a_rollback_of_one_of_two_directories_under_a_running_bookie_takes_it_offline(tmp_path):
+    site = Site(tmp_path)
+    await write(site, 2, 3)
+    path = site.disks[0] / "current" / LABEL_NAME
+    old = path.read_bytes()
+    async with site.bookie() as server:
+        path.write_bytes(old)
+        await server.labels.update()
+        await server.directories.isolate_failures()
+        wire = await Wire.to(server)
+        assert [(await wire.ask(read(ledger_id, 0))).rc for ledger_id in (2, 3)] == [UNKNOWN, 0]
+
+
 @pytest.mark.fault("F51")
 async def test_the_replaced_disks_of_a_bookie_with_one_directory_need_an_option(tmp_path):
     site = three_volumes(tmp_path)
