@@ -292,7 +292,7 @@ class Decommission:
             moved, self._failed = result.moved, 0
             if not await self._move(found.sizes):
                 continue
-            if result.moved == moved and self._failed:
+            if result.moved == moved and (self._failed or await self._writers_lack_replacement()):
                 return
             if result.remaining:
                 await asyncio.sleep(_PAUSE_S)
@@ -314,6 +314,26 @@ class Decommission:
                 f"bookie {self._bookie_id} is still running, but no ledger needs it;"
                 " shut it down permanently",
             )
+
+    async def _writers_lack_replacement(self) -> bool:
+        """Return whether no remaining ledger has a replacement bookie, and record that as their error.
+
+        An active writer keeps the bookie in that case, so waiting for it would never end.
+        """
+        store = self._client.metadata
+        found = await find_affected_ledgers(
+            store,
+            self._evacuating,
+            others=frozenset(await store.registration.writable()) - self._evacuating,
+            progress=without_notices(self._progress),
+            hosts=await self._client.chooser.hosts(),
+        )
+        if not found.sizes or found.count_without_replacement < len(found.sizes):
+            return False
+        error = "its writer has no replacement bookie; add a bookie, and run the command again"
+        self._result.errors |= dict.fromkeys(found.sizes, error)
+        self._result.outcomes |= dict.fromkeys(found.sizes, EvacuationOutcome.FAILED)
+        return True
 
     async def _is_active(self) -> bool:
         """Return whether the bookie is writable or, with `only_if_down`, running at all."""

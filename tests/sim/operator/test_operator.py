@@ -29,6 +29,7 @@ def test_no_invariant_breaks(profile):
         pytest.param(6844, "older store", id="another bookie has skipped the lost ids"),
         pytest.param(7637, "older store", id="two bookies retain a reused id"),
         pytest.param(10331, "two operators", id="a writer needs the stopping bookie as a replacement"),
+        pytest.param(14350, "missed entries", id="the last spare is lost during a decommission"),
     ],
 )
 def test_no_invariant_breaks_in_a_rare_story(seed, profile):
