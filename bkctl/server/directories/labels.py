@@ -10,6 +10,8 @@ Invariants:
 1. A stale directory keeps its label until its ledgers are durably in limbo and the log marks are valid.
 2. A generation is committed before a start changes data, so a disk that was left out is stale afterwards.
 3. An offline directory is left out only once the directory record says so durably.
+4. A generation is also a time, and `reused_ids` relies on its age. An idle bookie therefore writes one in
+   every second interval. It neither commits nor publishes it, because no data has changed.
 """
 
 import asyncio
@@ -127,14 +129,23 @@ class LabelWriter:
 
         It ends only with UnexpectedLabelError, if a directory that cannot go offline has gone back in time.
         """
-        covered = 0
+        covered = idle_intervals = 0
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(INTERVAL_S):
                     await self._wanted.wait()
             if (writes := count_writes()) != covered or self._wanted.is_set() or self._behind:
-                covered = writes
+                covered, idle_intervals = writes, 0
                 await self.update()
+            elif (idle_intervals := idle_intervals + 1) % 2 == 0:
+                await self._refresh()
+
+    async def _refresh(self) -> None:
+        """Write a generation without committing it. After an error, a full update retries and reports it."""
+        try:
+            await self._write_all(self._in_service(), self._next_generation())
+        except OSError:
+            self.request_update()
 
     async def update(self) -> None:
         """Commit a new generation if the disks and the store allow it. Raises UnexpectedLabelError."""
