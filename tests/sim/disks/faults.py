@@ -49,11 +49,13 @@ class Faults:
         self._interrupted: set[Volume] = set()  # those that have failed in this round
         self._snapshots: dict[Machine, list[Volume]] = {}
         self._logged: dict[tuple[Machine, Ledger], set[int]] = {}  # the entries that a rollback has left
+        self.rolled_back_in_place: set[Machine] = set()  # on the same device, so only a label reveals it
         self._stale: dict[str, Volume] = {}  # the volume that last failed at each mount point, or was removed
         self._mount_points: list[Volume] = []  # uncovered by an unmount
 
     def end_round(self) -> None:
         self.store_restored = False
+        self.rolled_back_in_place.clear()
         for each in (self.failed, self.unreadable, self.outdated, self.unnoticed, self.unscrubbed):
             each.clear()
         self._interrupted, self._snapshots, self._logged, self.renewed = set(), {}, {}, {}
@@ -188,7 +190,10 @@ class Faults:
             if self._stale[path] not in self._interrupted:
                 self.outdated.add((machine, number))
             self.failed.add((machine, number))
+            mounted = self._mounts[path]
             self._mounts[path] = volume = self._stale.pop(path)
+            if volume is not mounted and volume.device == mounted.device:
+                self.rolled_back_in_place.add(machine)
             self.unscrubbed[machine] += any(self._is_corrupt(file, ()) for file in volume.files.values())
             if volume.failure is Failure.DEAD and machine.process is None:
                 volume.lose_power(Loss.TAIL)

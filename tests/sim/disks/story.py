@@ -14,6 +14,7 @@ from bkctl.client.writer import LedgerWriter
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BkctlError, CorruptDataError, NoSuchEntryError
 from bkctl.metadata.store import MetadataStore
+from bkctl.server.directories import labels
 from bkctl.types import BookieId, DigestType, EntryId, MetadataState
 from tests.sim.disk import Loss
 from tests.sim.disks.bookie import Machine
@@ -556,6 +557,8 @@ class Story:
         if not failed and not machine.offline:
             return
         self._expect(f"{machine.name} ends its replacement", lambda: not machine.replacing)
+        if machine in self.faults.rolled_back_in_place:
+            self._sleep(3 * labels.INTERVAL_S)
         machine.check_disks()
         self._expect(
             f"{machine.name} takes its failed directories offline",
