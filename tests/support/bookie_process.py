@@ -1,6 +1,7 @@
 """Runs real bookie processes on the loopback interface, in temporary directories."""
 
 import contextlib
+import os
 import select
 import signal
 import subprocess
@@ -78,6 +79,7 @@ class BookieProcess:
         self.process: subprocess.Popen[bytes] | None = None
         self.address = ""
         self._index_processes: set[psutil.Process] = set()
+        self._held: set[psutil.Process] = set()
 
     def start(self, *, wait: bool = True) -> None:
         assert self.process is None, f"{self.name} runs already"
@@ -99,20 +101,24 @@ class BookieProcess:
         self._index_processes = index_processes(self.process.pid)
 
     def signal(self, number: int) -> None:
+        """Send a signal to the bookie. SIGCONT also resumes the index processes that `hold` has stopped."""
         assert self.process is not None
+        if number == signal.SIGCONT:
+            self._resume_index_processes()
         self.process.send_signal(number)
 
     def hold(self) -> None:
-        """Send SIGSTOP, and wait until every thread has stopped, which lets pending writes finish."""
-        self.signal(signal.SIGSTOP)
+        """Suspend the bookie and its index processes, so that none of its files changes until SIGCONT."""
         assert self.process is not None
-        tasks = Path(f"/proc/{self.process.pid}/task")
-        eventually(
-            lambda: all(
-                (task / "stat").read_text().rpartition(")")[2].split()[0] == "T" for task in tasks.iterdir()
-            ),
-            f"{self.name} stands still",
-        )
+        _suspend(self.process.pid)
+        self._held = index_processes(self.process.pid)
+        for child in self._held:
+            _suspend(child.pid)
+
+    def _resume_index_processes(self) -> None:
+        while self._held:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                self._held.pop().resume()
 
     def kill(self) -> None:
         """Send SIGKILL, and wait for the process to exit."""
@@ -128,6 +134,7 @@ class BookieProcess:
         if process.poll():
             unexpected_exits.append(self.name)
         self._index_processes |= index_processes(process.pid)
+        self._resume_index_processes()
         with contextlib.suppress(ProcessLookupError):
             process.send_signal(number)
         code = process.wait(timeout=READY_S_MAX)
@@ -146,6 +153,20 @@ def index_processes(pid: int) -> set[psutil.Process]:
                 if "rocksdb.worker" in " ".join(child.cmdline()):
                     found.add(child)
     return found
+
+
+def _suspend(pid: int) -> None:
+    """Send SIGSTOP, and wait until every thread has stopped, which lets pending writes finish."""
+    os.kill(pid, signal.SIGSTOP)
+
+    def has_stopped() -> bool:
+        stats = Path(f"/proc/{pid}/task").glob("*/stat")
+        try:
+            return all(stat.read_text().rpartition(")")[2].split()[0] == "T" for stat in stats)
+        except (FileNotFoundError, ProcessLookupError):  # a thread has just exited
+            return False
+
+    eventually(has_stopped, f"process {pid} has stopped")
 
 
 def _holds_files(process: psutil.Process) -> bool:
