@@ -187,10 +187,10 @@ class GarbageCollector:
         checkpointer: Checkpointer,
         fs: Fs,
         *,
-        open_metadata: Callable[[Path], EntryLogMetadataStore],
+        open_metadata: Callable[[Path, Path], EntryLogMetadataStore],
         shared_fs: Fs,
     ) -> None:
-        """`open_metadata` opens the entry log metadata cache of a ledger directory.
+        """`open_metadata` opens an entry log metadata cache, given a ledger directory and its index.
 
         `shared_fs` is for work that spans directories, and does not wait for one that is offline.
         """
@@ -229,6 +229,7 @@ class GarbageCollector:
     def _new_collector(self, number: int) -> DirectoryCollector:
         settings, storage = self._settings, self._bookie.storage
         current = storage.current_directories[number]
+        index_current = Path((settings.index_directories or settings.ledger_directories)[number], "current")
         cleared = self._cleared[current] = ClearedLedgers()
         by_bytes, stop = settings.compaction_by_bytes, threading.Event()
         entries_per_s = settings.compaction_entries_per_s or settings.compaction_rate
@@ -238,7 +239,7 @@ class GarbageCollector:
             self._fs,
             storage.directories[number],
             storage.threads[number],
-            open_metadata=partial(self._open_metadata, current),
+            open_metadata=partial(self._open_metadata, current, index_current),
             is_cleared=cleared.__contains__,
             limiter=CompactionRateLimiter(per_second, by_bytes=by_bytes, stopped=stop),
             log_bytes_max=settings.entry_log_bytes_max,

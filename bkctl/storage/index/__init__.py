@@ -283,13 +283,13 @@ class EntryLogMetadataIndex:
         self._database = database
 
     @classmethod
-    def open(cls, path: Path, *, isolated: bool = False) -> "EntryLogMetadataIndex":
+    def open(cls, path: Path, owner: Path | None = None) -> "EntryLogMetadataIndex":
         """Open the cache, recreating it if that fails. Raises BookieStartError if it cannot be created."""
         try:
-            return cls(path, open_database(path, None, "write", isolated=isolated))
+            return cls(path, open_database(path, None, "write", owner))
         except BookieStartError:
             shutil.rmtree(path, ignore_errors=True)
-            return cls(path, open_database(path, None, "write", isolated=isolated))
+            return cls(path, open_database(path, None, "write", owner))
 
     def get(self, log_id: int) -> EntryLogMetadata | None:
         """Return a log's record, or None if it is missing or corrupt. Raises OSError.
@@ -399,7 +399,11 @@ def check_offline(index: Path) -> None:
             deque(LedgersIndex(index, database).records(), maxlen=0)
 
 
-def open_log_metadata(current: Path) -> EntryLogMetadataIndex:
-    """Open a ledger directory's entry log metadata cache. Raises OSError if its disk was unmounted."""
+def open_log_metadata(current: Path, index_current: Path) -> EntryLogMetadataIndex:
+    """Open a ledger directory's entry log metadata cache. Raises OSError if its disk was unmounted.
+
+    The cache uses the running process of the directory's index. A new process would first have to close the
+    descriptors that it inherits, and could hang on those of another directory.
+    """
     (current / "VERSION").stat()  # fails if the disk was unmounted, so that nothing is created below it
-    return EntryLogMetadataIndex.open(current / ENTRY_LOG_METADATA_NAME, isolated=True)
+    return EntryLogMetadataIndex.open(current / ENTRY_LOG_METADATA_NAME, index_current)

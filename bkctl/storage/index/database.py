@@ -55,22 +55,23 @@ def new_block_cache(size_bytes: int, shares: int = 1) -> BlockCache:
     return BlockCache((1 << (share.bit_length() - 1)) - 1)
 
 
-def _new_engine(path: Path, cache: BlockCache | None, mode: Mode, *, isolated: bool) -> Engine:
+def _new_engine(path: Path, cache: BlockCache | None, mode: Mode, owner: Path | None) -> Engine:
     arguments = (str(path), cache.size_bytes if cache else None, mode)
-    if isolated:
-        return cast("Engine", RemoteEngine(*arguments))
+    if owner is not None:
+        return cast("Engine", RemoteEngine(*arguments, owner))
     from bkctl.storage.rocksdb import engine  # a bookie does not load RocksDB
 
     return engine.Engine(*arguments)
 
 
-def open_database(path: Path, cache: BlockCache | None, mode: Mode, *, isolated: bool) -> Engine:
+def open_database(path: Path, cache: BlockCache | None, mode: Mode, owner: Path | None) -> Engine:
     """Open a database, which has a `cache` if it is a `locations` index.
 
+    It runs in the index process of the directory `owner`, or in this process if that is None.
     Raises BookieStartError if it is locked, corrupt or unreadable.
     """
     try:
-        return _new_engine(path, cache, mode, isolated=isolated)
+        return _new_engine(path, cache, mode, owner)
     except Exception as exc:  # rocksdict raises no narrower class
         raise BookieStartError(f"cannot open the index {path}: {exc}") from exc
 
@@ -93,7 +94,7 @@ def sync_database(path: Path, database: Engine) -> None:
 
 def open_with_read_only_fallback(path: Path, cache: BlockCache | None, *, isolated: bool) -> Engine:
     """Open a database. If the disk is full, it is read-only until a write finds enough space."""
-    database = open_database(path, cache, "write if there is space", isolated=isolated)
+    database = open_database(path, cache, "write if there is space", path.parent if isolated else None)
     try:
         check_synced(path, database.sequence)
         with translate_errors(path):
@@ -116,7 +117,7 @@ def open_through_links(path: Path, cache: BlockCache | None, *, isolated: bool =
             try:
                 links = Path(temporary, str(attempt), path.name)
                 _link_files(path, links)
-                database = _new_engine(links, cache, "read", isolated=isolated)
+                database = _new_engine(links, cache, "read", links.parent if isolated else None)
                 break
             except Exception as exc:  # rocksdict raises no narrower class
                 if attempt == _OPEN_ATTEMPTS - 1 or "No such file" not in str(exc):

@@ -168,17 +168,18 @@ def _identify(directory: Path) -> tuple[Path, int, int]:
 
 
 class RemoteEngine:
-    """A proxy for an `Engine` in the index process of the directory that contains `path`. Thread-safe."""
+    """A proxy for an `Engine` in the index process of the directory `owner`. Thread-safe."""
 
-    def __init__(self, path: str, cache_bytes: int | None, mode: str) -> None:
+    def __init__(self, path: str, cache_bytes: int | None, mode: str, owner: Path) -> None:
         self._path = Path(path)
         self._arguments = (path, cache_bytes, mode)
         self._number = next(_numbers)
         self._lock = threading.Lock()  # for opening and closing
         self._sequence_lock = threading.Lock()
         self._identity = _identify(self._path.parent)
+        key = _identify(owner)
         with _shared_lock:
-            self._shared = _shared.setdefault(self._identity, _SharedProcess(self._path.parent))
+            self._shared = _shared.setdefault(key, _SharedProcess(owner))
         self._process: _Process | None = None
         self.sequence = 0
         try:

@@ -494,7 +494,7 @@ def bookies_on(mounts: Mounts) -> Iterator[None]:
                 lifecycle,
                 LedgerStorage=_storage,
                 journal_settings=small_journal,
-                open_log_metadata=lambda current: _fs().open_index(
+                open_log_metadata=lambda current, _: _fs().open_index(
                     SimEntryLogMetadataIndex, current / "metadata-cache"
                 ),
             ),

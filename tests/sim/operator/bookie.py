@@ -313,7 +313,9 @@ def simulated_bookies() -> Iterator[None]:
                 lock_directories=lambda _settings: nullcontext(DirectoryLocks()),
                 Journal=_Journal,
                 LedgerStorage=_storage,
-                open_log_metadata=lambda current: SimEntryLogMetadataIndex(_indexes(), current / "metadata"),
+                open_log_metadata=lambda current, _: SimEntryLogMetadataIndex(
+                    _indexes(), current / "metadata"
+                ),
             ),
             patch.multiple(ledger_storage, ThreadPoolExecutor=inline, new_block_cache=lambda *_: None),
             *(patch.object(each, "DiskExecutor", _DiskExecutor) for each in (directory_storage, threads)),

@@ -606,8 +606,8 @@ async def test_a_journal_that_fails_while_the_bookie_stops_does_not_hold_it_up(t
 def test_nothing_is_made_beneath_the_mount_point_of_a_disk_that_went(tmp_path: Path) -> None:
     """The first collection may come later than that."""
     with pytest.raises(FileNotFoundError):
-        open_log_metadata(tmp_path)
+        open_log_metadata(tmp_path, tmp_path)
     assert list(tmp_path.iterdir()) == []
     (tmp_path / "VERSION").touch()
-    open_log_metadata(tmp_path).close()
+    open_log_metadata(tmp_path, tmp_path).close()
     assert (tmp_path / "metadata-cache").is_dir()

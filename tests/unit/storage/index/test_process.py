@@ -98,8 +98,11 @@ def test_calls_wait_for_their_own_directory_and_get_their_own_results(opened, tm
 
 
 def test_the_databases_of_a_directory_share_a_process_until_the_last_closes(opened, tmp_path):
-    (tmp_path / "VERSION").touch()
-    indexes = [*opened(tmp_path), open_log_metadata(tmp_path)]
+    entry_logs = tmp_path / "another disk"
+    entry_logs.mkdir()
+    (entry_logs / "VERSION").touch()
+    indexes = [*opened(tmp_path), open_log_metadata(entry_logs, tmp_path)]
+    assert processes_of(entry_logs) == []
     with pytest.raises(BookieStartError, match="lock"):
         opened(tmp_path)
     for index in indexes:
