@@ -8,7 +8,11 @@ import asyncio
 import http.client
 import json
 import ssl
-from typing import TYPE_CHECKING, Any
+from contextlib import suppress
+from functools import partial
+from io import BytesIO
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, cast
 
 from bkctl.admin.endpoint import AdminEndpoint, find_endpoint
 from bkctl.errors import (
@@ -29,27 +33,7 @@ if TYPE_CHECKING:
     from bkctl.config.security import AccessSettings
 
 _GC = "/api/v1/bookie/gc"
-_RESPONSE_BYTES_MAX = 1 << 20
-
-
-class _Https(http.client.HTTPConnection):
-    """An HTTPS connection that accepts a certificate for any of the endpoint's names."""
-
-    def __init__(self, endpoint: AdminEndpoint, context: ssl.SSLContext, timeout_s: float) -> None:
-        super().__init__(endpoint.address.host, endpoint.address.port, timeout=timeout_s)
-        self._names = endpoint.names
-        self._context = context
-
-    def connect(self) -> None:
-        for name in self._names:
-            super().connect()
-            try:
-                self.sock = self._context.wrap_socket(self.sock, server_hostname=name)
-            except ssl.SSLCertVerificationError as error:
-                if name == self._names[-1] or not is_hostname_mismatch(error):
-                    raise
-            else:
-                return
+RESPONSE_BYTES_MAX = 8 * 1024 * 1024
 
 
 class HttpAdminClient:
@@ -70,7 +54,7 @@ class HttpAdminClient:
         self._endpoint = endpoint if isinstance(endpoint, AdminEndpoint) else AdminEndpoint(endpoint)
         self.address = self._endpoint.address
         self._timeout_s = timeout_s
-        self._root = f"{'https' if self._endpoint.encrypted else 'http'}://{self._endpoint.address}"
+        self._root = _url(self._endpoint)
 
     @classmethod
     def of(
@@ -154,42 +138,91 @@ class HttpAdminClient:
 
     async def _request_text(self, method: str, path: str, body: dict[str, bool] | None) -> tuple[int, str]:
         """Send a request and return the status and body. Raises NotFoundError for a 404."""
-        status, response = await asyncio.get_running_loop().run_in_executor(
-            None, self._request, method, path, body
-        )
+        where = f"{self._root}{path}"
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                status, text = await _request(self._endpoint, method, path, body)
+        except OSError as error:
+            timed_out = connection_errors.within(self._timeout_s * 1000)
+            reason = connection_errors.reason(error, self.address.host, late=timed_out)
+            raise BookieHandleNotAvailableError(f"{where}: {reason}") from error
         if status == http.client.NOT_FOUND:
-            where = f"{self._root}{path}"
             raise NotFoundError(
                 f"{where} was not found: the bookie is too old, or its HTTP admin API is disabled"
             )
-        if status in (http.client.UNAUTHORIZED, http.client.FORBIDDEN):
-            text = " ".join(response.decode("utf-8", "replace").split())
-            raise UnauthorizedAccessError(f"{self._root}{path}: {text[:300]}")
-        return status, response.decode("utf-8", "replace")
+        return status, text
 
-    def _request(self, method: str, path: str, body: dict[str, bool] | None) -> tuple[int, bytes]:
-        address, context = self._endpoint.address, self._endpoint.context
-        connection = (
-            http.client.HTTPConnection(address.host, address.port, timeout=self._timeout_s)
-            if context is None
-            else _Https(self._endpoint, context, self._timeout_s)
-        )
+
+async def http_get(endpoint: AdminEndpoint, path: str) -> str:
+    """Send a GET request and return the response body. The caller limits the time.
+
+    Raises:
+        BookieHandleNotAvailableError: the response is incomplete or too long, or its status is not 200.
+        UnauthorizedAccessError: the status is 401 or 403.
+        SecurityError: TLS failed.
+        OSError: the connection failed.
+    """
+    status, text = await _request(endpoint, "GET", path)
+    if status != http.client.OK:
+        raise BookieHandleNotAvailableError(f"{_url(endpoint, path)}: status {status}")
+    return text
+
+
+def _url(endpoint: AdminEndpoint, path: str = "") -> str:
+    return f"{'https' if endpoint.encrypted else 'http'}://{endpoint.address}{path}"
+
+
+async def _request(
+    endpoint: AdminEndpoint, method: str, path: str, body: dict[str, bool] | None = None
+) -> tuple[int, str]:
+    """Send a request on a new connection, and return the status and body. A cancellation disconnects."""
+    where, content = _url(endpoint, path), "" if body is None else json.dumps(body)
+    headers = {"Host": str(endpoint.address), "Accept": "*/*", "Connection": "close", **endpoint.headers}
+    if content:
+        headers |= {"Content-Type": "application/json", "Content-Length": str(len(content))}
+    head = "".join(f"{name}: {text}\r\n" for name, text in headers.items())
+    received = bytearray()
+    try:
+        reader, writer = await _connect(endpoint, *endpoint.names)
         try:
-            data = None if body is None else json.dumps(body)
-            headers = {"Content-Type": "application/json"} | self._endpoint.headers
-            connection.request(method, path, body=data, headers=headers)
-            response = connection.getresponse()
-            return response.status, response.read(_RESPONSE_BYTES_MAX)
-        except ssl.SSLError as error:
-            raise SecurityError(f"{self._root}: {describe_tls_error(error)}") from error
-        except TimeoutError as error:
-            raise BookieHandleNotAvailableError(
-                f"{self._root}{path}: no response within {self._timeout_s:g} s"
-            ) from error
-        except (OSError, http.client.HTTPException) as error:
-            what = connection_errors.reason(
-                error, address.host, late=connection_errors.within(self._timeout_s * 1000)
-            )
-            raise BookieHandleNotAvailableError(f"{self._root}{path}: {what}") from error
+            writer.write(f"{method} {path} HTTP/1.1\r\n{head}\r\n{content}".encode())
+            while len(received) <= RESPONSE_BYTES_MAX and (more := await reader.read(RESPONSE_BYTES_MAX)):
+                received += more
         finally:
-            connection.close()
+            writer.transport.abort()  # `close` would wait for an unresponsive server's TLS shutdown
+    except ssl.SSLError as error:
+        raise SecurityError(f"{where}: {describe_tls_error(error)}") from error
+    status, text = _parse_response(where, received)
+    if status in (http.client.UNAUTHORIZED, http.client.FORBIDDEN):
+        raise UnauthorizedAccessError(f"{where}: {' '.join(text.split())[:300]}")
+    return status, text
+
+
+def _parse_response(where: str, data: bytearray) -> tuple[int, str]:
+    if len(data) > RESPONSE_BYTES_MAX:
+        raise BookieHandleNotAvailableError(
+            f"{where}: the response is longer than {RESPONSE_BYTES_MAX} bytes"
+        )
+    if b"\r\n\r\n" in data:  # HTTPResponse would accept truncated headers
+        source = SimpleNamespace(makefile=lambda _mode: BytesIO(data))  # all that it needs of a socket
+        response = http.client.HTTPResponse(cast(Any, source))
+        with suppress(http.client.HTTPException, ValueError, OverflowError):
+            response.begin()
+            return response.status, response.read().decode("utf-8", "replace")
+    raise BookieHandleNotAvailableError(f"{where}: the response is incomplete or not HTTP")
+
+
+async def _connect(
+    endpoint: AdminEndpoint, name: str, *others: str
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Open a connection. With HTTPS, the certificate must be valid for `name` or one of `others`."""
+    address, context = endpoint.address, endpoint.context
+    connect = partial(asyncio.open_connection, address.host, address.port, limit=RESPONSE_BYTES_MAX)
+    if context is None:
+        return await connect()
+    try:
+        return await connect(ssl=context, server_hostname=name)
+    except ssl.SSLCertVerificationError as error:
+        if not (others and is_hostname_mismatch(error)):
+            raise
+    return await _connect(endpoint, *others)

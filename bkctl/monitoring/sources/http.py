@@ -7,20 +7,17 @@ Source: upstream BookKeeperServerStats, JournalStats, DbLedgerStorageStats, Garb
 PrometheusTextFormat, GCDetailsService.
 """
 
-import asyncio
 import math
-import ssl
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any
 
 from bkctl.admin.endpoint import AdminEndpoint
+from bkctl.admin.http.client import http_get
 from bkctl.errors import (
     BookieHandleNotAvailableError,
     CorruptDataError,
-    SecurityError,
     UnauthorizedAccessError,
 )
 from bkctl.formats.bounded_json import parse_json
@@ -32,10 +29,8 @@ from bkctl.monitoring.snapshot import (
     Operations,
     hit_ratio,
 )
-from bkctl.security.certificate import describe_tls_error, is_hostname_mismatch
 from bkctl.types import BookieId
 
-RESPONSE_BYTES_MAX = 8 * 1024 * 1024
 _WANTED = (
     "bookkeeper_server_ADD_ENTRY",
     "bookkeeper_server_READ_ENTRY",
@@ -159,65 +154,6 @@ class HttpStatistics:
             ledger_count=_to_int(metrics.total("bookie_ledgers_count")),
             resident_bytes=_to_int(metrics.total("process_resident_memory_bytes")),
         )
-
-
-async def http_get(endpoint: AdminEndpoint, path: str) -> str:
-    """Send a GET request and return the response body.
-
-    Raises:
-        BookieHandleNotAvailableError: the response is incomplete or too long, or its status is not 200.
-        UnauthorizedAccessError: the status is 401 or 403.
-        SecurityError: TLS failed.
-    """
-    where = f"{'https' if endpoint.encrypted else 'http'}://{endpoint.address}{path}"
-    try:
-        response = await _fetch(endpoint, path)
-    except ssl.SSLError as error:
-        raise SecurityError(f"{where}: {describe_tls_error(error)}") from error
-    head, separator, body = response.partition(b"\r\n\r\n")
-    words = head.split(None, 2)
-    if not separator or len(words) < 2 or not words[0].startswith(b"HTTP/"):
-        raise BookieHandleNotAvailableError(f"{where}: the response is not HTTP")
-    if words[1] in (b"401", b"403"):
-        raise UnauthorizedAccessError(f"{where}: {' '.join(body[:300].decode('utf-8', 'replace').split())}")
-    if words[1] != b"200":
-        raise BookieHandleNotAvailableError(f"{where}: status {words[1][:3].decode('latin-1')}")
-    if len(response) >= RESPONSE_BYTES_MAX:
-        raise BookieHandleNotAvailableError(
-            f"{where}: the response is longer than {RESPONSE_BYTES_MAX} bytes"
-        )
-    return body.decode("utf-8", "replace")
-
-
-async def _fetch(endpoint: AdminEndpoint, path: str) -> bytes:
-    reader, writer = await _connect(endpoint, *endpoint.names)
-    try:
-        # An HTTP/1.0 response is not chunked, and ends when the connection closes.
-        headers = {"Host": str(endpoint.address), "Accept": "*/*", **endpoint.headers}
-        header_lines = "".join(f"{name}: {text}\r\n" for name, text in headers.items())
-        writer.write(f"GET {path} HTTP/1.0\r\n{header_lines}\r\n".encode())
-        response = await reader.read(RESPONSE_BYTES_MAX)
-        while (more := await reader.read(RESPONSE_BYTES_MAX)) and len(response) < RESPONSE_BYTES_MAX:
-            response += more
-    finally:
-        writer.close()
-    return response
-
-
-async def _connect(
-    endpoint: AdminEndpoint, name: str, *others: str
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Open a connection. With HTTPS, the certificate must be valid for `name` or one of `others`."""
-    address, context = endpoint.address, endpoint.context
-    connect = partial(asyncio.open_connection, address.host, address.port, limit=RESPONSE_BYTES_MAX)
-    if context is None:
-        return await connect()
-    try:
-        return await connect(ssl=context, server_hostname=name)
-    except ssl.SSLCertVerificationError as error:
-        if not (others and is_hostname_mismatch(error)):
-            raise
-    return await _connect(endpoint, *others)
 
 
 def parse_metrics(text: str) -> Metrics:

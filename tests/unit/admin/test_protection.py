@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.admin.endpoint import AdminEndpoint, find_endpoint
-from bkctl.admin.http.client import HttpAdminClient
+from bkctl.admin.http.client import HttpAdminClient, http_get
 from bkctl.admin.rpc.client import AdminClient
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.config.security import AccessSettings
@@ -23,7 +23,6 @@ from bkctl.errors import (
     UnauthorizedAccessError,
 )
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP, BookieServiceInfo
-from bkctl.monitoring.sources.http import http_get
 from bkctl.security.credentials import set_process_access
 from bkctl.server.lifecycle import BookieServer
 from bkctl.types import Address

@@ -289,9 +289,9 @@ async def _metrics_of(registration: "RegistrationClient", bookie_id: "BookieId")
     from google.protobuf.json_format import MessageToJson
 
     from bkctl.admin.endpoint import find_endpoint
+    from bkctl.admin.http.client import http_get
     from bkctl.admin.rpc.client import connect
     from bkctl.formats.service_info import ADMIN_GRPC, HTTP
-    from bkctl.monitoring.sources.http import http_get
 
     info = await registration.service_info(bookie_id)
     if (way := find_endpoint(info, HTTP)) is not None:

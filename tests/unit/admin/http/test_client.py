@@ -3,7 +3,7 @@
 import asyncio
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import pytest
 
@@ -45,6 +45,12 @@ def told(status: str, body: bytes) -> bytes:
         (told("404 Not Found", b"no"), NotFoundError, "was not found"),
         (told("500 Oops", b"two\nlines"), RefusedError, "returned 500: two lines"),
         (b"SSH-2.0-nothing\r\n", BookieHandleNotAvailableError, "http://127.0.0.1"),
+        (told("200 OK", b"[{}] ")[:-1], BookieHandleNotAvailableError, "incomplete"),
+        (
+            b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % 10**30,
+            BookieHandleNotAvailableError,
+            "incomplete",
+        ),
         (b"", BookieHandleNotAvailableError, "http://127.0.0.1"),
     ],
 )
@@ -86,3 +92,21 @@ def test_an_endpoint_that_listens_everywhere_is_at_the_bookies_host() -> None:
     assert HttpAdminClient.of(BOOKIE, elsewhere).address == Address("10.0.0.8", 8080)
     with pytest.raises(NotFoundError, match="no HTTP admin endpoint"):
         HttpAdminClient.of(BOOKIE, BookieServiceInfo((rpc,)))
+
+
+async def test_a_chunked_response_is_decoded():
+    response = b'HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\n{"a"\r\n3\r\n:1}\r\n0\r\n\r\n'
+    async with answering(response) as client:
+        assert await client.state() == {"a": 1}
+
+
+async def test_a_cancelled_request_closes_its_connection():
+    accepted = asyncio.Queue()
+    async with await asyncio.start_server(lambda *pair: accepted.put_nowait(pair), "127.0.0.1", 0) as server:
+        client = HttpAdminClient(Address(*server.sockets[0].getsockname()), timeout_s=3600)
+        request = asyncio.create_task(client.state())
+        reader, writer = await accepted.get()
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            request.cancel()
+            assert await asyncio.wait_for(reader.read(), 60) == b""

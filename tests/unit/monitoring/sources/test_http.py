@@ -7,9 +7,10 @@ from typing import Any
 import pytest
 
 from bkctl.admin.endpoint import AdminEndpoint
+from bkctl.admin.http import client
+from bkctl.admin.http.client import http_get
 from bkctl.errors import BookieHandleNotAvailableError, CorruptDataError
-from bkctl.monitoring.sources import http as http_statistics
-from bkctl.monitoring.sources.http import HttpStatistics, http_get, parse_gc_details, parse_metrics
+from bkctl.monitoring.sources.http import HttpStatistics, parse_gc_details, parse_metrics
 from bkctl.types import Address, BookieId
 
 METRICS = """# TYPE bookkeeper_server_ADD_ENTRY summary
@@ -157,7 +158,7 @@ def test_an_invalid_response_is_rejected(answer: bytes, words: str) -> None:
 
 
 def test_an_endless_answer_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_statistics, "RESPONSE_BYTES_MAX", 1000)
+    monkeypatch.setattr(client, "RESPONSE_BYTES_MAX", 1000)
 
     async def story(address: Address) -> None:
         with pytest.raises(BookieHandleNotAvailableError, match="longer than 1000 bytes"):
