@@ -18,7 +18,7 @@ from typing import Any
 
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.formats.bounded_json import parse_json
-from bkctl.runtime.files import write_private
+from bkctl.runtime.files import replace_file
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
@@ -138,4 +138,4 @@ def edit_contexts() -> Iterator[Contexts]:
             "current": contexts.current,
             "contexts": {context.name: _stored(context) for context in contexts.by_name.values()},
         }
-        write_private(path, json.dumps(content, indent=2) + "\n")
+        replace_file(path, json.dumps(content, indent=2) + "\n")

@@ -9,6 +9,8 @@ context's client file, a bookie or an autorecovery process from its own settings
 Heavy modules are imported lazily, because most commands need only a metadata session.
 """
 
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -19,9 +21,12 @@ from bkctl.security.credentials import has_store_settings, process_access
 if TYPE_CHECKING:
     from bkctl.client.options import ClientOptions
     from bkctl.client.settings import ClientSettings
+    from bkctl.client.transport.handshake import Credentials
+    from bkctl.client.transport.pool import BookiePool
     from bkctl.config.security import AccessSettings, ClientConf
     from bkctl.formats.service_uri import ServiceUri
     from bkctl.metadata.api import MetadataTree
+    from bkctl.types import Address, BookieId
 
 _SCRIPT_RESOLVER = "ScriptBasedMapping"
 _PULSAR_RESOLVERS = ("BookieRackAffinityMapping", "ZkBookieRackAffinityMapping")
@@ -145,6 +150,30 @@ async def open_store(
     return await MetadataStore.open(
         uri, create=create, session_timeout_ms=timeout_ms, access=_access(settings), tree=tree
     )
+
+
+@asynccontextmanager
+async def temporary_pool(
+    resolve: "Callable[[BookieId], Awaitable[Address]]",
+    timeout_ms: int,
+    credentials: "Credentials | None" = None,
+    *,
+    read_timeout_ms: int | None = None,
+) -> "AsyncIterator[BookiePool]":
+    """Yield a pool for a few requests, and close it. `timeout_ms` limits connecting and, by default, reads."""
+    from bkctl.client.transport.handshake import NO_CREDENTIALS
+    from bkctl.client.transport.pool import BookiePool
+
+    pool = BookiePool(
+        resolve,
+        connect_timeout_ms=timeout_ms,
+        read_timeout_ms=read_timeout_ms or timeout_ms,
+        credentials=credentials or NO_CREDENTIALS,
+    )
+    try:
+        yield pool
+    finally:
+        await pool.close()
 
 
 def _access(settings: "ClientSettings | None") -> "AccessSettings | None":

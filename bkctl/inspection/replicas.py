@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.client.transport.pool import BookiePool
+from bkctl.client.factory import temporary_pool
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.loss_record import LossRecord
 from bkctl.inspection.bookie_status import (
@@ -133,13 +133,7 @@ async def _survey_bookies(
         positions.setdefault(replica.bookie_id, []).append(position)
     is_long = RoundRobinSchedule.of(metadata).striped and entries > _LONG_LEDGER_ENTRIES
     limit = asyncio.Semaphore(_LONG_LISTS_AT_ONCE if is_long else BOOKIES_AT_ONCE)
-    lists = BookiePool(  # separate connections, so that a long list delays nothing else
-        client.metadata.registration.resolve,
-        connect_timeout_ms=client.settings.connect_timeout_ms,
-        read_timeout_ms=list_timeout_ms(client.settings.read_timeout_ms, entries),
-        credentials=client.pool.credentials,
-    )
-    checker, given_up = LedgerChecker(client, lists, backoff=SINGLE_CHECK), LossRecord.of(metadata).entries
+    given_up = LossRecord.of(metadata).entries
 
     async def survey(bookie_id: BookieId, own: list[int]) -> None:
         status, stripes = ledger.statuses[bookie_id], [replicas[position].stripe for position in own]
@@ -158,10 +152,14 @@ async def _survey_bookies(
             )
             replicas[position] = _apply_loss_record(replica, given_up)
 
-    try:
+    async with temporary_pool(  # separate connections, so that a long list delays nothing else
+        client.metadata.registration.resolve,
+        client.settings.connect_timeout_ms,
+        client.pool.credentials,
+        read_timeout_ms=list_timeout_ms(client.settings.read_timeout_ms, entries),
+    ) as lists:
+        checker = LedgerChecker(client, lists, backoff=SINGLE_CHECK)
         await asyncio.gather(*(survey(bookie_id, own) for bookie_id, own in positions.items()))
-    finally:
-        await lists.close()
     return replace(ledger, replicas=replicas)
 
 

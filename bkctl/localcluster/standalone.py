@@ -16,7 +16,7 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, MetadataStoreError
 from bkctl.formats.small_files import LOST_AND_FOUND
-from bkctl.runtime.files import write_private
+from bkctl.runtime.files import replace_file
 
 _SYNTAX = re.compile(r"[,?#%\\\x00-\x1f]|\$\{")  # these have a meaning in a configuration file or in a URI
 
@@ -60,7 +60,7 @@ class Standalone:
             self.directory.mkdir(0o700, parents=True, exist_ok=True)
             if not self.conf.exists():
                 lines = "".join(f"{key}={value}\n" for key, value in settings.items())
-                write_private(self.conf, f"# The settings of the standalone bookie.\n{lines}")
+                replace_file(self.conf, f"# The settings of the standalone bookie.\n{lines}")
         except OSError as error:
             raise BadInputError(f"cannot create {self.conf}: {error.strerror}; {advice}") from error
 

@@ -16,6 +16,7 @@ import psutil
 
 from bkctl.errors import CorruptDataError, NotFoundError
 from bkctl.formats.bounded_json import parse_json
+from bkctl.runtime.files import replace_file
 
 _FILE_NAME = "cluster.json"
 _SUPERVISOR_TIMEOUT_S = 20.0  # longer than the supervisor waits for its bookies
@@ -102,9 +103,7 @@ def directory_of(uri: str) -> Path:
 
 
 def write_state(directory: Path, state: ClusterState) -> None:
-    new = directory / f"{_FILE_NAME}.new"
-    new.write_text(json.dumps(asdict(state), indent=2) + "\n")
-    os.replace(new, state_path(directory))
+    replace_file(state_path(directory), json.dumps(asdict(state), indent=2) + "\n", 0o666, sync=False)
 
 
 def read_state(directory: Path) -> ClusterState:

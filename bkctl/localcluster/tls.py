@@ -10,7 +10,7 @@ java-client.conf    the same for Apache BookKeeper's Java client
 from datetime import UTC, datetime
 from pathlib import Path
 
-from bkctl.runtime.files import write_private
+from bkctl.runtime.files import replace_file
 
 _BOOKIE_CONF = "bookie.conf"
 _CLIENT_CONF = "client.conf"
@@ -32,15 +32,15 @@ def secure(directory: Path) -> None:
     ca_directory.ensure_certificate("bookie", ["localhost", "127.0.0.1"], "bookie")
     ca_directory.ensure_certificate("operator", role="operators")
     if not (directory / "rights").exists():
-        write_private(directory / "rights", _PERMISSIONS)
+        replace_file(directory / "rights", _PERMISSIONS)
     trusted = ca_directory.trusted
     common = f"tlsProviderFactoryClass=org.apache.bookkeeper.tls.TLSContextFactory\ntlsTrustStore={trusted}\n"
-    write_private(
+    replace_file(
         directory / _BOOKIE_CONF,
         f"{common}tlsKeyStore={ca_directory.key_of('bookie')}\ntlsClientAuthentication=true\n"
         f"bkctl.tlsRequired=true\nbkctl.rightsFile={directory / 'rights'}\nbkctl.refuseStrangers=true\n",
     )
-    write_private(
+    replace_file(
         directory / _CLIENT_CONF,
         f"{common}tlsKeyStore={ca_directory.key_of('operator')}\ntlsClientAuthentication=true\n",
     )
@@ -48,7 +48,7 @@ def secure(directory: Path) -> None:
         "tlsKeyStore": ca_directory.path / "operator.p12",
         "tlsTrustStore": ca_directory.path / "trust.p12",
     }
-    write_private(
+    replace_file(
         directory / "java-client.conf",
         "tlsProviderFactoryClass=org.apache.bookkeeper.tls.TLSContextFactory\ntlsClientAuthentication=true\n"
         + "".join(

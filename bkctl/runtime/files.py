@@ -1,24 +1,31 @@
-"""Writes files that contain secrets."""
+"""Replaces files atomically. The storage layer uses `Fs` instead, where the simulator injects faults."""
 
 import os
 from collections.abc import Callable
 from pathlib import Path
 
 
-def write_private(
-    path: Path, content: str | bytes, mode: int = 0o600, check: Callable[[Path], object] = lambda _: None
+def replace_file(
+    path: Path,
+    content: str | bytes,
+    mode: int = 0o600,
+    check: Callable[[Path], object] = lambda _: None,
+    *,
+    sync: bool = True,
 ) -> None:
     """Replace a file atomically. By default, only its owner can read it.
 
     `check` receives the path of the new file before the replacement, and may raise to prevent it.
+    Without `sync`, a power failure may leave the file empty.
     """
-    new = path.parent / f"{path.name}.new"
+    new = path.parent / f".{path.name}.{os.getpid()}.new"  # several processes may write at once
     new.unlink(missing_ok=True)
     try:
         with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
             file.write(content.encode() if isinstance(content, str) else content)
-            file.flush()
-            os.fsync(file.fileno())
+            if sync:
+                file.flush()
+                os.fsync(file.fileno())
         check(new)
         os.replace(new, path)
     finally:

@@ -11,7 +11,6 @@ Files that contain a key are readable only by their owner. Each file is replaced
 process may read it at any time.
 """
 
-import os
 import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ from pathlib import Path
 from cryptography import x509
 
 from bkctl.errors import BadInputError
+from bkctl.runtime.files import replace_file
 from bkctl.security.ca import CertificateAuthority
 
 _RENEWED_BEFORE = timedelta(days=30)
@@ -76,8 +76,8 @@ class CaDirectory:
             return StoredCertificate(name, tuple(hosts), before.not_valid_after_utc, "kept")
         issued = self._authority.issue(name, self._now, hosts, roles=[role] if role else [])
         authority = self._authority.own.certificate
-        _write(self.path / f"{name}.p12", issued.pkcs12(name, self.password, authority))
-        _write(path, issued.key_pem + issued.certificate_pem)
+        replace_file(self.path / f"{name}.p12", issued.pkcs12(name, self.password, authority))
+        replace_file(path, issued.key_pem + issued.certificate_pem)
         until = issued.certificate.not_valid_after_utc
         return StoredCertificate(name, tuple(hosts), until, "made" if before is None else "renewed")
 
@@ -104,16 +104,16 @@ class CaDirectory:
                 f"{key} is missing: issue certificates in the directory where the CA was created"
             )
         created = CertificateAuthority.new(f"bkctl {secrets.token_hex(4)}", self._now)
-        _write(key, created.own.key_pem)
-        _write(self.trusted, created.own.certificate_pem, 0o644)
+        replace_file(key, created.own.key_pem)
+        replace_file(self.trusted, created.own.certificate_pem, 0o644)
         return created
 
     def _own_password(self) -> str:
         file = self.path / "password"
         if not file.exists():
             password = secrets.token_urlsafe(24)
-            _write(self.path / "trust.p12", self._authority.trust_store(password), 0o644)
-            _write(file, password.encode())  # no newline, which Java would read as part of the password
+            replace_file(self.path / "trust.p12", self._authority.trust_store(password), 0o644)
+            replace_file(file, password.encode())  # no newline, which Java would read as part of the password
         return file.read_text().strip()
 
 
@@ -135,13 +135,3 @@ def _hosts_of(certificate: x509.Certificate) -> tuple[str, ...]:
 def _role_of(certificate: x509.Certificate) -> str:
     units = certificate.subject.get_attributes_for_oid(x509.NameOID.ORGANIZATIONAL_UNIT_NAME)
     return str(units[0].value).removeprefix("0:") if units else ""
-
-
-def _write(path: Path, data: bytes, mode: int = 0o600) -> None:
-    new = path.with_name(f".{path.name}.new")
-    new.unlink(missing_ok=True)
-    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    os.replace(new, path)

@@ -21,7 +21,7 @@ from bkctl.admin.http.responses import (
     stream_json_object,
     wrong_method,
 )
-from bkctl.client.transport.pool import BookiePool
+from bkctl.client.factory import temporary_pool
 from bkctl.errors import (
     BkctlError,
     BookieHandleNotAvailableError,
@@ -76,12 +76,9 @@ class ClusterRoutes:
             return wrong_method("Not found method. Should be GET method")
         registration = self._store.registration
         bookies = sorted((await registration.sets()).registered)
-        pool = BookiePool(self._store.addresses.resolve, read_timeout_ms=_BOOKIE_TIMEOUT_MS)
-        try:
+        async with temporary_pool(self._store.addresses.resolve, _BOOKIE_TIMEOUT_MS) as pool:
             requests = (pool.channel(bookie_id).bookie_info() for bookie_id in bookies)
             responses = await asyncio.gather(*requests, return_exceptions=True)
-        finally:
-            await pool.close()
         report: dict[str, str] = {}
         free_bytes = total_bytes = 0
         for bookie_id, response in zip(bookies, responses, strict=True):

@@ -16,7 +16,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.errors import BadInputError, ConflictError
 from bkctl.formats import properties
 from bkctl.runtime import text as user_text
-from bkctl.runtime.files import write_private
+from bkctl.runtime.files import replace_file
 
 app = CommandGroup("Manage named clusters and select one.")
 
@@ -134,7 +134,7 @@ def add_context(
                 if other.client_conf == str(file):
                     raise ConflictError(f"the context '{other.name}' uses {file}; choose another name")
             confirm.preview(f"{plan}, and writes its TLS settings to {file}")
-            write_private(file, tls_settings)
+            replace_file(file, tls_settings)
             contexts.add(Context(name, uri, read_only, str(file)))
         confirm.preview(plan)
         previous = contexts.current
@@ -199,7 +199,7 @@ def set_context(
         for key, value in wanted.items():
             text = properties.with_value(text, key, value)
         confirm.preview(f"sets {', '.join(wanted)} in {file}")
-        write_private(file, text, mode, lambda new: read_client_conf(str(new)))
+        replace_file(file, text, mode, lambda new: read_client_conf(str(new)))
         contexts.add(dataclasses.replace(context, client_conf=str(file)))
     _warn_about(file)
 

@@ -11,7 +11,7 @@ from bkctl.errors import BadInputError, CorruptDataError, NoNodeError, NotFoundE
 from bkctl.formats import ledger_metadata
 from bkctl.formats.ledger_path import ledger_path
 from bkctl.operations.metadata.identity import current_instance_id, require_instance_id
-from bkctl.runtime.files import write_private
+from bkctl.runtime.files import replace_file
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ async def export_metadata(store: "MetadataStore", ledger_id: LedgerId, file: Pat
     except NoNodeError:
         raise NotFoundError(f"no such ledger: {ledger_id}") from None
     try:
-        write_private(file, node.data)
+        replace_file(file, node.data)
     except OSError as error:
         raise BadInputError(f"cannot write {file}: {error.strerror}") from error
     return MetadataExportResult(ledger_id, len(node.data))
