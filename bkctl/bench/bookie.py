@@ -5,9 +5,8 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from bkctl.bench.load import Load, Measurement, drive
+from bkctl.bench.load import Load, Measurement, drive, iso_now
 from bkctl.bench.processes import Processes, describe_machine
-from bkctl.bench.results import now
 from bkctl.errors import BookKeeperError, NotFoundError
 from bkctl.operations.progress import ProgressCallback
 from bkctl.types import BookieId, DigestType, LedgerId
@@ -51,7 +50,7 @@ async def measure_bookie(
                     if warm_up is not None:
                         await drive(warm_up, Measurement(warm_up), send, "warming up", progress=progress)
                     for each in (Load(load.entries, load.seconds, 1, 1), load):
-                        started_at = now()
+                        started_at = iso_now()
                         processes.begin()
                         measurement = Measurement(each)
                         await drive(each, measurement, send, operation, progress=progress)

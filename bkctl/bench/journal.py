@@ -12,9 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from bkctl.bench.load import NS_PER_S, latency_percentiles
+from bkctl.bench.load import NS_PER_S, iso_now, latency_percentiles
 from bkctl.bench.processes import Processes, describe_machine, file_system_of
-from bkctl.bench.results import now
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.runtime.histogram import Histogram
 
@@ -90,7 +89,7 @@ def measure_journal(scratch: Path, load: JournalLoad, shown: Callable[[float, in
     )
     processes = Processes()
     facts = describe_machine(file_system_of(home))
-    started_at = now()
+    started_at = iso_now()
     journal.start(time.time_ns() // 1_000_000)
     processes.begin()
     began_ns, cpu_ns = time.perf_counter_ns(), time.process_time_ns()

@@ -21,6 +21,8 @@ from bkctl.bench.stopwatch import time_answer
 from bkctl.errors import BadInputError
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime.histogram import Histogram
+from bkctl.runtime.timestamps import iso_time
+from bkctl.types import LedgerMetadata
 
 if TYPE_CHECKING:
     import asyncio
@@ -379,3 +381,16 @@ def write_hdr(path: Path, latencies: Histogram) -> None:
         path.write_text("".join(lines))
     except OSError as error:
         raise BadInputError(f"cannot write {path}: {error.strerror}") from error
+
+
+def iso_now() -> str:
+    return iso_time(time.time_ns() // 1_000_000)
+
+
+def replication(metadata: LedgerMetadata) -> dict[str, Any]:
+    return {
+        "ensemble_size": metadata.ensemble_size,
+        "write_quorum_size": metadata.write_quorum_size,
+        "ack_quorum_size": metadata.ack_quorum_size,
+        "digest": metadata.digest_type.name.lower() if metadata.digest_type is not None else None,
+    }

@@ -7,9 +7,17 @@ from dataclasses import replace
 from itertools import count as endless
 from typing import TYPE_CHECKING, Any
 
-from bkctl.bench.load import NS_PER_S, Load, Measurement, drive, drive_sequentially, load_progress
+from bkctl.bench.load import (
+    NS_PER_S,
+    Load,
+    Measurement,
+    drive,
+    drive_sequentially,
+    iso_now,
+    load_progress,
+    replication,
+)
 from bkctl.bench.processes import Processes, describe_machine
-from bkctl.bench.results import now, replication
 from bkctl.errors import NoSuchEntryError
 from bkctl.operations.ledgers.create import open_reader
 from bkctl.operations.progress import ProgressCallback
@@ -37,7 +45,7 @@ async def measure_reads(
 ) -> tuple[dict[str, Any], Histogram]:
     from bkctl.client.bookkeeper import BookKeeper
 
-    started_at = now()
+    started_at = iso_now()
     async with await BookKeeper.connect(uri) as client:
         reader = await open_reader(client, ledger_id, password)
         available = reader.last_add_confirmed + 1

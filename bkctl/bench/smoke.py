@@ -3,7 +3,7 @@
 import time
 from typing import TYPE_CHECKING, Any
 
-from bkctl.bench.results import now, replication
+from bkctl.bench.load import iso_now, replication
 from bkctl.bench.scratch import scratch_ledgers
 from bkctl.errors import CorruptDataError
 from bkctl.operations.ledgers.create import NewLedger
@@ -26,7 +26,7 @@ async def run_smoke_test(
     """
     from bkctl.client.bookkeeper import BookKeeper
 
-    started_at = now()
+    started_at = iso_now()
     async with (
         await BookKeeper.connect(uri) as client,
         scratch_ledgers(client, wanted, 1, progress=progress) as (writer,),

@@ -5,9 +5,8 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from bkctl.bench.load import Load, Measurement, drive, latency_percentiles
+from bkctl.bench.load import Load, Measurement, drive, iso_now, latency_percentiles, replication
 from bkctl.bench.processes import Processes, describe_machine
-from bkctl.bench.results import now, replication
 from bkctl.bench.scratch import scratch_ledgers
 from bkctl.bench.write import RoundRobinSender, bookies_of
 from bkctl.operations.ledgers.create import NewLedger
@@ -33,7 +32,7 @@ async def measure_tailing(
 ) -> tuple[dict[str, Any], Histogram]:
     from bkctl.client.bookkeeper import BookKeeper
 
-    started_at = now()
+    started_at = iso_now()
     payload = os.urandom(size)
     async with (
         await BookKeeper.connect(uri, explicit_lac_interval_ms=lac_interval_ms) as client,

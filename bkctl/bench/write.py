@@ -4,9 +4,8 @@ import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from bkctl.bench.load import Load, Measurement, drive
+from bkctl.bench.load import Load, Measurement, drive, iso_now, replication
 from bkctl.bench.processes import Processes, describe_machine
-from bkctl.bench.results import now, replication
 from bkctl.bench.scratch import run_concurrently, scratch_ledgers
 from bkctl.operations.ledgers.create import NewLedger
 from bkctl.operations.progress import ProgressCallback
@@ -31,7 +30,7 @@ async def measure_writes(
 ) -> tuple[dict[str, Any], Histogram]:
     from bkctl.client.bookkeeper import BookKeeper
 
-    started_at = now()
+    started_at = iso_now()
     async with (
         await BookKeeper.connect(uri) as client,
         scratch_ledgers(client, wanted, ledgers, keep=keep, progress=progress) as writers,

@@ -15,9 +15,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from bkctl import __version__
-from bkctl.admin.rpc.directories import directory_message
 from bkctl.admin.rpc.scrub_messages import scrub_message
-from bkctl.admin.rpc.stats import StatsFeed, disk_messages, gc_message, mode_message
+from bkctl.admin.rpc.stats import StatsFeed, directory_message, disk_messages, gc_message, mode_message
 from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.config.bookie import BookieSettings, settings_as_text
 from bkctl.errors import (

@@ -340,3 +340,20 @@ def rss_bytes() -> int:
             return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") + index_memory_bytes()
     except OSError:  # not Linux
         return 0
+
+
+def directory_message(server: BookieServer, number: int) -> pb.LedgerDirectory:
+    """Return the state of the ledger directory at this position."""
+    statuses = server.directories.statuses
+    status = statuses[number]
+    return pb.LedgerDirectory(
+        number=number,
+        count=len(statuses),
+        path=status.paths[0],
+        index_path=status.paths[-1],
+        state=status.state,
+        reason=status.reason,
+        changed_ms=status.since_ms,
+        ledgers=len(server.storage.directories[number].ledgers),
+        released=status.state is ServiceState.OFFLINE and status.released,
+    )

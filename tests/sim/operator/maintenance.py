@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from bkctl.admin.rpc.directories import directory_message
+from bkctl.admin.rpc.stats import directory_message
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError
 from bkctl.formats.maintenance import decode_state
