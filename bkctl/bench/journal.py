@@ -16,6 +16,7 @@ from bkctl.bench.load import NS_PER_S, iso_now, latency_percentiles
 from bkctl.bench.processes import Processes, describe_machine, file_system_of
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.runtime.histogram import Histogram
+from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
     from bkctl.storage.journal.writer import Journal
@@ -90,7 +91,7 @@ def measure_journal(scratch: Path, load: JournalLoad, shown: Callable[[float, in
     processes = Processes()
     facts = describe_machine(file_system_of(home))
     started_at = iso_now()
-    journal.start(time.time_ns() // 1_000_000)
+    journal.start(now_ms())
     processes.begin()
     began_ns, cpu_ns = time.perf_counter_ns(), time.process_time_ns()
     try:

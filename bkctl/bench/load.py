@@ -21,7 +21,7 @@ from bkctl.bench.stopwatch import time_answer
 from bkctl.errors import BadInputError
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime.histogram import Histogram
-from bkctl.runtime.timestamps import iso_time
+from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.types import LedgerMetadata
 
 if TYPE_CHECKING:
@@ -384,7 +384,7 @@ def write_hdr(path: Path, latencies: Histogram) -> None:
 
 
 def iso_now() -> str:
-    return iso_time(time.time_ns() // 1_000_000)
+    return iso_time(now_ms())
 
 
 def replication(metadata: LedgerMetadata) -> dict[str, Any]:

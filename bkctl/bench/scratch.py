@@ -2,11 +2,11 @@
 
 import contextlib
 from collections.abc import AsyncIterator, Coroutine, Iterable
-from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from bkctl.operations.ledgers.create import NewLedger
 from bkctl.operations.progress import ProgressCallback
+from bkctl.runtime.batches import batched
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
@@ -42,8 +42,7 @@ async def run_concurrently(work: "Iterable[Coroutine[Any, Any, None]]") -> None:
     """Run the coroutines in batches. An error is raised once its batch is done, and no other batch starts."""
     import asyncio
 
-    left = iter(work)
-    while some := list(islice(left, _AT_ONCE)):
+    for some in batched(work, _AT_ONCE):
         for ended in await asyncio.gather(*some, return_exceptions=True):
             if ended is not None:
                 raise ended

@@ -8,6 +8,7 @@ from bkctl.bench.scratch import scratch_ledgers
 from bkctl.errors import CorruptDataError
 from bkctl.operations.ledgers.create import NewLedger
 from bkctl.operations.progress import ProgressCallback
+from bkctl.runtime.text import count_of
 from bkctl.types import EntryId
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ async def _compare(reader: "LedgerReader", entries: int) -> None:
     if reader.last_add_confirmed != entries - 1:
         raise CorruptDataError(
             f"ledger {reader.ledger_id} ends with entry {reader.last_add_confirmed};"
-            f" {entries} entries were written"
+            f" {count_of(entries, 'entry was', 'entries were')} written"
         )
     async for entry in reader.entries(EntryId(0), EntryId(entries - 1)):
         if entry.payload != PAYLOAD:

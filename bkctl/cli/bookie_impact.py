@@ -3,7 +3,7 @@
 from bkctl.cli.context import metadata_store
 from bkctl.cli.ledger_impact import assess_impact
 from bkctl.cli.operation_events import show_events
-from bkctl.operations.bookies.common import count_of
+from bkctl.runtime.text import count_of
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 

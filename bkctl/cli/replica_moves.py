@@ -14,8 +14,7 @@ from bkctl.cli.ledger_impact import assess_impact
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.errors import BkctlError
-from bkctl.operations.bookies.common import count_of
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:

@@ -13,7 +13,6 @@ Source: upstream BookKeeper, LedgerCreateOp, LedgerOpenOp.
 import asyncio
 import random
 import secrets
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from types import TracebackType
@@ -52,6 +51,7 @@ from bkctl.formats.frame import RESPONSE_BYTES_MAX
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import (
     BookieId,
     DigestType,
@@ -280,7 +280,7 @@ class BookKeeper:
             segments=(Segment(EntryId(0), ensemble),),
             digest_type=digest_type,
             password=password,
-            ctime_ms=time.time_ns() // 1_000_000,
+            ctime_ms=now_ms(),
             custom_metadata=dict(custom_metadata or {}),
         )
         token = secrets.randbelow(_CREATOR_TOKENS) + 1

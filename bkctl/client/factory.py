@@ -160,7 +160,7 @@ async def temporary_pool(
     *,
     read_timeout_ms: int | None = None,
 ) -> "AsyncIterator[BookiePool]":
-    """Yield a pool for a few requests, and close it. `timeout_ms` limits connecting and, by default, reads."""
+    """Yield a pool for a few requests, and close it. `read_timeout_ms` defaults to `timeout_ms`."""
     from bkctl.client.transport.handshake import NO_CREDENTIALS
     from bkctl.client.transport.pool import BookiePool
 

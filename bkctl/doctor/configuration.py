@@ -9,6 +9,7 @@ from bkctl.config.temporary import TEMPORARY_RISK, temporary_directories
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BadInputError
 from bkctl.formats import service_uri
+from bkctl.runtime.text import count_of
 from bkctl.security.oxia_access import oxia_access
 from bkctl.server.requests.auth_setup import create_authenticator
 
@@ -20,7 +21,7 @@ def check_configuration(settings: BookieSettings) -> list[Check]:
     checks = _keys, _access, _oxia, _durability, _thresholds, _temporary_directories
     found = [each for check in checks for each in check(settings)]
     if not found:
-        detail = f"{len(settings.origins)} keys are set"
+        detail = f"{count_of(len(settings.origins), 'key is', 'keys are')} set"
         return [Check(CheckArea.CONF, "settings", CheckState.OK, "configuration", detail)]
     return found
 
@@ -109,7 +110,7 @@ def _durability(settings: BookieSettings) -> list[Check]:
             settings.journal_skip_invalid,
             "skipReplayJournalInvalidRecord=true",
             "after corruption in a journal, the replay skips the rest of the file and loses entries",
-            "skipReplayJournalInvalidRecord=false; bkctl journal verify shows the damage",
+            "skipReplayJournalInvalidRecord=false; bkctl journal verify shows the corruption",
         ),
         (
             not settings.read_only_mode_enabled,

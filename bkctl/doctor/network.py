@@ -218,7 +218,7 @@ def check_metadata(facts: NetworkFacts, settings: BookieSettings) -> list[Check]
     if facts.metadata_error:
         fix = f"start it, or correct metadataServiceUri={settings.metadata_uri}"
         return [Check(CheckArea.NET, "metadata", CheckState.PROBLEM, subject, facts.metadata_error, fix)]
-    return [Check(CheckArea.NET, "metadata", CheckState.OK, subject, "it answers")]
+    return [Check(CheckArea.NET, "metadata", CheckState.OK, subject, "it responds")]
 
 
 def check_registration(facts: NetworkFacts) -> list[Check]:

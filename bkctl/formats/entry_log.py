@@ -29,11 +29,11 @@ import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from dataclasses import dataclass
-from itertools import islice
 from struct import Struct
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import journal
+from bkctl.runtime.batches import batched
 
 HEADER_BYTES = 1024
 FIRST_POSITION = HEADER_BYTES
@@ -216,8 +216,8 @@ def largest_gap(ids: Iterable[int]) -> tuple[int, int]:
 
 def pack_ledgers_map(ledger_bytes: Mapping[int, int]) -> bytes:
     """Encode the trailer of a sealed log from each ledger's entry bytes, including their size fields."""
-    pairs, batches = iter(ledger_bytes.items()), []
-    while batch := list(islice(pairs, _MAP_BATCH_LEDGERS)):  # other threads run between two batches
+    pairs, batches = ledger_bytes.items(), []
+    for batch in batched(pairs, _MAP_BATCH_LEDGERS):  # other threads run between two batches
         size = MAP_HEAD.size - SIZE_BYTES + MAP_PAIR.size * len(batch)
         head = MAP_HEAD.pack(size, *MAP_IDS, len(batch))
         batches.append(head + b"".join(MAP_PAIR.pack(*pair) for pair in batch))
@@ -257,7 +257,7 @@ def read_ledgers_map(sizes: MutableMapping[int, int], data: bytes, header: Heade
         sizes.update(MAP_PAIR.iter_unpack(data[at + MAP_HEAD.size : end]))
         at = end
     if not sizes or len(sizes) != header.ledgers_count:
-        raise CorruptDataError(f"ledgers map: {len(sizes)} ledgers, the header says {header.ledgers_count}")
+        raise CorruptDataError(f"ledgers map: {len(sizes)} ledgers, the header has {header.ledgers_count}")
     if header.map_checksum not in (None, zlib.crc32(data[:at])):
         raise CorruptDataError("ledgers map: checksum mismatch")
 

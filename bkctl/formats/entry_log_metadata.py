@@ -8,10 +8,10 @@ Source: upstream EntryLogMetadata, PersistentEntryLogMetadataMap.
 
 from collections.abc import Mapping, MutableMapping
 from dataclasses import dataclass
-from itertools import islice
 from struct import Struct
 
 from bkctl.errors import CorruptDataError
+from bkctl.runtime.batches import batched
 from bkctl.runtime.sharded_dict import dict_for
 
 _KEY = Struct(">q")
@@ -38,10 +38,8 @@ def pack_key(log_id: int) -> bytes:
 def encode(metadata: EntryLogMetadata) -> bytes:
     ledgers = metadata.ledger_bytes
     head = _HEAD.pack(_FORMAT, metadata.log_id, metadata.total_bytes, metadata.remaining_bytes, len(ledgers))
-    items, parts = iter(ledgers.items()), [head]
-    while some := list(islice(items, _LEDGERS_AT_ONCE)):  # other threads run between two steps
-        parts.append(b"".join(_LEDGER.pack(*item) for item in some))
-    return b"".join(parts)
+    batches = batched(ledgers.items(), _LEDGERS_AT_ONCE)  # other threads run between two batches
+    return b"".join([head, *(b"".join(_LEDGER.pack(*item) for item in batch) for batch in batches)])
 
 
 def decode(value: bytes) -> EntryLogMetadata:

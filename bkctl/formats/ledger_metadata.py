@@ -106,7 +106,7 @@ def _check(metadata: LedgerMetadata) -> None:
         previous = segment.first_entry_id
         if len(segment.ensemble) != ensemble:
             raise CorruptDataError(
-                f"segment {segment.first_entry_id} has {len(segment.ensemble)} bookies, not {ensemble}"
+                f"segment {segment.first_entry_id} has an ensemble of {len(segment.ensemble)}, not {ensemble}"
             )
         for bookie_id in segment.ensemble:
             if not is_bookie_id(bookie_id):

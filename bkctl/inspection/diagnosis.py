@@ -16,6 +16,7 @@ from bkctl.quorum.gaps import Unreadable, find_unreadable
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.lost_entries import bookies_holding, entries_placed_on
 from bkctl.runtime.connection_errors import describe_unresponsive, names
+from bkctl.runtime.text import count_of
 from bkctl.types import BookieId, BookieIndex, EntryId, MetadataState
 
 RANGES_MAX = 1_000  # ranges of unreadable entries that are listed; all entries are counted
@@ -364,7 +365,7 @@ def _replicas(case: _Case) -> Iterator[DiagnosisFinding]:
         ranges = tuple(
             (gap.first, gap.last) for gap in islice((g for r in lacking for g in r.gaps), RANGES_MAX)
         )
-        text = f"{count:,} {'replica is' if count == 1 else 'replicas are'} missing on {names(named)}"
+        text = f"{count_of(count, 'replica is', 'replicas are')} missing on {names(named)}"
         yield DiagnosisFinding(DiagnosisCode.REPLICAS_MISSING, text, named, count, ranges)
 
 
@@ -483,7 +484,7 @@ def _healthy(case: _Case) -> str:
     entries = case.survey.last_entry_id + 1
     known = "known to be " if case.survey.unreported else ""
     other = "else " if LossRecord.of(metadata).explain_all(entries - 1) else ""
-    counted = f"{entries:,} {'entry' if entries == 1 else 'entries'}"
+    counted = count_of(entries, "entry")
     return f"it is {metadata.state.name} with {counted}, and nothing {other}is {known}wrong with it"
 
 

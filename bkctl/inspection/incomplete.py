@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError
 from bkctl.quorum.lac import NEGATIVE
+from bkctl.runtime.batches import batched
 from bkctl.types import BookieId, LedgerId
 
 _LEDGERS_MAX = 500  # of a bookie: enough to notice that it lacks something of one in a hundred
@@ -51,8 +52,7 @@ async def find_incomplete_bookies(pool: BookiePool, sample: LedgerSample) -> fro
     """Return the bookies that may lack entries of a ledger in the sample."""
 
     async def lacks_any(bookie_id: BookieId, ledger_ids: Sequence[LedgerId]) -> bool:
-        for first in range(0, len(ledger_ids), _REQUESTS_AT_ONCE):
-            some = ledger_ids[first : first + _REQUESTS_AT_ONCE]
+        for some in batched(ledger_ids, _REQUESTS_AT_ONCE):
             if any(
                 await asyncio.gather(*(may_lack_entries(pool, bookie_id, ledger_id) for ledger_id in some))
             ):

@@ -22,6 +22,8 @@ from bkctl.formats.ledger_path import is_ledger_child, is_special_child
 from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree
 from bkctl.metadata.bookie_nodes import list_bookies, no_cluster
 from bkctl.metadata.flat_store import DEPTH_IN_USE, read_outline
+from bkctl.runtime.batches import batched
+from bkctl.runtime.text import count_of
 
 _INSTANCE_ID_BYTES_MAX = 256
 _ID_GENERATORS = ("idgen", "idgen-long")
@@ -171,7 +173,8 @@ async def require_no_live_bookies(tree: MetadataTree, root: str) -> None:
         *await list_bookies(tree, root, "available/readonly"),
     ]
     if live:
-        raise RefusedError(f"{len(live)} bookies are registered at {root} ({live[0]} …): stop them first")
+        bookies_are = count_of(len(live), "bookie is", "bookies are")
+        raise RefusedError(f"{bookies_are} registered at {root} ({live[0]} …): stop them first")
 
 
 async def _create_if_missing(tree: MetadataTree, path: str, data: bytes = b"") -> bool:
@@ -187,18 +190,16 @@ async def _delete_subtree(tree: MetadataTree, path: str) -> None:
     if tree.is_flat:  # some descendants may lack a parent
         for depth in range(DEPTH_IN_USE, 0, -1):
             paths = await tree.descendants(path, depth)
-            for first in range(0, len(paths), _DELETED_AT_ONCE):
-                await asyncio.gather(
-                    *(_try_delete(tree, each) for each in paths[first : first + _DELETED_AT_ONCE])
-                )
+            for batch in batched(paths, _DELETED_AT_ONCE):
+                await asyncio.gather(*(_try_delete(tree, each) for each in batch))
     if await _try_delete(tree, path):
         return
     try:
         names, _ = await tree.children(path)
     except NoNodeError:
         return
-    for first in range(0, len(names), _DELETED_AT_ONCE):
-        children = [f"{path}/{name}" for name in names[first : first + _DELETED_AT_ONCE]]
+    for batch in batched(names, _DELETED_AT_ONCE):
+        children = [f"{path}/{name}" for name in batch]
         gone = await asyncio.gather(*(_try_delete(tree, child) for child in children))
         for child, is_gone in zip(children, gone, strict=True):
             if not is_gone:

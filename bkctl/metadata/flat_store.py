@@ -12,6 +12,7 @@ from contextlib import suppress
 from bkctl.errors import NodeExistsError
 from bkctl.formats.ledger_path import LONG_SHAPE, SHORT_SHAPE
 from bkctl.metadata.api import MetadataTree, Op
+from bkctl.runtime.batches import batched
 
 DEPTH_IN_USE = 7
 """The deepest level below a cluster's root that is in use. It holds the under-replication markers."""
@@ -85,8 +86,7 @@ async def missing_parents(tree: MetadataTree, root: str, *, thorough: bool) -> l
             paths = await tree.descendants(root, depth)
             await outline.add([path for path in paths if path[len(root) + 1].isdigit()])
     parents = sorted(outline.parents())
-    for first in range(0, len(parents), _READS_AT_ONCE):
-        batch = parents[first : first + _READS_AT_ONCE]
+    for batch in batched(parents, _READS_AT_ONCE):
         missing += [
             path for path, node in zip(batch, await tree.get_many(batch), strict=True) if node is None
         ]

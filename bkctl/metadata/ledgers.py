@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from heapq import merge
-from itertools import islice
 from typing import cast
 
 from bkctl.errors import (
@@ -33,6 +32,7 @@ from bkctl.metadata.flat_store import Outline
 from bkctl.metadata.ledger_ids import LedgerIdGenerator
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
 from bkctl.metadata.watcher import WatchTasks
+from bkctl.runtime.batches import batched
 from bkctl.types import LedgerId, LedgerMetadata, Versioned
 
 _NAMES_AT_ONCE = 1_000  # node names per batch, which occupy the event loop for 1 to 2 ms
@@ -133,16 +133,14 @@ class LedgerManager:
         """
         from bkctl.formats.bulk_metadata import TYPES, decode_ledger
 
-        for first in range(0, len(ledger_ids), _READS_AT_ONCE):
-            batch = ledger_ids[first : first + _READS_AT_ONCE]
+        for batch in batched(ledger_ids, _READS_AT_ONCE):
             nodes = await self._tree.get_many(ledger_paths(self._root, self._manager, batch))
-            found = list(zip(batch, nodes, strict=True))
-            for at in range(0, len(found), _DECODES_PER_ITERATION):
+            for pairs in batched(zip(batch, nodes, strict=True), _DECODES_PER_ITERATION):
                 yield [
                     (ledger_id, metadata)
                     if node is not None and (metadata := decode_ledger(node.data, node.stat.ctime_ms, TYPES))
                     else self._found(ledger_id, node)
-                    for ledger_id, node in found[at : at + _DECODES_PER_ITERATION]
+                    for ledger_id, node in pairs
                 ]
                 await asyncio.sleep(0)
 
@@ -440,8 +438,7 @@ async def _in_order(names: list[str]) -> AsyncIterator[list[str]]:
         runs.append(tuple(sorted(names[-_SORTED_AT_ONCE:])))
         del names[-_SORTED_AT_ONCE:]
         await asyncio.sleep(0)
-    merged = merge(*runs)
-    while batch := list(islice(merged, _NAMES_AT_ONCE)):
+    for batch in batched(merge(*runs), _NAMES_AT_ONCE):
         yield batch
         await asyncio.sleep(0)
 

@@ -23,7 +23,6 @@ The nodes are below `timeline`, so backups omit them and undo does not revert th
 """
 
 import asyncio
-import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
@@ -43,6 +42,7 @@ from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree, Node, Op, Se
 from bkctl.metadata.flat_store import apply_in_order
 from bkctl.metadata.generations import timeline_path
 from bkctl.metadata.watcher import WatchTasks
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId
 
 _CLOCK_VALID_S = 60.0  # how long a reading of the store's clock is extrapolated
@@ -116,7 +116,7 @@ class MaintenanceManager:
         try:
             return await self._read_clock()
         except (MetadataAccessError, MetadataMigrationError):
-            return time.time_ns() // 1_000_000
+            return now_ms()
 
     async def _read_clock(self) -> int:
         path = await self._tree.create(

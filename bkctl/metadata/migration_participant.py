@@ -16,6 +16,7 @@ from bkctl.formats.pulsar_migration import Holder, Migration, encode_holder
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState, WatchEvent
 from bkctl.metadata.migration_guard import MigrationGuard
 from bkctl.metadata.migration_target import MigrationTarget
+from bkctl.runtime.batches import batched
 
 _READS_AT_ONCE = 500
 _RETRY_S = 1.0
@@ -31,8 +32,7 @@ async def participant_nodes(tree: MetadataTree, parent: str) -> dict[str, Node]:
         return {}
     paths = [f"{parent}/{name}" for name in names]
     found: dict[str, Node] = {}
-    for first in range(0, len(paths), _READS_AT_ONCE):
-        batch = paths[first : first + _READS_AT_ONCE]
+    for batch in batched(paths, _READS_AT_ONCE):
         nodes = await tree.get_many(batch)
         found |= {path: node for path, node in zip(batch, nodes, strict=True) if node is not None}
     return found

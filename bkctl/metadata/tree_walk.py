@@ -18,6 +18,7 @@ from bkctl.metadata.bookie_nodes import no_cluster
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.flat_store import Outline, read_outline
 from bkctl.metadata.generations import timeline_path
+from bkctl.runtime.batches import batched
 
 _READS_AT_ONCE = 128
 
@@ -57,8 +58,7 @@ async def _below(
         paths = [path for path in paths if path != timeline]
     del names
     paths.sort(key=partial(order, root) if parent == root else None)  # other siblings have the same rank
-    for first in range(0, len(paths), _READS_AT_ONCE):
-        batch = paths[first : first + _READS_AT_ONCE]
+    for batch in batched(paths, _READS_AT_ONCE):
         for path, node in zip(batch, await tree.get_many(batch), strict=True):
             has_children = outline.has_children(path) if outline else node and node.stat.child_count
             if node is not None and not node.stat.owner:

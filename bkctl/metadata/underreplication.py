@@ -19,6 +19,7 @@ from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.underreplication import Check, UnderreplicatedLedger
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Node, Stat, Watcher
 from bkctl.metadata.watcher import WatchTasks, event_watcher
+from bkctl.runtime.batches import batched
 from bkctl.types import BookieId, LedgerId, Versioned
 
 _DEPTH = 4  # levels of hexadecimal path components above a marker
@@ -88,8 +89,8 @@ class Underreplication:
         """Yield the ids of all under-replicated ledgers in ascending batches."""
         if self._tree.is_flat:
             marked = await self._marked_in_flat_store()
-            for first in range(0, len(marked), _READS_AT_ONCE):
-                yield marked[first : first + _READS_AT_ONCE]
+            for batch in batched(marked, _READS_AT_ONCE):
+                yield batch
             return
         async for ledger_ids in self._marked_below(f"{self._base}/ledgers", 0):
             yield ledger_ids
@@ -121,10 +122,8 @@ class Underreplication:
             return ledger_id, marker
 
         found: list[ScannedMarker] = []
-        for first in range(0, len(ledger_ids), _READS_AT_ONCE):
-            found += filter(
-                None, await asyncio.gather(*map(read, ledger_ids[first : first + _READS_AT_ONCE]))
-            )
+        for batch in batched(ledger_ids, _READS_AT_ONCE):
+            found += filter(None, await asyncio.gather(*map(read, batch)))
         return found
 
     async def _marked_in_flat_store(self) -> list[LedgerId]:
@@ -216,8 +215,8 @@ class Underreplication:
     async def _marked_below(self, path: str, depth: int) -> AsyncIterator[list[LedgerId]]:
         names = sorted(await self._children(path))
         if depth == _DEPTH - 1:  # each of these nodes holds one marker
-            for first in range(0, len(names), _READS_AT_ONCE):
-                parents = [f"{path}/{name}" for name in names[first : first + _READS_AT_ONCE]]
+            for batch in batched(names, _READS_AT_ONCE):
+                parents = [f"{path}/{name}" for name in batch]
                 found = await asyncio.gather(*map(self._children, parents))
                 if ledger_ids := _ledger_ids([name for each in found for name in each]):
                     yield ledger_ids
@@ -236,8 +235,7 @@ class Underreplication:
         """Return all replication locks with their holders."""
         found: list[ReplicationLock] = []
         ledger_ids = sorted(await self.locked())
-        for first in range(0, len(ledger_ids), _READS_AT_ONCE):
-            batch = ledger_ids[first : first + _READS_AT_ONCE]
+        for batch in batched(ledger_ids, _READS_AT_ONCE):
             nodes = await asyncio.gather(*(self._node(fmt.lock_path(self._root, i)) for i in batch))
             found += [
                 ReplicationLock(ledger_id, _name(node.data), node.stat.ctime_ms, node.stat.owner)

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 
 from bkctl.formats.scrub import INCIDENT_DAYS
 from bkctl.monitoring.snapshot import Bookie, Directory
+from bkctl.runtime.text import count_of
 
 # The generated alert rules repeat these limits.
 SLOW_FACTOR = 5
@@ -46,8 +47,8 @@ def describe_stuck(directories: Iterable[Directory]) -> str:
 
 def describe_unreliable(directories: Iterable[Directory]) -> str:
     return "; ".join(
-        f"{each.path} needed repairs {each.corruption_incidents:,} times in {INCIDENT_DAYS} days,"
-        f" for {each.corrupt_entries or 0:,} entries"
+        f"{each.path} needed repairs {count_of(each.corruption_incidents or 0, 'time')}"
+        f" in {INCIDENT_DAYS} days, for {count_of(each.corrupt_entries or 0, 'entry')}"
         for each in directories
         if (each.corruption_incidents or 0) >= INCIDENTS_MIN
     )

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from bkctl.monitoring.health_checks import describe_request, describe_under_replicated
 from bkctl.monitoring.snapshot import Bookie, Event, LedgerRow, LedgerView, Replication, Severity, Snapshot
 from bkctl.runtime.connection_errors import not_responding
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
 
 _NAMES_MAX = 3  # bookies that one event names
@@ -136,7 +137,7 @@ def _scrub_changes(old: Snapshot, new: Snapshot) -> Iterator[_Change]:
             continue
         repaired = after.repaired_entries - (0 if _restarted(earlier, bookie) else before.repaired_entries)
         if repaired > 0:
-            text = f"repaired {repaired:,} corrupt or missing {'entry' if repaired == 1 else 'entries'}"
+            text = f"repaired {count_of(repaired, 'corrupt or missing entry')}"
             yield Severity.WARNING, "entries_repaired", bookie.bookie_id, text
         if after.passes and after.last_pass_ms > before.last_pass_ms:
             yield Severity.INFO, "scrub_completed", bookie.bookie_id, "has completed a scrub pass"

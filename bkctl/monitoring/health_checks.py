@@ -28,6 +28,7 @@ from bkctl.monitoring.snapshot import (
 from bkctl.monitoring.sources.hosts import hosts_of
 from bkctl.monitoring.under_replication import ledgers_on, under_replicated, unreadable_ledgers
 from bkctl.runtime.connection_errors import TIMEOUT_REASON, names, strip_bookie_prefix
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
 from bkctl.security.certificate import RENEWAL_LEAD_MS, format_days
 from bkctl.types import BookieId
@@ -103,7 +104,9 @@ def find_unchecked(
         yield _unknown_replication(TIMEOUT_REASON)
     counts = snapshot.counts.value
     if ledgers and (counts is None or not counts.complete):
-        text = f"only {0 if counts is None else counts.ledgers:,} ledgers were checked"
+        text = (
+            f"only {count_of(0 if counts is None else counts.ledgers, 'ledger was', 'ledgers were')} checked"
+        )
         if snapshot.counts.error is None:
             severity, text = Severity.INFO, f"{text} in time; the next check continues there"
         else:
@@ -162,13 +165,13 @@ def _check_quorums(snapshot: Snapshot) -> Iterator[Problem]:
     if counts is None or snapshot.membership.value is None or not writable:
         return
     bookies, wanted = (
-        f"{writable} writable {'bookie' if writable == 1 else 'bookies'}",
+        count_of(writable, "writable bookie"),
         counts.open_write_quorum_max,
     )
     writable_ids = [BookieId(b.bookie_id) for b in snapshot.bookies if b.condition == "rw"]
     if (replicas := hosts_of(snapshot.bookies).replicas_max(writable_ids, wanted)) < wanted:
         if replicas < writable:
-            bookies += f" on {replicas} {'host' if replicas == 1 else 'hosts'}"
+            bookies += f" on {count_of(replicas, 'host')}"
         text = f"{bookies}, but open ledgers write each entry to {wanted}"
         yield Problem("TOO_FEW_WRITABLE", Severity.ERROR, "", text)
     elif writable < counts.open_ensemble_max:
@@ -185,8 +188,8 @@ def _lost_text(bookie_id: str, snapshot: Snapshot) -> str:
         return text
     if not found.ledgers:
         return f"{text}; no ledger needs it"
-    have = "ledger has" if found.ledgers == 1 else "ledgers have"
-    return f"{text}; {'' if found.complete else 'at least '}{found.ledgers:,} {have} replicas on it"
+    ledgers_have = count_of(found.ledgers, "ledger has", "ledgers have")
+    return f"{text}; {'' if found.complete else 'at least '}{ledgers_have} replicas on it"
 
 
 def _check_bookie(bookie: Bookie, snapshot: Snapshot) -> Iterator[Problem]:
@@ -316,7 +319,7 @@ def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Sever
             f"{path} is corrupt and is skipped by garbage collection{more}: {why}",
         )
     if retained := statistics.gc.retained_ledgers:
-        ledgers = f"{retained:,} {'ledger' if retained == 1 else 'ledgers'}"
+        ledgers = count_of(retained, "ledger")
         yield (
             "LEDGERS_RETAINED",
             Severity.WARNING,
@@ -392,7 +395,7 @@ def _skew(statistics: BookieStatistics) -> str | None:
 def describe_under_replicated(count: int, adverb: str = "") -> str:
     """Return a phrase for `count` under-replicated ledgers, with an optional adverb such as "still"."""
     state = f"{adverb} under-replicated" if adverb else "under-replicated"
-    return f"{count:,} ledger is {state}" if count == 1 else f"{count:,} ledgers are {state}"
+    return f"{count_of(count, 'ledger is', 'ledgers are')} {state}"
 
 
 def _check_auditor(replication: Replication, bookies: tuple[Bookie, ...]) -> Iterator[Problem]:
@@ -482,16 +485,18 @@ def _check_obstacles(markers: tuple[ReplicationMarker, ...]) -> Iterator[Problem
 def _check_ledgers(snapshot: Snapshot) -> Iterator[Problem]:
     counts = snapshot.counts.value
     if counts is not None and counts.damaged:
-        text = f"the metadata of {counts.damaged} ledgers cannot be read"
+        text = f"the metadata of {count_of(counts.damaged, 'ledger')} cannot be read"
         yield Problem("LEDGER_METADATA_DAMAGED", Severity.ERROR, "", text)
     for missing in () if counts is None else counts.missing_stream_ledgers:
         text = f"ledger {missing.ledger_id} does not exist ({missing.owner}), so its records cannot be read"
         yield Problem("STREAM_LEDGER_MISSING", Severity.ERROR, missing.stream, text)
     if counts is not None and counts.one_rack:
-        text = f"{counts.one_rack} ledgers have all replicas of some entries in one rack"
+        ledgers_have = count_of(counts.one_rack, "ledger has", "ledgers have")
+        text = f"{ledgers_have} all replicas of some entries in one rack"
         yield Problem("COPIES_IN_ONE_RACK", Severity.INFO, "", text)
     if counts is not None and counts.shared_host:
-        text = f"{counts.shared_host} ledgers have several replicas of some entries on one host"
+        ledgers_have = count_of(counts.shared_host, "ledger has", "ledgers have")
+        text = f"{ledgers_have} several replicas of some entries on one host"
         severity = Severity.WARNING if hosts_of(snapshot.bookies).declared else Severity.INFO
         yield Problem("REPLICAS_SHARE_HOST", severity, "", text)
 

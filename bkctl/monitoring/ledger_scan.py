@@ -32,6 +32,7 @@ from bkctl.monitoring.stream_ledgers import StreamLedgers
 from bkctl.placement.hosts import NO_HOSTS
 from bkctl.pulsar.owners import describe_owner
 from bkctl.runtime import connection_errors
+from bkctl.runtime.batches import batched
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 WINDOW_MAX = 10_000  # limit on a query's offset plus its row count
@@ -363,8 +364,8 @@ class LedgerScanner:
                 return
             async for ledger_ids in self._source.ledger_ranges(stray, first):
                 before_end = [ledger_id for ledger_id in ledger_ids if ledger_id < end]
-                for start in range(0, len(before_end), _SLICE):
-                    yield before_end[start : start + _SLICE]
+                for batch in batched(before_end, _SLICE):
+                    yield batch
                 if len(before_end) < len(ledger_ids):
                     return
                 counts = self.counts.value

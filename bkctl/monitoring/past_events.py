@@ -17,6 +17,7 @@ from bkctl.metadata.underreplication import Underreplication
 from bkctl.monitoring.ledger_scan import ledger_row
 from bkctl.monitoring.snapshot import Event, Replication, ReplicationMarker, Severity
 from bkctl.monitoring.sources.replication import read_replication
+from bkctl.runtime.batches import batched
 from bkctl.types import LedgerId
 
 _AT_ONCE = 64
@@ -60,8 +61,8 @@ async def ledger_creation_events(ledgers: LedgerManager, since_ms: int, limit: i
         newest.extend(ledger_ids)
     found: list[Event] = []
     backwards = list(newest)[::-1]
-    for first in range(0, len(backwards), _AT_ONCE):
-        batch = await asyncio.gather(*(_creation(ledgers, i) for i in backwards[first : first + _AT_ONCE]))
+    for part in batched(backwards, _AT_ONCE):
+        batch = await asyncio.gather(*(_creation(ledgers, i) for i in part))
         since = [event for event in batch if event is not None and event.time_ms >= since_ms]
         if not since:
             break
@@ -109,8 +110,7 @@ async def _ctimes(tree: MetadataTree, parent: str) -> list[tuple[str, int]]:
     except NoNodeError:
         return []
     found = []
-    for first in range(0, len(names), _AT_ONCE):
-        batch = names[first : first + _AT_ONCE]
+    for batch in batched(names, _AT_ONCE):
         stats = await asyncio.gather(*(tree.exists(f"{parent}/{name}") for name in batch))
         found += [(name, stat.ctime_ms) for name, stat in zip(batch, stats, strict=True) if stat is not None]
     return found

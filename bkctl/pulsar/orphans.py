@@ -34,6 +34,7 @@ from bkctl.pulsar.catalogue import Catalogue
 from bkctl.pulsar.owners import Owner, describe_owner, owner_of
 from bkctl.pulsar.reference_check import ReferenceChecker
 from bkctl.pulsar.references import compacted_references, list_references
+from bkctl.runtime.batches import batched
 from bkctl.types import LedgerId, LedgerMetadata
 
 _READS_AT_ONCE = 64
@@ -235,9 +236,8 @@ class OrphanSearch:
     ) -> list[T]:
         """Run a coroutine for each ledger in concurrent batches, and return the results in order."""
         results: list[T] = []
-        items = [*about.items()]
-        for first in range(0, len(items), _READS_AT_ONCE):
-            results += await asyncio.gather(*(check(*item) for item in items[first : first + _READS_AT_ONCE]))
+        for batch in batched([*about.items()], _READS_AT_ONCE):
+            results += await asyncio.gather(*(check(*item) for item in batch))
         return results
 
     async def _is_dropped(self, ledger_id: int, found: UnreferencedLedger, now_ms: int) -> bool:

@@ -14,6 +14,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats.bounded_json import parse_json
 from bkctl.pulsar.backlog import backlog_of
 from bkctl.pulsar.managed_ledgers import CursorProgress, ManagedLedger, TopicLedger
+from bkctl.runtime.text import count_of
 
 _MINUTE_MS = 60_000
 _MEGABYTE = 1 << 20
@@ -44,7 +45,7 @@ class Retention(NamedTuple):
 
     @property
     def text(self) -> str:
-        time = "for ever" if self.minutes < 0 else f"{self.minutes} minutes"
+        time = "for ever" if self.minutes < 0 else count_of(self.minutes, "minute")
         return f"{time}, {'any size' if self.megabytes < 0 else f'{self.megabytes} MiB'}"
 
 

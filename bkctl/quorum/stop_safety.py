@@ -31,6 +31,7 @@ from bkctl.formats.loss_record import LossRecord
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.quorum.gaps import Stripe, gaps_of
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime.text import count_of
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerMetadata, MetadataState, Segment
 
 
@@ -171,8 +172,8 @@ def _segments(metadata: LedgerMetadata) -> Iterator[tuple[Segment, EntryId | Non
     for segment in metadata.segments:
         if len(segment.ensemble) != metadata.ensemble_size:
             raise IncorrectParameterError(
-                f"segment {segment.first_entry_id} has {len(segment.ensemble)} bookies, the ensemble size is"
-                f" {metadata.ensemble_size}"
+                f"segment {segment.first_entry_id} has {count_of(len(segment.ensemble), 'bookie')},"
+                f" the ensemble size is {metadata.ensemble_size}"
             )
     for segment, after in pairwise(metadata.segments):
         yield segment, EntryId(after.first_entry_id - 1)

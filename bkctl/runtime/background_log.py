@@ -5,6 +5,8 @@ import threading
 from contextlib import suppress
 from typing import TextIO
 
+from bkctl.runtime.text import count_of
+
 _QUEUED_CHARS_MAX = 4 << 20
 
 
@@ -57,7 +59,8 @@ class BackgroundLog:
             with self._changed:
                 self._unwritten_chars -= len(text)
                 if self._dropped and self._unwritten_chars < _QUEUED_CHARS_MAX:
-                    self.write(f"bkctl: {self._dropped} log records were dropped while the log was blocked\n")
+                    records_were = count_of(self._dropped, "log record was", "log records were")
+                    self.write(f"bkctl: {records_were} dropped while the log was blocked\n")
                     self._dropped = 0
                 self._changed.notify_all()
 

@@ -74,3 +74,12 @@ def format_bytes(count: int) -> str:
     while abs(size) >= 1024 and larger_units:
         size, unit = size / 1024, larger_units.pop()
     return f"{count} B" if unit == "B" else f"{size:.1f} {unit}"
+
+
+def count_of(count: int, singular: str, plural: str = "") -> str:
+    """Return a count with its noun, such as "1 ledger" or "1,200 entries".
+
+    Pass `plural` if it is irregular, or to include a verb: `count_of(n, "ledger is", "ledgers are")`.
+    """
+    plural = plural or re.sub("(?<=[^aeou])y$", "ie", singular) + "s"
+    return f"{count:,} {singular if count == 1 else plural}"

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from bkctl.errors import BadInputError, ConnectionFault
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
@@ -44,7 +45,7 @@ class CertificateInfo:
 def format_days(span_ms: float) -> str:
     """Format a duration as `1 day`, `9 days` or `less than a day`."""
     days = int(span_ms // DAY_MS)
-    return f"{days} {'day' if days == 1 else 'days'}" if days else "less than a day"
+    return count_of(days, "day") if days else "less than a day"
 
 
 def parse_certificates(pem_or_der: bytes) -> tuple[CertificateInfo, ...]:

@@ -23,6 +23,7 @@ from pathlib import Path
 
 from bkctl.errors import BadInputError, UnauthorizedAccessError
 from bkctl.runtime import text as user_text
+from bkctl.runtime.text import count_of
 from bkctl.security.reloading_file import ReloadingFile
 
 log = logging.getLogger(__name__)
@@ -126,7 +127,8 @@ def parse(text: str, where: str) -> tuple[Rule, ...]:
     if errors:
         more = len(errors) - _ERRORS_SHOWN_MAX
         raise BadInputError(
-            "; ".join(errors[:_ERRORS_SHOWN_MAX]) + (f"; and {more} more errors" if more > 0 else "")
+            "; ".join(errors[:_ERRORS_SHOWN_MAX])
+            + (f"; and {count_of(more, 'more error')}" if more > 0 else "")
         )
     return tuple(lines)
 

@@ -33,6 +33,7 @@ from bkctl.metadata.generations import Generations
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.runtime.timestamps import now_ms
 from bkctl.security.monitor import SecurityMonitor
 from bkctl.security.tls import bookie_tls_context
 from bkctl.server.bookie import Bookie, Token
@@ -389,8 +390,8 @@ class BookieServer:
         self._apply_disk_reports(self._monitor.check())
         self._drop_journal_backups()
         for number, journal in enumerate(journals):
-            now_ms = int(time.time() * 1000)
-            journal.start(now_ms, integrity.last_used_journal_id(self._fs, number, now_ms))
+            time_ms = now_ms()
+            journal.start(time_ms, integrity.last_used_journal_id(self._fs, number, time_ms))
             self._close_in_thread(journal.stop)
         self.checkpointer = Checkpointer(
             self.storage,

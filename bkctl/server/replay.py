@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from bkctl.formats.small_files import LogMark
+from bkctl.runtime.text import count_of
 from bkctl.storage.fs import Fs
 from bkctl.storage.journal.files import replay, replay_bytes
 from bkctl.storage.journal.tail import DigestCheck
@@ -44,7 +45,7 @@ class ReplayState:
         left_s = (self.size_bytes - self.read_bytes) / bytes_per_s if bytes_per_s else 0.0
         part = self.read_bytes / self.size_bytes if self.size_bytes else 1.0
         return (
-            f"{part:.0%} of {self.size_bytes / _MIB:,.0f} MiB, {self.records:,} records,"
+            f"{part:.0%} of {self.size_bytes / _MIB:,.0f} MiB, {count_of(self.records, 'record')},"
             f" {bytes_per_s / _MIB:,.0f} MiB/s, {left_s:.0f} s left"
         )
 

@@ -44,6 +44,8 @@ from bkctl.metadata.api import SessionState
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.batches import batched
+from bkctl.runtime.text import count_of
 from bkctl.server.bookie import Bookie
 from bkctl.server.gc.replica_check import held_entries
 from bkctl.server.integrity.preboot_check import (
@@ -483,8 +485,8 @@ class StoreGuard:
     ) -> None:
         if not self.may_delete:
             raise RefusedError(
-                f"the entries of {len(ledger_ids)} unused ledgers are kept, because the Oxia driver is"
-                " experimental; set bkctl.oxiaDeleteLedgers=true to delete them"
+                f"the entries of {count_of(len(ledger_ids), 'unused ledger')} are kept, because the Oxia"
+                " driver is experimental; set bkctl.oxiaDeleteLedgers=true to delete them"
             )
         ledger_ids = await self._without_empty(ledger_ids)
         async with self._lock:
@@ -505,8 +507,7 @@ class StoreGuard:
             found: list[LedgerDescriptor] = []
             for directory, descriptors in unflushed.items():
                 with suppress(OSError):  # the directory has gone offline
-                    for first in range(0, len(descriptors), _LEDGERS_AT_ONCE):
-                        batch = descriptors[first : first + _LEDGERS_AT_ONCE]
+                    for batch in batched(descriptors, _LEDGERS_AT_ONCE):
                         found += directory.read_pool.call(_without_indexed, batch)
             return found
 
@@ -531,7 +532,9 @@ class StoreGuard:
         """Delete the `releasable` ledgers. Raises RefusedError unless there are `count` of them."""
         ledger_ids, releasable = self.history.retained, self.releasable
         if len(releasable) != count:
-            raise RefusedError(f"{self.bookie_id} now retains {len(releasable)} ledgers, not {count}")
+            raise RefusedError(
+                f"{self.bookie_id} now retains {count_of(len(releasable), 'ledger')}, not {count:,}"
+            )
         if (unindexed := np.setdiff1d(releasable, ledger_ids, assume_unique=True)).size:
             await self.record_deleted(unindexed, await self._in_thread(self._storage.ledger_ids))
             self.unindexed.difference_update(unindexed.tolist())

@@ -12,6 +12,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import directory_record as fmt
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
 from bkctl.formats.journal import GUARD_NAME
+from bkctl.runtime.text import count_of
 from bkctl.storage.fs import Fs, read_file, write_file
 
 
@@ -37,7 +38,7 @@ def load_record(fs: Fs, journals: Sequence[Path], ledgers: Sequence[Path]) -> Di
     record = other if other.epoch > record.epoch else record
     if guarded and not record.epoch:
         raise CorruptDataError(
-            f"a ledger directory was offline, but no {fmt.RECORD_NAME} file says which"
+            f"a ledger directory was offline, but no {fmt.RECORD_NAME} file records which"
             f"{''.join(f' ({error})' for error in errors[:1])}; restore that file, or empty the journal"
             " directories and start with --accept-empty, which checks every ledger"
         )
@@ -45,8 +46,8 @@ def load_record(fs: Fs, journals: Sequence[Path], ledgers: Sequence[Path]) -> Di
         return record
     if not record.all_online:
         raise CorruptDataError(
-            f"{len(ledgers)} ledger directories are configured, but the bookie had {len(record.entries)}, and"
-            " one of them is not online; restore ledgerDirectories"
+            f"{count_of(len(ledgers), 'ledger directory is', 'ledger directories are')} configured, but the"
+            f" bookie had {len(record.entries)}, and one of them is not online; restore ledgerDirectories"
         )
     return DirectoryRecord(record.epoch, (DirectoryEntry(),) * len(ledgers))
 

@@ -10,6 +10,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BookKeeperError, CorruptDataError
 from bkctl.formats.log_record import TXID_MAX, StoredRecord
 from bkctl.formats.log_segment import LogSegment, Truncation
+from bkctl.runtime.text import count_of
 from bkctl.streams.segments import records_in, start_sequence_id, user_records_of
 from bkctl.streams.store import StreamStore
 from bkctl.types import EntryId
@@ -52,11 +53,13 @@ class SegmentCheck:
         if not segment.completed:
             return None
         if segment.records != self.records:
-            return f"the metadata counts {segment.records} records, but there are {self.records}"
+            return (
+                f"the metadata counts {count_of(segment.records, 'record')}, but there are {self.records:,}"
+            )
         if self._last is not None and self._last > (segment.last_entry_id, segment.last_slot):
             return f"the last record is at {self._last}, after {segment.last}, the end in the metadata"
         if self.records and segment.last_txid not in (self.txid, TXID_MAX):
-            return f"the last transaction id is {self.txid}, but the metadata says {segment.last_txid}"
+            return f"the last transaction id is {self.txid}, but the metadata records {segment.last_txid}"
         return None
 
 
@@ -77,7 +80,7 @@ async def check_stream(
         following, found = SegmentCheck(segment, txid), list[StreamFinding]()
         start = start_sequence_id([s for s in segments if s.number < segment.number], segment.number)
         if segment.start_sequence_id is not None and start != segment.start_sequence_id and start:
-            what = f"{segment.start_sequence_id} records should precede it, but {start} do"
+            what = f"{count_of(segment.start_sequence_id, 'record')} should precede it, but {start:,} do"
             found.append(StreamFinding(segment.number, None, what))
         try:
             await _check_entries(client, segment, password, following, found)

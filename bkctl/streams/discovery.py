@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from bkctl.errors import ConflictError, CorruptDataError, MetadataAccessError, NoNodeError
 from bkctl.formats.rack_map import RACK_MAP_PATH
 from bkctl.metadata.api import MetadataTree, Node
+from bkctl.runtime.batches import batched
 
 if TYPE_CHECKING:
     from bkctl.formats.log_binding import Binding
@@ -130,8 +131,7 @@ async def _listing(tree: MetadataTree, path: str) -> tuple[list[str], int, int]:
 async def _read(tree: MetadataTree, paths: Sequence[str], denied: list[str] | None = None) -> dict[str, Node]:
     """Read the persistent nodes among `paths`. With `denied`, unreadable nodes are listed there."""
     found: dict[str, Node] = {}
-    for first in range(0, len(paths), _READS_AT_ONCE):
-        some = paths[first : first + _READS_AT_ONCE]
+    for some in batched(paths, _READS_AT_ONCE):
         try:
             nodes = zip(some, await tree.get_many(some), strict=True)
             found |= {path: node for path, node in nodes if node is not None and not node.stat.owner}
@@ -161,6 +161,6 @@ async def _children_of(
             return []
 
     found: list[list[str]] = []
-    for first in range(0, len(parents), _READS_AT_ONCE):
-        found += await asyncio.gather(*map(children, parents[first : first + _READS_AT_ONCE]))
+    for batch in batched(parents, _READS_AT_ONCE):
+        found += await asyncio.gather(*map(children, batch))
     return found

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from bkctl.errors import BookKeeperError, CorruptDataError
 from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_segment import LogSegment
+from bkctl.runtime.text import count_of
 from bkctl.streams.positions import Positions
 from bkctl.streams.retention import Subscriber
 from bkctl.streams.segments import retained_from
@@ -27,9 +28,7 @@ class Impact(NamedTuple):
     unread: dict[str, int | None]
 
     def describe_records(self) -> str:
-        return {None: "an unknown number of records", 1: "1 record"}.get(
-            self.records, f"{self.records} records"
-        )
+        return "an unknown number of records" if self.records is None else count_of(self.records, "record")
 
     def describe_subscribers(self) -> str:
         if not self.unread:

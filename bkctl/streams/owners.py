@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import CorruptDataError, MetadataAccessError
 from bkctl.metadata.api import MetadataTree
+from bkctl.runtime.batches import batched
 from bkctl.streams.discovery import HOME, binding_in, find_namespaces, read_outline, read_stream
 from bkctl.types import LedgerId
 
@@ -56,8 +57,7 @@ async def stream_owners(
             outline = await read_outline(tree, root, namespace)
             bound = [path for path, node in outline.items() if binding_in(node.data)]
             homes = [path for path in outline if path.endswith(f"/{HOME}")]
-            for first in range(0, len(homes), _STREAMS_AT_ONCE):
-                some = homes[first : first + _STREAMS_AT_ONCE]
+            for some in batched(homes, _STREAMS_AT_ONCE):
                 streams = await asyncio.gather(*(read_stream(tree, home) for home in some))
                 for home, nodes in zip(some, streams, strict=True):
                     owners = owners_in(home, {path: node.data for path, node in nodes.items()}, bound)

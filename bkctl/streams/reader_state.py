@@ -19,6 +19,7 @@ from bkctl.formats.dlsn import FIRST, Dlsn
 from bkctl.formats.log_record import END_OF_STREAM, FLAGS, position_of, split_records, unwrap_entry
 from bkctl.formats.log_segment import LogSegment, Truncation
 from bkctl.native import loop
+from bkctl.runtime.text import count_of
 from bkctl.streams.segments import (
     records_before,
     records_in,
@@ -76,7 +77,7 @@ class Gap(NamedTuple):
 
     def describe(self) -> str:
         """Return a one-line description of the gap for users."""
-        count = {None: "the records", 1: "1 record"}.get(self.records, f"{self.records} records")
+        count = "the records" if self.records is None else count_of(self.records, "record")
         verb = "was truncated before it was" if self.records == 1 else "were truncated before they were"
         return f"{count} from {self.after} on {verb} read"
 

@@ -4,7 +4,6 @@ Source: upstream BKLogWriteHandler.
 """
 
 import logging
-import time
 from dataclasses import dataclass, field
 
 from bkctl.client.bookkeeper import BookKeeper
@@ -18,6 +17,7 @@ from bkctl.errors import (
 from bkctl.formats.log_record import StoredRecord
 from bkctl.formats.log_segment import LogSegment
 from bkctl.metadata.api import SessionState
+from bkctl.runtime.timestamps import now_ms
 from bkctl.streams import transactions
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.positions import last_record
@@ -120,7 +120,7 @@ class StreamLedgers:
                         f"stream {self.name}: ledger {segment.ledger_id} of segment {segment.number} was "
                         "deleted; restore it with `bkctl undo`, or write with --accept-lost"
                     ) from error
-            done = complete_segment(segment, last, self._segments, _now_ms())
+            done = complete_segment(segment, last, self._segments, now_ms())
             change = transactions.complete(self._paths, self._versions, names[segment.number], done)
             await self._commit(change)
             self._segments[place] = done
@@ -186,7 +186,7 @@ class StreamLedgers:
         writer = await self._new_ledger()
         await writer.close()
         empty = LogSegment(writer.ledger_id, number, newest.last_txid)
-        done = complete_segment(empty, None, self._segments, _now_ms())
+        done = complete_segment(empty, None, self._segments, now_ms())
         ops, after = transactions.complete(self._paths, self._versions, None, done)
         release, after = transactions.allocate(self._paths, after, None)
         await self._commit(([*ops, *release], after))
@@ -205,10 +205,6 @@ class StreamLedgers:
     ) -> None:
         """Close the ledger of the current segment and mark it completed. `last` is its last record."""
         await writer.close()
-        done = complete_segment(segment, last, self._segments, _now_ms())
+        done = complete_segment(segment, last, self._segments, now_ms())
         await self._commit(transactions.complete(self._paths, self._versions, segment.name, done))
         self._segments = [done]
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

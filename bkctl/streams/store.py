@@ -23,6 +23,7 @@ from bkctl.formats.log_segment import LogSegment, is_segment_name
 from bkctl.metadata.api import CreateOp, MetadataTree, Op, Watcher
 from bkctl.metadata.api import Node as StoredNode
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
+from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
 from bkctl.streams.segments import sorted_segments
 from bkctl.streams.transactions import VERSION, Change, StreamPaths, StreamVersions
@@ -130,8 +131,7 @@ class StreamStore:
     async def streams(self, below: str = "") -> AsyncIterator[list[str]]:
         """Yield the names of all streams, including nested ones, in batches."""
         names = await self.names(below)
-        for first in range(0, len(names), _READS_AT_ONCE):
-            some = names[first : first + _READS_AT_ONCE]
+        for some in batched(names, _READS_AT_ONCE):
             inside = await asyncio.gather(*map(self._children, some))
             if there := [name for name, found in zip(some, inside, strict=True) if _HOME in found]:
                 yield there
@@ -177,8 +177,7 @@ class StreamStore:
             wanted = [n for n in names if is_segment_name(n) and _number(n) >= first_number - 1]
             try:
                 found: list[SegmentNode] = []
-                for first in range(0, len(wanted), _READS_AT_ONCE):
-                    some = wanted[first : first + _READS_AT_ONCE]
+                for some in batched(wanted, _READS_AT_ONCE):
                     found += await asyncio.gather(*(self._segment(paths, n) for n in some))
                 return found
             except NoNodeError:

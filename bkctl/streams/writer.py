@@ -7,7 +7,6 @@ and share entries.
 
 import asyncio
 import logging
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from types import TracebackType
@@ -30,6 +29,7 @@ from bkctl.formats.log_record import TXID_MAX, Codec, payload_sizes
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.quorum.add_pipeline import Payload
 from bkctl.runtime.tasks import cancel
+from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.outcomes import new_outcome, settle_records
 from bkctl.streams.recovery import StreamLedgers
@@ -250,7 +250,7 @@ class LogWriter:
         """Schedule a flush for the end of this event loop iteration."""
         if not self._flush_scheduled:
             self._flush_scheduled = True
-            self._buffer.now_ms = _now_ms()
+            self._buffer.now_ms = now_ms()
             self._loop.call_soon(self._flush_buffer)
 
     def _flush_buffer(self) -> None:
@@ -396,7 +396,7 @@ class LogWriter:
         await self._complete()
         state = self._state
         segment, self._ledger = await self._ledgers.begin(state.first_waiting_txid, self._first_number)
-        state.begin(segment, _now_ms())
+        state.begin(segment, now_ms())
         if self._options.retention_hours is not None and (self._retaining is None or self._retaining.done()):
             self._retaining = asyncio.create_task(self._ledgers.retain(self._options.retention_hours))
 
@@ -450,7 +450,7 @@ class LogWriter:
         try:
             if self._state.segment is None:
                 segment, self._ledger = await self._ledgers.begin(TXID_MAX, self._first_number)
-                self._state.begin(segment, _now_ms())
+                self._state.begin(segment, now_ms())
             assert self._ledger is not None
             self._state.ended(await self._ledger.add(self._state.end()))
             await self._complete()
@@ -525,7 +525,3 @@ class LogWriter:
 def _copied(payload: Payload) -> bytes:
     """Return the payload as bytes. A non-buffer raises TypeError, whereas bytes(3) would accept it."""
     return payload if type(payload) is bytes else bytes(memoryview(payload))
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -4,6 +4,7 @@ from rich.text import Text
 
 from bkctl.formats.scrub import PAUSED, SCRUBBING, ScrubStatus
 from bkctl.monitoring.snapshot import Bookie, Directory, Maintenance
+from bkctl.runtime.text import count_of
 from bkctl.tui import numbers
 from bkctl.tui.frame import Frame
 from bkctl.tui.palette import Palette
@@ -73,18 +74,14 @@ def note_text(frame: Frame, bookie: Bookie) -> Text:
     codes = {problem.code for problem in frame.snapshot.problems if problem.subject == bookie.bookie_id}
     notes = [
         Text(f"✗ journal stuck {numbers.span(statistics.unsynced_age_ms)}" if stuck else "", palette.error),
-        Text(f"✗ {_directories(offline)} offline" if offline else "", palette.error),
+        Text(f"✗ {count_of(offline, 'directory')} offline" if offline else "", palette.error),
         Text(f"✗ {scrub.unrepaired_entries:,} unrepaired" if scrub.unrepaired_entries else "", palette.error),
         Text("✗ scrub failed" if scrub.error else "", palette.error),
         Text("; ".join(statistics.readonly_reasons), palette.warning),
         Text("slow disk" if "DISK_SLOW" in codes else "", palette.warning),
         Text("unreliable disk" if "DISK_UNRELIABLE" in codes else "", palette.warning),
-        Text(f"restoring {_directories(restoring)}" if restoring else "", palette.warning),
+        Text(f"restoring {count_of(restoring, 'directory')}" if restoring else "", palette.warning),
         Text(f"{statistics.gc.compaction} compaction" if statistics.gc.compaction else "", palette.muted),
         _scrub_activity(scrub, palette),
     ]
     return next(filter(None, notes), Text())
-
-
-def _directories(count: int) -> str:
-    return "1 directory" if count == 1 else f"{count} directories"

@@ -114,11 +114,11 @@ def test_only_a_bookie_with_the_setting_deletes_entries(cluster: Cluster) -> Non
     cluster.run("ledger", "delete", cluster.write(), "--confirm", "1")
     for bookie in cluster.bookies[:2]:
         cluster.run("gc", "run", bookie.name, "--yes")
-    eventually(lambda: "deleted 1 ledgers" in cluster.bookies[0].log.read_text(), "b1 deletes the ledger")
+    eventually(lambda: "deleted 1 ledger" in cluster.bookies[0].log.read_text(), "b1 deletes the ledger")
     kept = eventually(lambda: cluster.problems().get("GC_FAILED"), "health reports the kept ledger")
     assert "b2" in str(kept)
     assert DELETING in str(kept)
-    assert "deleted 1 ledgers" not in cluster.bookies[1].log.read_text()
+    assert "deleted 1 ledger" not in cluster.bookies[1].log.read_text()
 
 
 def test_a_missing_parent_is_reported_and_then_created_by_a_bookie(cluster: Cluster) -> None:

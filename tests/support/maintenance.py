@@ -28,4 +28,4 @@ def use_loop_clock(patch: pytest.MonkeyPatch) -> None:
     def now_ms() -> int:
         return 1_000_000 + int(asyncio.get_running_loop().time() * 1000)
 
-    patch.setattr(memory, "_now_ms", now_ms)
+    patch.setattr(memory, "now_ms", now_ms)

@@ -12,12 +12,11 @@ Source: upstream AuditorBookieCheckTask. Upstream leaves the removal of markers 
 
 import asyncio
 import logging
-import time
 from array import array
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from heapq import merge
-from itertools import groupby, islice, repeat, starmap
+from itertools import groupby, repeat, starmap
 from operator import itemgetter
 
 from bkctl.autorecovery.auditor.adherence import Placement
@@ -30,6 +29,8 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
 )
 from bkctl.replicas.checker import LedgerChecker, LedgerCheckResult
+from bkctl.runtime.batches import batched
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 _WRITES_AT_ONCE = 128
@@ -125,8 +126,8 @@ class BookieCheck:
                 log.warning("ledger %d cannot be marked: %s", ledger_id, error)
                 return False
 
-        count, left = 0, iter(found)
-        while some := list(islice(left, _WRITES_AT_ONCE)):
+        count = 0
+        for some in batched(found, _WRITES_AT_ONCE):
             count += sum(await asyncio.gather(*starmap(mark, some)))
         return count
 
@@ -147,8 +148,8 @@ class BookieCheck:
 
         dropped = 0
         async for ledger_ids in self._underreplication.list_marked():
-            for first in range(0, len(ledger_ids), _CHECKS_AT_ONCE):
-                dropped += sum(await asyncio.gather(*map(drop, ledger_ids[first : first + _CHECKS_AT_ONCE])))
+            for batch in batched(ledger_ids, _CHECKS_AT_ONCE):
+                dropped += sum(await asyncio.gather(*map(drop, batch)))
         return dropped
 
     async def _exists(self, ledger_id: LedgerId) -> bool:
@@ -196,7 +197,3 @@ def _by_ledger(lacking: Mapping[BookieId, Iterable[int]]) -> Iterator[tuple[Ledg
 
 def _warn_stray_node(path: str) -> None:
     log.warning("%s is not a ledger, although it is in the ledger hierarchy; it is skipped", path)
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -19,7 +19,7 @@ import random
 from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
 
-from bkctl.autorecovery.auditor.bookie_check import BookieCheck, now_ms
+from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import (
     BkctlError,
@@ -30,6 +30,8 @@ from bkctl.errors import (
 from bkctl.metadata.generations import Generations
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.replicas.fragments import LedgerFragment
+from bkctl.runtime.batches import batched
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId
 
 _LEDGERS_AT_ONCE = 16
@@ -83,8 +85,8 @@ class AllLedgersCheck:
     async def check_ledgers(self, ledger_ids: list[LedgerId]) -> list[LedgerId]:
         """Check some ledgers instead of a round. Return those that could not be checked."""
         unchecked = []
-        for start in range(0, len(ledger_ids), _LEDGERS_AT_ONCE):
-            unchecked += await self._check(ledger_ids[start : start + _LEDGERS_AT_ONCE])
+        for batch in batched(ledger_ids, _LEDGERS_AT_ONCE):
+            unchecked += await self._check(batch)
         return unchecked
 
     async def _drawn(self) -> LedgerId:
@@ -99,8 +101,8 @@ class AllLedgersCheck:
     async def _batches(self, first: int, end: int | None) -> AsyncGenerator[list[LedgerId]]:
         async for ledger_ids in self._ledgers.ranges(_ignore_stray_node, first=first):
             wanted = [ledger_id for ledger_id in ledger_ids if end is None or ledger_id < end]
-            for start in range(0, len(wanted), _LEDGERS_AT_ONCE):
-                yield wanted[start : start + _LEDGERS_AT_ONCE]
+            for batch in batched(wanted, _LEDGERS_AT_ONCE):
+                yield batch
             if len(wanted) < len(ledger_ids):
                 return
 

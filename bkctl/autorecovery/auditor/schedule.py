@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from bkctl.errors import BkctlError, MetadataStoreError
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.underreplication import Underreplication
+from bkctl.runtime.timestamps import now_ms
 
 _POLL_S = 60.0  # for the stored times, which an operator may reset
 _REPEAT_S = 3600.0  # after a check that was not complete
@@ -70,7 +71,7 @@ class CheckSchedule:
                 first_repeat_s = min(2 * first_repeat_s, _REPEAT_S)
                 continue
             for check in checks:
-                await self._underreplication.set_last_check(check, time.time_ns() // 1_000_000)
+                await self._underreplication.set_last_check(check, now_ms())
 
     def _wait_s(self, check: Check, checked_ms: int | None) -> float:
         """Return the seconds until the check is due. A future time counts from when it was first seen."""

@@ -25,7 +25,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
-from bkctl.autorecovery.auditor.bookie_check import BookieCheck, now_ms
+from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.statistics import WorkerStatistics
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
@@ -54,6 +54,7 @@ from bkctl.replicas.fragments import (
     with_replacement_in,
 )
 from bkctl.replicas.sources import SegmentReader
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
 
 _BATCHES_AT_ONCE = 8  # for one fragment

@@ -36,6 +36,7 @@ from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.tasks import cancel
+from bkctl.runtime.text import count_of
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, MetadataState
 
 LEDGERS_MAX = 10_000  # with a backlog
@@ -144,7 +145,7 @@ def _describe(backlogs: Collection[_Backlog]) -> str:
         for bookie_id in backlog.missing_replicas.by_bookie:
             counts[bookie_id] = counts.get(bookie_id, 0) + backlog.missing_replicas.count(bookie_id)
     entries = ", ".join(
-        f"{bookie_id} lacks up to {count} entries" for bookie_id, count in sorted(counts.items())
+        f"{bookie_id} lacks up to {count_of(count, 'entry')}" for bookie_id, count in sorted(counts.items())
     )
     ledger_ids = list(dict.fromkeys(str(backlog.ledger_id) for backlog in backlogs))
     ledgers = ", ".join(ledger_ids[:_NAMED_LEDGERS_MAX])

@@ -6,7 +6,6 @@ other tasks may run between a request, its effect and its response.
 """
 
 import asyncio
-import time
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass, field
@@ -33,6 +32,7 @@ from bkctl.metadata.api import (
 )
 from bkctl.metadata.drivers.session import Change, SessionTree
 from bkctl.metadata.drivers.validation import ancestors, check_multi, check_path, check_write, parent_and_name
+from bkctl.runtime.timestamps import now_ms
 
 
 @dataclass(slots=True)
@@ -62,7 +62,7 @@ class MemoryStore:
     """The nodes, and the sessions to notify of changes. Every method is atomic."""
 
     def __init__(self) -> None:
-        self._nodes = {"/": _StoredNode(b"", 0, _now_ms())}
+        self._nodes = {"/": _StoredNode(b"", 0, now_ms())}
         self._sessions: dict[int, Callable[[Sequence[Change]], None]] = {}
         self._last_session_id = 0
 
@@ -135,7 +135,7 @@ class MemoryStore:
         parent = self._node(parent_path)
         if parent.owner:
             raise MetadataStoreError(f"ephemeral metadata node {parent_path} cannot have children")
-        self._nodes[path] = _StoredNode(data, owner, _now_ms())
+        self._nodes[path] = _StoredNode(data, owner, now_ms())
         parent.created_children += 1
         parent.children.add(name)
         return Change(EventKind.CREATED, path)
@@ -165,10 +165,6 @@ class MemoryStore:
 def _check_version(path: str, found: int, expected: int) -> None:
     if expected not in (ANY_VERSION, found):
         raise BadVersionError(f"metadata node {path} has version {found}, not {expected}")
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class MemoryTree(SessionTree):

@@ -29,6 +29,7 @@ from bkctl.errors import (
     MetadataLostError,
     MetadataUnreachableError,
 )
+from bkctl.runtime.timestamps import now_ms
 
 SCHEMA = 1
 _LOG_BYTES_MAX = 4 * 1024 * 1024  # the same as SQLite's default of 1,000 pages
@@ -273,7 +274,7 @@ class Database:
                 (mode,) = connection.execute("PRAGMA journal_mode = WAL").fetchone()
                 if mode != "wal":
                     raise BadInputError(f"{self.path}: this file system has no shared memory for SQLite")
-                connection.executescript(_TABLES.format(now_ms=time.time_ns() // 1_000_000))
+                connection.executescript(_TABLES.format(now_ms=now_ms()))
             finally:
                 connection.close()  # checkpoints and removes the log
             if not self._publish(draft):

@@ -5,7 +5,6 @@ appends a row to the `change` table, the feed from which other sessions fire the
 """
 
 import sqlite3
-import time
 from collections.abc import Sequence
 
 from bkctl.errors import (
@@ -18,6 +17,7 @@ from bkctl.errors import (
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, EventKind, Node, Op, SetOp, Stat
 from bkctl.metadata.drivers.session import Change
 from bkctl.metadata.drivers.validation import ancestors, parent_and_name
+from bkctl.runtime.timestamps import now_ms
 
 CHANGE_ROWS_MAX = 10_000  # a session that is further behind must read everything again
 _TRIM_EVERY = 256
@@ -172,7 +172,7 @@ def _insert(connection: sqlite3.Connection, path: str, data: bytes, owner: int) 
         raise MetadataStoreError(f"ephemeral metadata node {parent} cannot have children")
     connection.execute(
         "INSERT INTO node (path, parent, name, ctime_ms, owner, data) VALUES (?, ?, ?, ?, ?, ?)",
-        (path, parent, name, time.time_ns() // 1_000_000, owner, data),
+        (path, parent, name, now_ms(), owner, data),
     )
     connection.execute(
         "UPDATE node SET created_children = created_children + 1, child_count = child_count + 1"

@@ -11,6 +11,7 @@ from bkctl.errors import BkctlError, NoNodeError
 from bkctl.formats.log_record import TXID_MAX
 from bkctl.metadata.store import MetadataStore
 from bkctl.monitoring.snapshot import StreamRow
+from bkctl.runtime.batches import batched
 from bkctl.streams.lock import owner_of
 from bkctl.streams.positions import Positions
 from bkctl.streams.retention import Upkeep
@@ -44,8 +45,8 @@ class StreamRows:
                 del names[STREAMS_MAX:]
                 break
         rows: list[StreamRow] = []
-        for first in range(0, len(names), _AT_ONCE):
-            rows += await asyncio.gather(*map(self._row, names[first : first + _AT_ONCE]))
+        for batch in batched(names, _AT_ONCE):
+            rows += await asyncio.gather(*map(self._row, batch))
         return tuple(rows)
 
     async def _row(self, name: str) -> StreamRow:

@@ -29,6 +29,7 @@ from bkctl.offline.digests import DigestCheck, KnownDigests
 from bkctl.offline.entry_logs import read_ledgers_map
 from bkctl.offline.entry_search import RECORD_BYTES_MIN, next_entry, reclassify_torn
 from bkctl.offline.files import Read, data_end, next_nonzero, open_read_only
+from bkctl.runtime.text import count_of
 from bkctl.storage.fs import OsFs
 from bkctl.storage.journal.files import torn_tail_start
 
@@ -189,7 +190,7 @@ class _Check:
             )
         if header.ledgers_count and not header.ledgers_map_offset:
             at = fmt.MAP_OFFSET_AT
-            detail = f"the header has no ledgers map offset, but a count of {header.ledgers_count} ledgers"
+            detail = f"the header has no ledgers map offset, but a ledger count of {header.ledgers_count}"
             self._add(Corruption(at, fmt.FIELDS_END, detail))
 
     def _exclude_torn_tail(self) -> None:
@@ -353,7 +354,9 @@ class _Check:
             return
         by_size, by_count, end = self._map_counts(offset)
         if by_size == by_count != header_count:
-            detail = f"the header specifies {header_count} ledgers, the ledgers map holds {by_count}"
+            detail = (
+                f"the header specifies {count_of(header_count, 'ledger')}, the ledgers map holds {by_count}"
+            )
             self._add(Corruption(fmt.MAP_COUNT_AT, fmt.FIELDS_END, detail))
         elif by_size == by_count:
             self._add(Corruption(offset, end, "the ledgers map lists a ledger twice"))

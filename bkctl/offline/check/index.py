@@ -18,6 +18,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as log_format
 from bkctl.formats.index import LEDGER_KEY_BYTES, ledger_key
 from bkctl.offline.indexes import RECORD, Index, Locations, entry_of
+from bkctl.runtime.text import count_of
 from bkctl.storage.fs import Fs
 
 _PIECE_RECORDS = 1 << 17  # sorted at once; takes 8 MiB, and two chunks exist at a time
@@ -112,7 +113,7 @@ class IndexCheck:
             known = self._known_ledgers(index) or set()
         for key, count in unknown.items():
             if known is not None and key not in known:
-                detail = f"{count} entries of a ledger that the index does not have"
+                detail = f"{count_of(count, 'entry')} of a ledger that the index does not have"
                 yield IndexFinding("unknown_ledger", index.directory, detail, int.from_bytes(key, "big"))
 
     def _misplaced(
@@ -123,7 +124,9 @@ class IndexCheck:
         directories = list(dict.fromkeys(index.directory for index in indexes))
         wanted = ledger_id % directory_count
         if len(directories) == directory_count and directories[wanted] != index.directory:
-            detail = f"a bookie of {directory_count} directories looks for it in {directories[wanted]}"
+            detail = (
+                f"a bookie of {count_of(directory_count, 'directory')} expects it in {directories[wanted]}"
+            )
             yield IndexFinding("misplaced_ledger", index.directory, detail, ledger_id)
 
     def _known_ledgers(self, index: Index) -> set[bytes] | None:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats.index import FLAG_NEEDS_INTEGRITY_CHECK
+from bkctl.runtime.batches import batched
 from bkctl.storage.index import LEDGERS_NAME, LedgersIndex
 
 _BATCH_LEDGERS = 10_000
@@ -28,10 +29,10 @@ def put_in_limbo(index_directory: Path, concerned: Collection[int] | None, *, fe
     with _opened(index_directory) as ledgers:
         known = ledgers.load()
         ids = sorted(known if concerned is None else known.keys() & set(concerned))
-        for first in range(0, len(ids), _BATCH_LEDGERS):
+        for batch in batched(ids, _BATCH_LEDGERS):
             changed = {
                 ledger_id: replace(known[ledger_id], limbo=True, fenced=known[ledger_id].fenced or fence)
-                for ledger_id in ids[first : first + _BATCH_LEDGERS]
+                for ledger_id in batch
             }
             ledgers.write(changed, [])
         ledgers.sync()

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from bkctl.autorecovery.auditor.bookie_check import ledger_bookies, now_ms
+from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.autorecovery.components import ReplicationComponents, replication_components
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
@@ -30,6 +30,7 @@ from bkctl.replicas.lost_entries import (
     bookies_with_offline_directory,
     find_unreadable,
 )
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:

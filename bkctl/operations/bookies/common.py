@@ -71,11 +71,6 @@ def without_notices(progress: ProgressCallback | None) -> ProgressCallback | Non
     return lambda event: progress(event) if isinstance(event, Progress) else None
 
 
-def count_of(count: int, what: str) -> str:
-    """Return a count with its noun, such as "1 ledger" or "1,200 ledgers"."""
-    return f"{count:,} {what}{'' if count == 1 else 's'}"
-
-
 async def measure_ms(work: Callable[[], Awaitable[object]]) -> float:
     """Run `work` and return its duration in milliseconds."""
     began_ns = time.perf_counter_ns()

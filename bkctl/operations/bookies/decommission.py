@@ -27,7 +27,7 @@ from bkctl.errors import BadInputError, BkctlError, BookKeeperError, RefusedErro
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.operations.arguments import valid_ledger_id
 from bkctl.operations.bookies import control
-from bkctl.operations.bookies.common import count_of, registered_bookies, without_notices
+from bkctl.operations.bookies.common import registered_bookies, without_notices
 from bkctl.operations.bookies.evacuation import AcceptedLoss, EvacuationOutcome, PlannedLoss
 from bkctl.operations.bookies.recover import (
     AffectedLedgers,
@@ -46,7 +46,7 @@ from bkctl.operations.bookies.stop_check import check_stop
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import Hosts
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId
 
 _PAUSE_S = 2.0  # before another attempt at the ledgers that could not be moved

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from bkctl.autorecovery.auditor.bookie_check import ledger_bookies, now_ms
+from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.autorecovery.components import ReplicationComponents
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.worker.fragment_replicator import UnreadableEntriesError
@@ -51,6 +51,7 @@ from bkctl.replicas.lost_entries import (
     find_unreadable,
     lost_ranges,
 )
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Versioned
 
 _LEDGERS_AT_ONCE = 16

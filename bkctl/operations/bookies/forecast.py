@@ -2,8 +2,7 @@
 
 from collections import deque
 
-from bkctl.operations.bookies.common import count_of
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import LedgerId
 
 _RATE_WINDOW_S = 60.0

@@ -11,10 +11,11 @@ from bkctl.formats.maintenance import Reservation
 from bkctl.metadata.maintenance import StaleCheckError
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.arguments import string_list
-from bkctl.operations.bookies.common import count_of, registered_bookies
+from bkctl.operations.bookies.common import registered_bookies
 from bkctl.operations.bookies.reservations import Active, acquire, caller_name, describe_conflict, release
 from bkctl.operations.bookies.stop_check import REASONS, StopCheck, check_stop
 from bkctl.operations.progress import ProgressCallback, notify
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import BookieId
 

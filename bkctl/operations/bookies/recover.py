@@ -30,7 +30,7 @@ from bkctl.errors import (
     NotFoundError,
 )
 from bkctl.metadata.store import MetadataStore
-from bkctl.operations.bookies.common import count_of, notify_stray, registered_bookies, require_non_negative
+from bkctl.operations.bookies.common import notify_stray, registered_bookies, require_non_negative
 from bkctl.operations.bookies.evacuation import (
     AcceptedLoss,
     Evacuation,
@@ -45,7 +45,7 @@ from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.replicas.fragments import LedgerFragment, with_replacement
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX, LostRange
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState, Versioned
 
 _PROGRESS_INTERVAL_S = 0.5

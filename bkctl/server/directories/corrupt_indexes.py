@@ -1,11 +1,11 @@
 """Opens a bookie's storage without the directories whose index is corrupt."""
 
-import time
 from collections.abc import Collection
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.probe import is_separable, paths_of
 from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.identity import DirectoryLocks
@@ -29,7 +29,7 @@ def open_storage(
     optional = [n for n in range(len(record.entries)) if not lost and is_separable(settings, n)]
     for number, error in storage.open(record.numbers(ServiceState.OFFLINE), optional).items():
         reason = f"{error[-_ERROR_CHARS_MAX:]}; after the next start, run 'bkctl disk online --keep-data'"
-        entry = DirectoryEntry(ServiceState.OFFLINE, since_ms=time.time_ns() // 1_000_000, reason=reason)
+        entry = DirectoryEntry(ServiceState.OFFLINE, since_ms=now_ms(), reason=reason)
         record = record.with_entry(number, entry)
         monitor.ignore(paths_of(settings, number))
         locks.release(storage.current_directories[number])

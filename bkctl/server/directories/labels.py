@@ -17,7 +17,6 @@ Invariants:
 import asyncio
 import errno
 import logging
-import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,6 +26,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BkctlError, NoNodeError
 from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLabels, describe_positions
 from bkctl.metadata.api import SessionState
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.probe import is_separable, paths_of, positions_of
 from bkctl.server.directories.startup import StartPlan
 from bkctl.server.directories.threads import DirectoryThreads
@@ -181,7 +181,7 @@ class LabelWriter:
 
     def _next_generation(self) -> int:
         # The time keeps a new disk from repeating the generations that only its predecessor has seen.
-        self._generation = max(self._generation + 1, time.time_ns() // 1_000_000)
+        self._generation = max(self._generation + 1, now_ms())
         return self._generation
 
     async def _advance(self) -> None:

@@ -17,7 +17,6 @@ Source: none. Upstream becomes read-only or shuts down.
 import asyncio
 import errno
 import logging
-import time
 from array import array
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
@@ -32,6 +31,7 @@ from bkctl.errors import BadInputError, BkctlError, BookieStartError, CorruptDat
 from bkctl.formats import cookie as cookie_format
 from bkctl.formats.cookie import Cookie
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import join
 from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.markers import ReplicaMarkers
@@ -197,7 +197,7 @@ class DirectoryManager:
             else:
                 self._mounts[number] = await self._in_thread(self._find_mounts, number)
                 if any(current in replaced for current in self._currents(number)):
-                    self.record = self.record.with_joined(number, entry, _now_ms())
+                    self.record = self.record.with_joined(number, entry, now_ms())
         if self.record.epoch:
             await self._save()
         if self._has_several and await self._in_thread(self._storage.needs_integrity_check):
@@ -432,7 +432,7 @@ class DirectoryManager:
         self._unclosed.add(number)
         self._monitor.ignore(paths_of(self._settings, number))
         self._threads.abandon(number)
-        entry = DirectoryEntry(ServiceState.OFFLINE, 0, _now_ms(), reason, self._mounts.get(number, ()))
+        entry = DirectoryEntry(ServiceState.OFFLINE, 0, now_ms(), reason, self._mounts.get(number, ()))
         self.record = self.record.with_entry(number, entry)
         self._host.directories_changed()
         self._restart_tasks()
@@ -587,7 +587,7 @@ class DirectoryManager:
                 write_file(fs, current / "VERSION", cookie_format.encode(self._cookie), sync=True)
 
     async def _commit(self, number: int, directory: DirectoryStorage, old: DirectoryEntry) -> None:
-        entry = DirectoryEntry(ServiceState.RESTORING, since_ms=_now_ms(), reason=old.reason)
+        entry = DirectoryEntry(ServiceState.RESTORING, since_ms=now_ms(), reason=old.reason)
         record = self.record.with_joined(number, entry, entry.since_ms)
         self._recorded = False
         try:
@@ -636,7 +636,7 @@ class DirectoryManager:
         async with self._lock:
             record = self.record
             for number in numbers:
-                entry = DirectoryEntry(joined=record.entries[number].joined, since_ms=_now_ms())
+                entry = DirectoryEntry(joined=record.entries[number].joined, since_ms=now_ms())
                 record = record.with_entry(number, entry)
             self.record = replace(self.record, epoch=record.epoch + 1)  # in case only some copies are written
             await self._write(record)
@@ -683,7 +683,3 @@ class DirectoryManager:
     @staticmethod
     async def _in_thread(call: Callable[..., _Result], *arguments: object) -> _Result:
         return await asyncio.get_running_loop().run_in_executor(None, call, *arguments)
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

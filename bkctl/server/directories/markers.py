@@ -6,13 +6,13 @@ both implementations replace a bookie that cannot read a marked ledger.
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable
-from itertools import islice
 
 from bkctl.errors import BkctlError, CorruptDataError, NoSuchLedgerOnMetadataServerError
 from bkctl.formats.directory_record import DirectoryRecord, ServiceState
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.batches import batched
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.integrity.preboot_check import read_all_ledgers
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
@@ -61,8 +61,8 @@ class ReplicaMarkers:
             async for ledger_id, metadata in read_all_ledgers(self._store.ledgers)
             if metadata is not None and self._lacks_replicas(ledger_id, metadata)
         ]
-        marked, left = 0, iter(lacking)
-        while some := list(islice(left, _WRITES_AT_ONCE)):
+        marked = 0
+        for some in batched(lacking, _WRITES_AT_ONCE):
             marked += sum(await asyncio.gather(*map(self._mark, some)))
         if marked:
             log.warning("%d ledgers of offline directories were marked as under-replicated", marked)
@@ -94,9 +94,8 @@ class ReplicaMarkers:
         return any(named)
 
     async def _mark(self, ledger_id: LedgerId) -> bool:
-        now_ms = time.time_ns() // 1_000_000
         try:
-            return await self._store.underreplication.add_missing(ledger_id, [self._bookie_id], now_ms)
+            return await self._store.underreplication.add_missing(ledger_id, [self._bookie_id], now_ms())
         except CorruptDataError as error:
             log.warning("ledger %d cannot be marked: %s", ledger_id, error)
             return False

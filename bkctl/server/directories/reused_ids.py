@@ -1,12 +1,12 @@
 """Recognizes a ledger that was created after a disk left service, and so cannot have entries there."""
 
-import time
 from array import array
 from dataclasses import dataclass
 from pathlib import Path
 
 from bkctl.errors import BookieStartError
 from bkctl.formats.directory_label import Role
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.startup import StartPlan
 from bkctl.server.gc.replica_check import held_entries
 from bkctl.server.integrity.preboot_check import read_all_ledgers
@@ -44,7 +44,7 @@ class StoreClock:
     @classmethod
     async def measure(cls, guard: StoreGuard) -> "StoreClock":
         """Read the store's clock by raising the generation. Raises as `StoreGuard.advance`."""
-        before_ms = time.time_ns() // 1_000_000
+        before_ms = now_ms()
         await guard.advance()
         cookie = await guard.store.tree.get(f"{guard.store.root}/cookies/{guard.bookie_id}")
         return cls(guard.raised_ms + 1 - before_ms, cookie.stat.ctime_ms)

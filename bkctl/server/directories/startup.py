@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -12,6 +11,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLabels, Role
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.contents import sample_contents
 from bkctl.server.directories.probe import (
     describe,
@@ -117,7 +117,7 @@ def plan_start(
     for number in record.numbers(ServiceState.OFFLINE) if verdict.stale else ():
         record = record.with_entry(number, replace(record.entries[number], complete=False))
     for number, reason in verdict.offline.items():
-        entry = DirectoryEntry(ServiceState.OFFLINE, since_ms=time.time_ns() // 1_000_000, reason=reason)
+        entry = DirectoryEntry(ServiceState.OFFLINE, since_ms=now_ms(), reason=reason)
         record = record.with_entry(number, entry)
     return StartPlan(observed, published, replace(verdict, stale=stale), record)
 

@@ -32,6 +32,7 @@ from numpy.typing import NDArray
 from bkctl.config.bookie import MIB, BookieSettings
 from bkctl.errors import BkctlError, MetadataStoreError
 from bkctl.formats.pause_reasons import DISK_FULL
+from bkctl.runtime.text import count_of
 from bkctl.server.bookie import Bookie
 from bkctl.server.gc.clearance import ClearedLedgers
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
@@ -477,7 +478,7 @@ class GarbageCollector:
             failure = error
         deleted = self._counters.deleted_ledgers - before
         if deleted:
-            log.info("deleted %d ledgers", deleted)
+            log.info("deleted %s", count_of(deleted, "ledger"))
         if self._counters.deleted_ledgers > self._durable_deletions:
             await self._checkpointer.checkpoint(self._bookie.resume_writers)
             self._durable_deletions = self._counters.deleted_ledgers

@@ -21,7 +21,6 @@ import time
 from array import array
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import islice
 from typing import Protocol, TypeVar
 
 import numpy as np
@@ -38,7 +37,9 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.runtime.text import count_of
 from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.preboot_check import master_key_of, read_all_ledgers
 from bkctl.storage.directory_storage import DirectoryStorage, NotLoadedError
@@ -113,8 +114,8 @@ class IntegrityStatus:
             return ""
         failed = f", {self.ledgers_failed} to be retried ({self.error})" if self.ledgers_failed else ""
         return (
-            f"{self.ledgers_done} of {self.ledgers_total} ledgers checked, {self.entries_copied} entries"
-            f" ({self.bytes_copied >> 20} MiB) copied{failed}"
+            f"{self.ledgers_done:,} of {count_of(self.ledgers_total, 'ledger')} checked,"
+            f" {count_of(self.entries_copied, 'entry')} ({self.bytes_copied >> 20} MiB) copied{failed}"
         )
 
 
@@ -281,7 +282,7 @@ class IntegrityCheck:
         failed: set[BookieId] = set()
         reason = None
         expected = schedule.stored_on(mine, segment.first_entry_id, end)
-        while window := list(islice(expected, _WINDOW_ENTRIES)):
+        for window in batched(expected, _WINDOW_ENTRIES):
             missing = await self._missing(ledger_id, window)
             if given_up:
                 missing = [entry_id for entry_id in missing if entry_id not in given_up]

@@ -1,7 +1,6 @@
 """The parts of a bookie that the scrubbers of all its ledger directories share."""
 
 import asyncio
-import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -11,6 +10,7 @@ from typing import TypeVar, TypeVarTuple
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.underreplication import Underreplication
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.check import Peers
 from bkctl.storage.directory_storage import DirectoryStorage
@@ -21,10 +21,6 @@ _THREADS_MAX = 2  # of a directory's read pool, so that clients always find the 
 
 _Given = TypeVarTuple("_Given")
 _Result = TypeVar("_Result")
-
-
-def _now_ms() -> int:
-    return int(time.time() * 1000)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +47,7 @@ class ScrubEnvironment:
     flush: Callable[[], Awaitable[None]]
     check_directory: Callable[[Path], None]
     suspect_disk: Callable[[], None] = lambda: None
-    now_ms: Callable[[], int] = _now_ms
+    now_ms: Callable[[], int] = now_ms
     _threads: defaultdict[Path, asyncio.Semaphore] = field(
         default_factory=lambda: defaultdict(lambda: asyncio.Semaphore(_THREADS_MAX))
     )

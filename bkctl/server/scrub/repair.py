@@ -31,6 +31,7 @@ from bkctl.formats.loss_record import LossRecord
 from bkctl.formats.scrub import ENTRY_IDS_MAX, UnrepairedEntries
 from bkctl.formats.scrub_state import ScrubProgress
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime.batches import batched
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.scrub.history import CorruptionHistory
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
@@ -126,9 +127,9 @@ class EntryRepair:
             OSError, CorruptDataError: The index or the directory cannot be read.
         """
         failed: set[BookieId] = set()
-        for first in range(0, len(keys), _KEYS_AT_ONCE):
+        for batch in batched(keys, _KEYS_AT_ONCE):
             async with self._lock:
-                await self._examine(keys[first : first + _KEYS_AT_ONCE], seen_in, failed)
+                await self._examine(batch, seen_in, failed)
 
     async def _examine(self, keys: Sequence[bytes], seen_in: int, failed: set[BookieId]) -> None:
         storage = self._storage

@@ -102,7 +102,7 @@ def test_the_whole_document(bkctl: Bkctl, conf: Path, machine: dict[str, Any], t
         row("disk", "device", "journal /d/j", "on a device of its own"),
         row("net", "advertised", "b1.example", "10.0.0.7, an address of this machine"),
         row("net", "port", "port 3181", "free"),
-        row("net", "metadata", "metadata store", "it answers"),
+        row("net", "metadata", "metadata store", "it responds"),
         row("net", "registered", "bookie-1", "it is not registered", "info"),
         row("time", "clock", "wall clock", "it moved by 0.2 ms against the monotonic clock"),
         row(

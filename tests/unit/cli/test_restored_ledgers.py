@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from bkctl.client.transport.pool import BookiePool
+from bkctl.client.factory import temporary_pool
 from bkctl.formats import ledger_metadata, underreplication
 from bkctl.inspection import replicas, restorable
 from bkctl.inspection.replicas import survey_metadata
@@ -29,11 +29,11 @@ def cluster(uri: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedClust
     """Bookies a to e. Lists that never come are not waited for long. Nobody may have fenced or changed
     anything."""
 
-    def pool_for_lists(resolve: Any, **settings: Any) -> BookiePool:
+    def pool_for_lists(*arguments, **settings):
         silent = not any(bookie.lists for bookie in cluster.bookies.values())
-        return BookiePool(resolve, **settings | ({"read_timeout_ms": 100} if silent else {}))
+        return temporary_pool(*arguments, **settings | ({"read_timeout_ms": 100} if silent else {}))
 
-    monkeypatch.setattr(replicas, "BookiePool", pool_for_lists)
+    monkeypatch.setattr(replicas, "temporary_pool", pool_for_lists)
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
     with scripted_cluster(uri, 5) as cluster:
         yield cluster

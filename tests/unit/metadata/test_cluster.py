@@ -112,7 +112,7 @@ async def test_live_bookies_forbid_both(parent: str) -> None:
     bookie: MemoryTree = await session(store)
     await bookie.create(f"{ROOT}/{parent}/{A}", ephemeral=True)
     before = await names(tree)
-    with pytest.raises(RefusedError, match="1 bookies are registered"):
+    with pytest.raises(RefusedError, match="1 bookie is registered"):
         await nuke_cluster(tree, ROOT, force=True)
     with pytest.raises(RefusedError, match="a:3181"):
         await format_cluster(tree, ROOT, DEFAULT_LAYOUT)

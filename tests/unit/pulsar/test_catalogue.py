@@ -85,7 +85,7 @@ def test_segments_and_legacy_topics_at_the_same_depth_are_distinguished() -> Non
 
 
 def test_topics_that_were_replaced_are_another_clusters(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory, "_now_ms", itertools.count(1).__next__)
+    monkeypatch.setattr(memory, "now_ms", itertools.count(1).__next__)
     broker = store_with("a/b/persistent/t")
 
     async def look_twice() -> None:

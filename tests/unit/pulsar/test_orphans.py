@@ -27,7 +27,7 @@ class Clock:
 def clock(monkeypatch: pytest.MonkeyPatch) -> Iterator[Clock]:
     """Of the store and of whoever looks."""
     clock = Clock()
-    monkeypatch.setattr(memory, "_now_ms", lambda: clock.now_ms)
+    monkeypatch.setattr(memory, "now_ms", lambda: clock.now_ms)
     return clock
 
 

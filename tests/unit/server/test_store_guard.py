@@ -303,7 +303,7 @@ async def test_ledgers_that_a_restored_store_lacks_are_retained_until_released(
             for flags in (0, v2.RECOVERY_ADD):
                 assert (await w.wire.ask(v2.AddRequest(flags, KEY, body(unknown, 0)))).rc == ResultCode.EIO.rc
             await w.restart()
-        with pytest.raises(RefusedError, match="retains 1 ledgers, not 2"):
+        with pytest.raises(RefusedError, match="retains 1 ledger, not 2"):
             await w.server.guard.release(2)
         await w.server.guard.release(1)
         await w.server.collector.run_now(force=True)

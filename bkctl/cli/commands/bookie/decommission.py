@@ -23,8 +23,8 @@ from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.replica_moves import Grace, Rate, describe_fencing
 from bkctl.cli.run_admin import run_admin
-from bkctl.operations.bookies.common import count_of, parse_bookie_id
-from bkctl.runtime.text import format_bytes
+from bkctl.operations.bookies.common import parse_bookie_id
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.replica_moves import Grace, MoveRows, Rate, describe_fencing, live_row_writer
 from bkctl.cli.run_admin import run_admin
-from bkctl.operations.bookies.common import count_of, parse_bookie_ids
-from bkctl.runtime.text import format_bytes
+from bkctl.operations.bookies.common import parse_bookie_ids
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId
 
 if TYPE_CHECKING:

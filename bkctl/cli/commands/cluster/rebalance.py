@@ -15,9 +15,8 @@ from bkctl.cli.options import GlobalOptions, Output, global_options
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.replica_moves import MoveRows, Rate
 from bkctl.cli.run_admin import run_admin
-from bkctl.operations.bookies.common import count_of
 from bkctl.placement.balance import Disk, ReplicaMove
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:

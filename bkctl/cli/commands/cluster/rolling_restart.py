@@ -12,7 +12,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.stop_options import Ignore
-from bkctl.operations.bookies.common import count_of
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.operations.bookies.rolling_restart import RollingRestartPlan, RollingRestartResult

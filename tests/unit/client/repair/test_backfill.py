@@ -79,7 +79,7 @@ async def test_what_is_left_over_is_reported_in_one_line(
         record.getMessage() for record in caplog.records if record.name == "bkctl.client.repair.backfill"
     ]
     assert line == (
-        f"missing replicas could not be sent: {bookie_id} lacks up to {COUNT} entries "
+        f"missing replicas could not be sent: {bookie_id} lacks up to {COUNT:,} entries "
         f"of ledger {ledger.ledger_id}"
     )
 

@@ -84,7 +84,7 @@ async def test_a_second_bookie_needs_the_strict_rules() -> None:
 
 async def test_expiry_follows_the_clock_of_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
     store_ms = time.time_ns() // 1_000_000 - 86_400_000
-    monkeypatch.setattr(memory, "_now_ms", lambda: store_ms)
+    monkeypatch.setattr(memory, "now_ms", lambda: store_ms)
     async with restartable_cluster(MemoryDriver(), 4) as cluster:
         await cluster.ledger(["b0", "b1", "b2"])
         (reservation,) = (await (await cluster.admin()).start_maintenance("b0", duration_s=600)).reservations

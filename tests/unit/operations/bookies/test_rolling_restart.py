@@ -241,8 +241,8 @@ async def test_another_command_or_an_old_record_does_not_resume_by_itself(
             await admin.plan_rolling_restart("true {port}")
         assert (await admin.plan_rolling_restart("true {port}", resume=True)).remaining == ALL[1:]
         assert (await admin.plan_rolling_restart("true {port}", start_over=True)).remaining == ALL
-        now_ms = memory._now_ms()
-        monkeypatch.setattr(memory, "_now_ms", lambda: now_ms + 86_400_001)
+        now_ms = memory.now_ms()
+        monkeypatch.setattr(memory, "now_ms", lambda: now_ms + 86_400_001)
         assert (await (await cluster.admin()).plan_rolling_restart(cluster.restart)).remaining == ALL
 
 
@@ -334,8 +334,8 @@ async def test_no_run_continues_beside_a_command_with_an_unknown_outcome(monkeyp
         elif end == "release":
             await admin.stop_maintenance("b0")
         else:
-            now_ms = memory._now_ms()
-            monkeypatch.setattr(memory, "_now_ms", lambda: now_ms + 1_000_000)
+            now_ms = memory.now_ms()
+            monkeypatch.setattr(memory, "now_ms", lambda: now_ms + 1_000_000)
         assert await (await cluster.admin()).rolling_restart(plan, pause_s=0)
 
 

@@ -264,7 +264,7 @@ async def test_a_bookie_does_not_start_without_knowing_which_directory_is_offlin
         assert states(server) == [ONLINE, OFFLINE]
     for path in tmp_path.glob(f"*/current/{RECORD_NAME}"):
         path.write_bytes(path.read_bytes()[:-1])
-    with pytest.raises(CorruptDataError, match="says which"):
+    with pytest.raises(CorruptDataError, match="records which"):
         await site.bookie().__aenter__()
 
 

@@ -4,7 +4,6 @@ import errno
 import os
 import time
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
@@ -12,6 +11,7 @@ from bkctl.client.bookkeeper import client_over
 from bkctl.client.settings import ClientSettings
 from bkctl.errors import RefusedError
 from bkctl.operations.bookies.accept_loss import plan_loss_acceptance
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import reused_ids
 from bkctl.storage.retained_journals import list_retained
 from bkctl.types import DigestType, LedgerMetadata, Segment
@@ -223,7 +223,7 @@ async def test_a_clock_jump_is_no_reuse(site, monkeypatch):
         await write(server)
         await server.guard.advance()
         await fail(site, server)
-        monkeypatch.setattr(reused_ids, "time", SimpleNamespace(time_ns=lambda: time.time_ns() + 10**13))
+        monkeypatch.setattr(reused_ids, "now_ms", lambda: now_ms() + 10**7)
         await server.directories.bring_online(1, keep_data=True)
         assert await stored(server) == ENTRIES
 
