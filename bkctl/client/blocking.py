@@ -134,6 +134,21 @@ class LoopThread:
             yield items[0]
 
 
+class Closeable:
+    """A context manager that calls `close` on exit."""
+
+    def close(self) -> None:
+        raise NotImplementedError
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+
 class BlockingLedgerWriter:
     """The synchronous counterpart of `LedgerWriter`, returned by `BlockingBookKeeper.create_ledger`.
 
@@ -209,7 +224,7 @@ class BlockingLedgerWriter:
         self._loop.wait(self._writer.__aexit__(kind, error, trace))
 
 
-class BlockingLedgerReader:
+class BlockingLedgerReader(Closeable):
     """The synchronous counterpart of `LedgerReader`, returned by `BlockingBookKeeper.open_ledger`.
 
     Use it as a context manager, or call `close`.
@@ -322,16 +337,8 @@ class BlockingLedgerReader:
         """Release the reader and interrupt `tail` and `poll`. The ledger is not affected."""
         self._loop.wait(self._reader.close())
 
-    def __enter__(self) -> Self:
-        return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
-
-
-class BlockingBookKeeper:
+class BlockingBookKeeper(Closeable):
     """The synchronous counterpart of `BookKeeper`.
 
     The constructor connects to the metadata store. The client may be shared by threads, but cannot be used
@@ -430,11 +437,3 @@ class BlockingBookKeeper:
     def close(self) -> None:
         """Close the client as `BookKeeper.close` does, and stop its thread. Further calls have no effect."""
         self._loop.close(self._client.close())
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()

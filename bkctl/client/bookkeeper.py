@@ -51,6 +51,7 @@ from bkctl.formats.frame import RESPONSE_BYTES_MAX
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime.tasks import cancel
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import (
     BookieId,
@@ -530,10 +531,7 @@ class BookKeeper:
         await self.copies.close()
         for reader in list(self._readers):
             await reader.close()
-        recoveries = list(self._recoveries.values())
-        for task in recoveries:
-            task.cancel()
-        await asyncio.gather(*recoveries, return_exceptions=True)
+        await cancel(self._recoveries.values())
         await self.pool.close()
         await self.metadata.close()
 

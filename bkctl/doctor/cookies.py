@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from bkctl.doctor.check import Check, CheckArea, CheckState
+from bkctl.formats.cookie import format_field
 from bkctl.offline.cookies import FieldComparison
 
 
@@ -33,15 +34,7 @@ def _describe_values(field: FieldComparison) -> str:
     """Describe the field's value in each location, grouping directories with the same value."""
     by_value: dict[str, list[str]] = {}
     for name, value in field.directories.items():
-        by_value.setdefault(_format_value(value), []).append(name)
-    places = [f"configured {_format_value(field.configured)}", f"metadata {_format_value(field.stored)}"]
+        by_value.setdefault(format_field(value), []).append(name)
+    places = [f"configured {format_field(field.configured)}", f"metadata {format_field(field.stored)}"]
     places += [f"{', '.join(names)} {value}" for value, names in by_value.items()]
     return f"{field.field.replace('_', ' ')} mismatch: {'; '.join(places)}"
-
-
-def _format_value(value: str | None) -> str:
-    """Format a cookie value. A directory list is stored as a count and the names, separated by tabs."""
-    if value is None:
-        return "nothing"
-    count, *names = value.split("\t")
-    return ",".join(names) if names else count

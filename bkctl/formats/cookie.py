@@ -194,3 +194,11 @@ def differences(configured: Cookie, stored: Cookie, *, allow_expansion: bool) ->
         if not fits:
             found.append(CookieDifference(field, ours, theirs))
     return found
+
+
+def format_field(value: str | None) -> str:
+    """Format a cookie value. A directory list is stored as a count and the names, separated by tabs."""
+    if value is None:
+        return "nothing"
+    count, *names = value.split("\t")
+    return ",".join(names) if names else count

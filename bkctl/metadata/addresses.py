@@ -20,6 +20,7 @@ from bkctl.formats.bookie_id import spelled_address
 from bkctl.metadata.api import EventKind, MetadataTree, SessionState, WatchEvent
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
+from bkctl.runtime.tasks import cancel
 from bkctl.types import Address, BookieId
 
 LOOKUP_TIMEOUT_S = 0.5  # how long to wait for the store if a fallback address is known
@@ -71,9 +72,7 @@ class BookieAddresses:
 
     async def close(self) -> None:
         """Stop the background refresh."""
-        if self._refreshing is not None:
-            self._refreshing.cancel()
-            await asyncio.gather(self._refreshing, return_exceptions=True)
+        await cancel([self._refreshing])
 
     def _session_changed(self, state: SessionState) -> None:
         if state is SessionState.CONNECTED and (self._refreshing is None or self._refreshing.done()):

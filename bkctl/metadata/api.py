@@ -25,7 +25,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from bkctl.errors import NoNodeError
+from bkctl.errors import BadVersionError, NoNodeError
 
 if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
@@ -256,3 +256,8 @@ class MetadataTree(abc.ABC):
     @abc.abstractmethod
     async def sync(self, path: str) -> None:
         """Ensure that later reads in this session see everything that was committed before the call."""
+
+
+def check_version(path: str, found: int, expected: int) -> None:
+    if expected not in (ANY_VERSION, found):
+        raise BadVersionError(f"metadata node {path} has version {found}, not {expected}")

@@ -30,6 +30,7 @@ from bkctl.metadata.hosts import HostDirectory
 from bkctl.metadata.outage import Outage
 from bkctl.metadata.retry import RetryPolicy
 from bkctl.metadata.watcher import WatchTasks, event_watcher
+from bkctl.runtime.tasks import cancel
 from bkctl.types import Address, BookieId
 
 WRITABLE_PARENT = "available"
@@ -249,9 +250,7 @@ class RegistrationManager:
 
     async def close(self) -> None:
         """Stop maintaining the registration. Its node is deleted when the session ends."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel([self._task])
 
     async def _change_mode(self, *, readonly: bool) -> None:
         assert self._registration is not None, "register first"

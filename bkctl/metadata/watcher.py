@@ -8,6 +8,7 @@ from functools import partial
 from bkctl.errors import BookKeeperError, CorruptDataError, MetadataLostError, MetadataStoreError
 from bkctl.metadata.api import MetadataTree, Watcher, WatchEvent
 from bkctl.metadata.retry import RetryPolicy
+from bkctl.runtime.tasks import cancel
 
 RETRY_DELAY_MS = 200  # the delay after a failed read, as in Apache BookKeeper
 
@@ -40,10 +41,7 @@ class WatchTasks:
 
     async def close(self) -> None:
         """Cancel all watch loops and wait for them to end."""
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel(self._tasks)
 
 
 async def _watch_loop(tree: MetadataTree, what: str, read: Read) -> None:

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from bkctl.monitoring.snapshot import Reading
 from bkctl.runtime import connection_errors
+from bkctl.runtime.tasks import cancel
 from bkctl.security.faults import fault_of
 
 T = TypeVar("T")
@@ -65,10 +66,7 @@ class ReadingCache:
 
     async def close(self) -> None:
         """Cancel all reads in flight."""
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel(self._tasks.values())
 
     async def _refresh(self, key: Hashable, read: Callable[[], Awaitable[Any]], attempts: int) -> None:
         limit_ms = attempts * self._timeout_ms
@@ -97,9 +95,7 @@ class ReadingCache:
                 if done:
                     return done.pop().result()
         finally:
-            for request in requests:
-                request.cancel()
-            await asyncio.gather(*requests, return_exceptions=True)
+            await cancel(requests)
 
 
 _NEVER: Reading[Any] = Reading()

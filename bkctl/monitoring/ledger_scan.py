@@ -33,6 +33,7 @@ from bkctl.placement.hosts import NO_HOSTS
 from bkctl.pulsar.owners import describe_owner
 from bkctl.runtime import connection_errors
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 WINDOW_MAX = 10_000  # limit on a query's offset plus its row count
@@ -278,9 +279,7 @@ class LedgerScanner:
         self._task = asyncio.create_task(self._scan_repeatedly(), name="ledger scan")
 
     async def close(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel([self._task])
 
     async def _scan_repeatedly(self) -> None:
         loop = asyncio.get_running_loop()

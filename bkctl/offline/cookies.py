@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bkctl.errors import CorruptDataError, NotFoundError
 from bkctl.formats import cookie as cookie_format
-from bkctl.formats.cookie import Cookie
+from bkctl.formats.cookie import Cookie, format_field
 
 VERSION_NAME = "VERSION"
 
@@ -176,8 +176,8 @@ def _fix(field: str, ours: str | None, theirs: str | None, on_disk: Mapping[str,
         usual = theirs or ours or next(iter(written.values()))
         name, value = next(item for item in written.items() if item[1] != usual)
         return (
-            f"{name} has {_shown(value)}, unlike the others: it may belong to another bookie, or be out of "
-            "date"
+            f"{name} has {format_field(value)}, unlike the others: it may belong to another bookie, or be "
+            "out of date"
         )
     stored = next(iter(written.values()), theirs)
     if field == "instance_id":
@@ -186,12 +186,11 @@ def _fix(field: str, ours: str | None, theirs: str | None, on_disk: Mapping[str,
             "use the metadata store of their cluster, or empty directories"
         )
     if theirs is not None and written and theirs != stored:
-        return (
-            f"the metadata store has {_shown(theirs)}: is this the cookie of another bookie, or an old one?"
-        )
+        shown = format_field(theirs)
+        return f"the metadata store has {shown}: is this the cookie of another bookie, or an old one?"
     if field == "bookie_id":
         return f"configure bookieId={stored}, or the advertisedAddress and bookiePort that produce this id"
-    return f"configure {_KEYS[field]}={_shown(stored)}{_directories_hint(field, ours, stored)}"
+    return f"configure {_KEYS[field]}={format_field(stored)}{_directories_hint(field, ours, stored)}"
 
 
 def _directories_hint(field: str, ours: str | None, stored: str | None) -> str:
@@ -211,11 +210,3 @@ def _names(field: str, text: str) -> list[str]:
     if field == "journal_directories":
         return text.split(",")
     return text.split("\t")[1:]
-
-
-def _shown(text: str | None) -> str:
-    """Format a cookie's directory list as in a configuration file: without its count, comma-separated."""
-    if text is None:
-        return "nothing"
-    count, *names = text.split("\t")
-    return ",".join(names) if names else count

@@ -7,6 +7,7 @@ from typing import Protocol, TypeVar
 
 from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, RequestTimeoutError
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId
 
 NO_RESPONSE = (BookieHandleNotAvailableError, RequestTimeoutError)
@@ -80,9 +81,7 @@ class ReplicaReader:
                 del running[0]
                 yield result
         finally:
-            for task in running:
-                task.cancel()
-            await asyncio.gather(*running, return_exceptions=True)
+            await cancel(running)
 
     def _batch_entries(self) -> int:
         if not self._entry_bytes:

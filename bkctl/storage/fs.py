@@ -413,3 +413,11 @@ def write_file(fs: Fs, path: Path, data: Buffer, *, sync: bool, create: bool = T
         fs.close(fd)
     if sync and not existed:
         fs.fsync_dir(path.parent)
+
+
+def sync_file(path: Path, fs: Fs) -> None:
+    descriptor = fs.open(path, os.O_RDONLY)
+    try:
+        fs.fsync(descriptor)
+    finally:
+        fs.close(descriptor)

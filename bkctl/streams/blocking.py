@@ -12,7 +12,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Self, TypedDict, Unpack
 
-from bkctl.client.blocking import LoopThread
+from bkctl.client.blocking import Closeable, LoopThread
 from bkctl.client.options import ClientOptions
 from bkctl.errors import ClientClosedError
 from bkctl.formats.dlsn import Dlsn
@@ -113,7 +113,7 @@ class BlockingLogWriter:
         self._loop.wait(self._writer.__aexit__(kind, error, trace))
 
 
-class BlockingLogReader:
+class BlockingLogReader(Closeable):
     """The synchronous counterpart of `LogReader`, returned by `BlockingLogNamespace.reader`.
 
     Iterate over it to receive `LogRecord` objects. Another thread may call `close` to stop an iteration.
@@ -143,16 +143,8 @@ class BlockingLogReader:
         with suppress(ClientClosedError):  # closing the namespace has closed its readers
             self._loop.wait(self._reader.close())
 
-    def __enter__(self) -> Self:
-        return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
-
-
-class BlockingLogNamespace:
+class BlockingLogNamespace(Closeable):
     """The synchronous counterpart of `LogNamespace`.
 
     The constructor connects to the namespace. The object may be shared by threads, but cannot be used after
@@ -241,11 +233,3 @@ class BlockingLogNamespace:
     def close(self) -> None:
         """Close the namespace as `LogNamespace.close` does, and stop its thread. This is idempotent."""
         self._loop.close(self._logs.close())
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()

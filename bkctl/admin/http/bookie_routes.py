@@ -13,6 +13,7 @@ from aiohttp import web
 from bkctl.admin.http.command_runner import CommandRunner
 from bkctl.admin.http.responses import Handler, json_response, not_serving, read_json_flags, wrong_method
 from bkctl.errors import RefusedError
+from bkctl.runtime.tasks import cancel
 from bkctl.server.gc.collector import CompactionType, GcPhase, GcStatus
 from bkctl.server.gc.index_compaction import IndexCompaction
 from bkctl.server.lifecycle import BookieServer
@@ -39,9 +40,7 @@ class BookieRoutes:
 
     async def close(self) -> None:
         """Cancel a forced garbage collection that is still running."""
-        if self._forced is not None:
-            self._forced.cancel()
-            await asyncio.gather(self._forced, return_exceptions=True)
+        await cancel([self._forced])
 
     async def _is_ready(self, request: web.Request) -> web.Response:
         if request.method != "GET":

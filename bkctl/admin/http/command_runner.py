@@ -10,6 +10,7 @@ import logging
 import sys
 from collections.abc import Mapping, Sequence
 
+from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import one_line
 from bkctl.security.credentials import subprocess_environment
 
@@ -47,9 +48,7 @@ class CommandRunner:
 
     async def close(self) -> None:
         """Terminate the queued command that is running. It resumes its work when it is run again."""
-        if self._working is not None:
-            self._working.cancel()
-            await asyncio.gather(self._working, return_exceptions=True)
+        await cancel([self._working])
 
     async def _work(self) -> None:
         while not self._waiting.empty():

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from bkctl.admin.authorizer import Authorizer, Caller, identify_caller
 from bkctl.admin.sockets import RelayProtocol, create_listening_socket
 from bkctl.errors import BookieExitCode, BookieStartError
+from bkctl.runtime.tasks import cancel
 from bkctl.server.fd_limit import open_files_max, with_fd_reserve
 
 if TYPE_CHECKING:
@@ -82,9 +83,7 @@ class LazyListener:
         async with self._starting:
             if self._server is not None:
                 await self._server.close()
-        for task in self._relay_tasks:
-            task.cancel()
-        await asyncio.gather(*self._relay_tasks, return_exceptions=True)
+        await cancel(self._relay_tasks)
         for end in self._relays:
             end.transport.abort()
         while self._relays:

@@ -29,6 +29,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
 from bkctl.formats.scrub import DISABLED
+from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import one_line
 from bkctl.server.lifecycle import BookieServer
 from bkctl.server.requests.reads import LAST_ENTRY
@@ -268,9 +269,7 @@ class AdminService:
         return pb.LogLevel(level=level)
 
     async def close(self) -> None:
-        if self._collecting is not None:
-            self._collecting.cancel()
-            await asyncio.gather(self._collecting, return_exceptions=True)
+        await cancel([self._collecting])
 
 
 def _settings(settings: BookieSettings) -> Iterator[pb.Setting]:

@@ -13,6 +13,7 @@ from bkctl.admin.endpoint import AdminEndpoint
 from bkctl.admin.sockets import RelayProtocol
 from bkctl.admin.tls import connect_tls
 from bkctl.errors import BkctlError, SecurityError
+from bkctl.runtime.tasks import cancel
 
 
 class Tunnel:
@@ -39,9 +40,7 @@ class Tunnel:
         """Abort all connections and remove the socket's directory."""
         if self._server is not None:
             self._server.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel(self._tasks)
         for end in tuple(self._relays):
             end.transport.abort()
         if self._directory:

@@ -11,7 +11,6 @@ from copy import copy
 from dataclasses import dataclass, field
 
 from bkctl.errors import (
-    BadVersionError,
     MetadataStoreError,
     MetadataUnreachableError,
     NodeExistsError,
@@ -29,6 +28,7 @@ from bkctl.metadata.api import (
     SetOp,
     Stat,
     Watcher,
+    check_version,
 )
 from bkctl.metadata.drivers.session import Change, SessionTree
 from bkctl.metadata.drivers.validation import ancestors, check_multi, check_path, check_write, parent_and_name
@@ -142,7 +142,7 @@ class MemoryStore:
 
     def _set(self, path: str, data: bytes, version: int) -> Change:
         node = self._node(path)
-        _check_version(path, node.version, version)
+        check_version(path, node.version, version)
         node.data = data
         node.version += 1
         return Change(EventKind.CHANGED, path)
@@ -150,7 +150,7 @@ class MemoryStore:
     def _delete(self, path: str, version: int) -> Change:
         parent_path, name = parent_and_name(path)
         node = self._node(path)
-        _check_version(path, node.version, version)
+        check_version(path, node.version, version)
         if node.children:
             raise NotEmptyError(f"metadata node {path} has children")
         del self._nodes[path]
@@ -160,11 +160,6 @@ class MemoryStore:
     def _announce(self, changes: Sequence[Change]) -> None:
         for on_changes in tuple(self._sessions.values()):
             on_changes(changes)
-
-
-def _check_version(path: str, found: int, expected: int) -> None:
-    if expected not in (ANY_VERSION, found):
-        raise BadVersionError(f"metadata node {path} has version {found}, not {expected}")
 
 
 class MemoryTree(SessionTree):

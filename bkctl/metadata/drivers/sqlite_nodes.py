@@ -8,13 +8,22 @@ import sqlite3
 from collections.abc import Sequence
 
 from bkctl.errors import (
-    BadVersionError,
     MetadataStoreError,
     NodeExistsError,
     NoNodeError,
     NotEmptyError,
 )
-from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, EventKind, Node, Op, SetOp, Stat
+from bkctl.metadata.api import (
+    ANY_VERSION,
+    CreateOp,
+    DeleteOp,
+    EventKind,
+    Node,
+    Op,
+    SetOp,
+    Stat,
+    check_version,
+)
 from bkctl.metadata.drivers.session import Change
 from bkctl.metadata.drivers.validation import ancestors, parent_and_name
 from bkctl.runtime.timestamps import now_ms
@@ -80,7 +89,7 @@ def create(
 def put(connection: sqlite3.Connection, op: SetOp, writes: int = 1) -> Stat:
     """Update a node. `writes` is the number of consecutive updates that `op` represents."""
     stat = _stat(connection, op.path)
-    _check_version(op.path, stat.version, op.version)
+    check_version(op.path, stat.version, op.version)
     connection.execute(
         "UPDATE node SET data = ?, version = version + ? WHERE path = ?", (op.data, writes, op.path)
     )
@@ -92,7 +101,7 @@ def delete(connection: sqlite3.Connection, op: DeleteOp) -> None:
     """Delete a node. Raises NoNodeError, BadVersionError or NotEmptyError."""
     parent, _ = parent_and_name(op.path)
     stat = _stat(connection, op.path)
-    _check_version(op.path, stat.version, op.version)
+    check_version(op.path, stat.version, op.version)
     if stat.child_count:
         raise NotEmptyError(f"metadata node {op.path} has children")
     connection.execute("DELETE FROM node WHERE path = ?", (op.path,))
@@ -190,8 +199,3 @@ def _log(connection: sqlite3.Connection, change: Change) -> None:
     assert seq is not None  # an INSERT always sets it
     if seq % _TRIM_EVERY == 0:
         connection.execute("DELETE FROM change WHERE seq <= ?", (seq - CHANGE_ROWS_MAX,))
-
-
-def _check_version(path: str, found: int, expected: int) -> None:
-    if expected not in (ANY_VERSION, found):
-        raise BadVersionError(f"metadata node {path} has version {found}, not {expected}")

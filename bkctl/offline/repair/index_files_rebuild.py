@@ -12,7 +12,6 @@ Invariants:
 Source: upstream InterleavedStorageRegenerateIndexOp, which writes into the old file.
 """
 
-import os
 import shutil
 from array import array
 from collections.abc import Collection
@@ -29,7 +28,7 @@ from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.entry_logs import entries, log_files
 from bkctl.offline.indexes import index_file_ledger
 from bkctl.offline.repair.index_conversion import IdxTarget, LocationBatches, Progress, idx_locations
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, sync_file
 
 _REPORTED_ENTRIES = 4096
 
@@ -106,7 +105,7 @@ def rebuild(
                 ledger.ledger_id, states[ledger.ledger_id], ledger.iter_locations()
             )
             written = new / idx_format.index_file_path(ledger.ledger_id)
-            _force(written, fs)
+            sync_file(written, fs)
             if ledger.old.exists():
                 ledger.backup = ledger.old.with_name(f"{ledger.old.name}.BACKUP-{stamp}")
                 fs.link(ledger.old, ledger.backup)
@@ -152,11 +151,3 @@ def _check_complete(ledger: FoundLedger) -> None:
                 " nothing was changed: restore the log, or move that file away to accept the loss of such"
                 " entries"
             )
-
-
-def _force(path: Path, fs: Fs) -> None:
-    descriptor = fs.open(path, os.O_RDONLY)
-    try:
-        fs.fsync(descriptor)
-    finally:
-        fs.close(descriptor)

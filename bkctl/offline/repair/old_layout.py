@@ -14,7 +14,6 @@ Source: upstream FileSystemUpgrade. Upstream links all files, so a bookie's writ
 change the old ones. It also rolls back when there is nothing to return to.
 """
 
-import os
 import re
 import shutil
 from collections.abc import Iterator
@@ -23,7 +22,7 @@ from pathlib import Path
 from bkctl.errors import ConflictError
 from bkctl.offline.cookies import VERSION_NAME
 from bkctl.offline.directories import CURRENT
-from bkctl.storage.fs import Fs, write_file
+from bkctl.storage.fs import Fs, sync_file, write_file
 
 _NEVER_CHANGED = (".txn", ".log")
 _FILE = re.compile(r"[0-9a-f]+\.(txn|log|idx)|lastId|lastMark.*")
@@ -70,7 +69,7 @@ def upgrade(directory: Path, cookie: bytes, stamp: str, fs: Fs) -> int:
             fs.link(directory / path, new / path)
         else:
             shutil.copyfile(directory / path, new / path)
-            _force(new / path, fs)
+            sync_file(new / path, fs)
     write_file(fs, new / VERSION_NAME, cookie, sync=True)
     for parent in [path for path in new.rglob("*") if path.is_dir()]:
         fs.fsync_dir(parent)
@@ -115,14 +114,6 @@ def roll_back(directory: Path, stamp: str, fs: Fs) -> None:
         fs.rename(directory / CURRENT, directory / f"{_GONE}{stamp}")
         fs.fsync_dir(directory)
     _delete(directory, _GONE, fs)
-
-
-def _force(path: Path, fs: Fs) -> None:
-    descriptor = fs.open(path, os.O_RDONLY)
-    try:
-        fs.fsync(descriptor)
-    finally:
-        fs.close(descriptor)
 
 
 def _delete(directory: Path, prefix: str, fs: Fs) -> None:

@@ -21,6 +21,7 @@ from bkctl.formats.entry_log import file_name
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.index import ledger_key
 from bkctl.formats.scrub_state import ScrubState
+from bkctl.runtime.tasks import cancel
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.scrub.history import CorruptionHistory
 from bkctl.server.scrub.index_markers import IndexMarkers
@@ -121,9 +122,7 @@ class DirectoryScrubber:
     async def close(self) -> None:
         """Stop the background tasks, without waiting for a read in progress."""
         self._reports.notify = None
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel(self._tasks)
 
     async def wait_saved(self) -> None:
         """Wait until the state that is being stored is durable."""
