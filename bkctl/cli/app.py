@@ -8,20 +8,19 @@ import importlib
 import keyword
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import typer
 from typer.core import TyperCommand, TyperGroup
 
 from bkctl import __version__
-from bkctl.cli.command_traits import CHANGING
 from bkctl.cli.conventions import apply_conventions
 from bkctl.cli.help_text import HelpText
+from bkctl.cli.option_groups import expand_option_groups
 from bkctl.cli.options import add_shared_options
+from bkctl.cli.traits import Function, traits_of
 from bkctl.cli.verbs import resolve_alias, suggest
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 _MODULES = {  # by help panel
     "Clusters": {
@@ -95,7 +94,8 @@ class BkctlGroup(TyperGroup):
     def nearest(self, ctx: click.Context, name: str) -> list[str]:
         """Return suggestions for the unknown command `name`."""
         names = self.list_commands(ctx)
-        meant = suggest(name, names, [each for each in names if " ".join((*self.path, each)) in CHANGING])
+        changing = [each for each in names if (command := self.load(each)) and traits_of(command).changes]
+        meant = suggest(name, names, changing)
         return [meant] if meant else []
 
 
@@ -193,6 +193,13 @@ class CommandGroup:
 def _command_of(function: Callable[..., Any], cls: type[TyperCommand] | None = None) -> click.Command:
     app = single_command()
     app.command(cls=cls)(function)
+    return _build(app)
+
+
+def _build(app: typer.Typer) -> click.Command:
+    for command in app.registered_commands:
+        assert command.callback is not None
+        command.callback = expand_option_groups(command.callback)
     return typer.main.get_command(app)
 
 
@@ -202,7 +209,7 @@ def _imported_command(module: str, function: str) -> click.Command:
 
 def _imported_app(module: str) -> click.Command:
     app = importlib.import_module(module).app
-    return app.click_group() if isinstance(app, CommandGroup) else typer.main.get_command(app)
+    return app.click_group() if isinstance(app, CommandGroup) else _build(app)
 
 
 def _with_examples_first(command: click.Command) -> click.Command:

@@ -1,5 +1,6 @@
 """The options that identify a local bookie or its directories."""
 
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -7,6 +8,7 @@ import typer
 
 from bkctl.cli.confirm import note
 from bkctl.cli.context import configure_client_security, resolve_context
+from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import global_options
 from bkctl.errors import BadInputError
 
@@ -51,63 +53,103 @@ Settings = Annotated[
 ]
 
 
-def load_settings(
-    conf: Path | None,
-    port: int | None = None,
-    journals: list[str] | None = None,
-    ledgers: list[str] | None = None,
-    indexes: list[str] | None = None,
-    bookie_id: str | None = None,
-    advertised_address: str | None = None,
-    settings: list[str] | None = None,
-    force_read_only: bool = False,
-    *,
-    without_metadata: bool = False,
-) -> "BookieSettings":
-    """Load a bookie's settings. Options override `--set`, which overrides the configuration file.
+@dataclass(frozen=True, slots=True)
+class LocalBookie:
+    """The values of the options that describe a bookie on this machine."""
 
-    Raises:
-        BadInputError: A setting is invalid, or no metadata store is given and `without_metadata` is false.
-        NotFoundError: The context is unknown.
-    """
-    from bkctl.config.bookie import load_bookie_settings
+    conf: ConfFile = None
+    port: Port = None
+    journals: Journals = None
+    ledgers: Ledgers = None
+    indexes: Indexes = None
+    bookie_id: BookieIdOption = None
+    advertised_address: AdvertisedAddress = None
+    settings: Settings = None
 
-    overrides: dict[str, str] = {}
-    for pair in settings or []:
-        key, equals, value = pair.partition("=")
-        if not key.strip() or not equals:
-            raise BadInputError(f"invalid --set '{pair}'; use KEY=VALUE")
-        overrides[key.strip()] = value.strip()
-    flags = {
-        "bookiePort": None if port is None else str(port),
-        "journalDirectories": ",".join(journals or []),
-        "ledgerDirectories": ",".join(ledgers or []),
-        "indexDirectories": ",".join(indexes or []),
-        "bookieId": bookie_id,
-        "advertisedAddress": advertised_address,
-        "forceReadOnlyBookie": "true" if force_read_only else None,
-    }
-    overrides |= {key: value for key, value in flags.items() if value}
-    options = global_options()
-    if options.metadata_uri or options.context:
-        context = resolve_context(options)
+    def load(self, *, force_read_only: bool = False, without_metadata: bool = False) -> "BookieSettings":
+        """Load a bookie's settings. Options override `--set`, which overrides the configuration file.
+
+        Raises:
+            BadInputError: A setting is invalid, or the metadata store is needed but not given.
+            NotFoundError: The context is unknown.
+        """
+        from bkctl.config.bookie import load_bookie_settings
+
+        overrides: dict[str, str] = {}
+        for pair in self.settings or []:
+            key, equals, value = pair.partition("=")
+            if not key.strip() or not equals:
+                raise BadInputError(f"invalid --set '{pair}'; use KEY=VALUE")
+            overrides[key.strip()] = value.strip()
+        flags = {
+            "bookiePort": None if self.port is None else str(self.port),
+            "journalDirectories": ",".join(self.journals or []),
+            "ledgerDirectories": ",".join(self.ledgers or []),
+            "indexDirectories": ",".join(self.indexes or []),
+            "bookieId": self.bookie_id,
+            "advertisedAddress": self.advertised_address,
+            "forceReadOnlyBookie": "true" if force_read_only else None,
+        }
+        overrides |= {key: value for key, value in flags.items() if value}
+        options = global_options()
+        if options.metadata_uri or options.context:
+            context = resolve_context(options)
+            overrides["metadataServiceUri"] = context.metadata_uri
+            configure_client_security(context)
+        loaded = load_bookie_settings(self.conf, overrides)
+        if loaded.metadata_uri:
+            if not (options.metadata_uri or options.context):
+                _use_store_credentials(loaded)
+            return loaded
+        try:
+            context = resolve_context(options)
+        except BadInputError:
+            if without_metadata:
+                return loaded
+            raise
         overrides["metadataServiceUri"] = context.metadata_uri
         configure_client_security(context)
-    loaded = load_bookie_settings(conf, overrides)
-    if loaded.metadata_uri:
-        if not (options.metadata_uri or options.context):
-            _use_store_credentials(loaded)
-        return loaded
-    try:
-        context = resolve_context(options)
-    except BadInputError:
-        if without_metadata:
-            return loaded
-        raise
-    overrides["metadataServiceUri"] = context.metadata_uri
-    configure_client_security(context)
-    origin = f"context {context.name}" if context.name else "BKCTL_METADATA_URI"
-    return load_bookie_settings(conf, overrides, {"metadataServiceUri": origin})
+        origin = f"context {context.name}" if context.name else "BKCTL_METADATA_URI"
+        return load_bookie_settings(self.conf, overrides, {"metadataServiceUri": origin})
+
+    def directories(self, *, only_looking: bool = True) -> "BookieDirectories":
+        """Return the directories of a local bookie, for commands that work on its files.
+
+        A directory may be given with or without `current`. With `only_looking`, a warning is printed if a
+        process is using the directories, because the files may change during the command.
+
+        Raises BadInputError if no directory is given, and NotFoundError if one does not exist.
+        """
+        from bkctl.config.bookie import load_bookie_settings
+        from bkctl.offline.directories import BookieDirectories
+
+        flags = {
+            "journalDirectories": ",".join(self.journals or []),
+            "ledgerDirectories": ",".join(self.ledgers or []),
+            "indexDirectories": ",".join(self.indexes or []),
+        }
+        found = {key: value for key, value in flags.items() if value}
+        if self.conf is None and not found:
+            raise BadInputError("no directories specified; use -c FILE, or -j DIR and -l DIR")
+        settings = load_bookie_settings(self.conf, found)
+        directories = BookieDirectories.of(
+            settings.journal_directories if self.conf or "journalDirectories" in found else (),
+            settings.ledger_directories if self.conf or "ledgerDirectories" in found else (),
+            settings.index_directories,
+        )
+        if only_looking:
+            warn_directory_users(directories)
+            for number, entry in enumerate(directories.record().entries):
+                if entry.state != "online":
+                    note(f"ledger directory number {number} is {entry.state}: its files may be incomplete")
+        return directories
+
+
+BookieOptions = Annotated[LocalBookie, OptionGroup()]
+DirectoryOptions = Annotated[LocalBookie, OptionGroup("conf", "journals", "ledgers", "indexes")]
+StorageOptions = Annotated[LocalBookie, OptionGroup("conf", "ledgers", "indexes")]
+EntryLogOptions = Annotated[LocalBookie, OptionGroup("conf", "ledgers")]
+JournalOptions = Annotated[LocalBookie, OptionGroup("conf", "journals", "ledgers")]
 
 
 def _use_store_credentials(loaded: "BookieSettings") -> None:
@@ -116,8 +158,6 @@ def _use_store_credentials(loaded: "BookieSettings") -> None:
     The credentials for bookie connections are left out, because an operator may be unable to read their
     files. Servers load them when they start.
     """
-    from dataclasses import replace
-
     from bkctl.security.credentials import has_store_settings, process_access
 
     current = process_access()
@@ -125,46 +165,6 @@ def _use_store_credentials(loaded: "BookieSettings") -> None:
         from bkctl.client.factory import configure_process
 
         configure_process(replace(loaded, tls=False, client_login=""))
-
-
-def bookie_directories(
-    conf: Path | None,
-    journals: list[str] | None = None,
-    ledgers: list[str] | None = None,
-    indexes: list[str] | None = None,
-    *,
-    only_looking: bool = True,
-) -> "BookieDirectories":
-    """Return the directories of a local bookie, for commands that work on its files.
-
-    A directory may be given with or without `current`. With `only_looking`, a warning is printed if a process
-    is using the directories, because the files may change during the command.
-
-    Raises BadInputError if no directory is given, and NotFoundError if one does not exist.
-    """
-    from bkctl.config.bookie import load_bookie_settings
-    from bkctl.offline.directories import BookieDirectories
-
-    flags = {
-        "journalDirectories": ",".join(journals or []),
-        "ledgerDirectories": ",".join(ledgers or []),
-        "indexDirectories": ",".join(indexes or []),
-    }
-    found = {key: value for key, value in flags.items() if value}
-    if conf is None and not found:
-        raise BadInputError("no directories specified; use -c FILE, or -j DIR and -l DIR")
-    settings = load_bookie_settings(conf, found)
-    directories = BookieDirectories.of(
-        settings.journal_directories if conf or "journalDirectories" in found else (),
-        settings.ledger_directories if conf or "ledgerDirectories" in found else (),
-        settings.index_directories,
-    )
-    if only_looking:
-        warn_directory_users(directories)
-        for number, entry in enumerate(directories.record().entries):
-            if entry.state != "online":
-                note(f"ledger directory number {number} is {entry.state}: its files may be incomplete")
-    return directories
 
 
 def warn_directory_users(directories: "BookieDirectories") -> None:

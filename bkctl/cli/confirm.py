@@ -12,7 +12,7 @@ A plan states what is destroyed, and which streams, subscribers or topics depend
 with --no-input, there is no prompt: the command fails and explains how to confirm.
 
 With --dry-run, a command ends at its first confirmation or call of `preview`, so it must not change anything
-before that. A command that declares --dry-run itself prints a more detailed plan instead.
+before that. To print a more detailed plan instead, it checks `is_dry_run` before it confirms.
 """
 
 import sys
@@ -21,6 +21,7 @@ from collections.abc import Iterable
 import click
 
 from bkctl.cli.options import GlobalOptions, Output, global_options
+from bkctl.cli.traits import assert_declared
 from bkctl.errors import RefusedError
 from bkctl.runtime.text import one_line
 
@@ -55,6 +56,7 @@ def preview(plan: str, changes: Iterable[str] = ()) -> None:
 
 def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
     """Confirm a change of class D3. Raises RefusedError unless the user agrees to `plan`."""
+    assert_declared("--yes")
     preview(plan, changes)
     options = global_options()
     if options.yes:
@@ -73,6 +75,7 @@ def confirm_destruction(
 
     `what` describes the expected value. Raises RefusedError if it is missing or different.
     """
+    assert_declared("--yes")
     preview(plan, changes)
     if given is None:
         if not _can_prompt(global_options()):
@@ -85,6 +88,7 @@ def confirm_destruction(
 
 def confirm_loss(plan: str, *, what: str, expected: str) -> None:
     """Confirm like `confirm_destruction`, but also accept --yes. The plan is always shown."""
+    assert_declared("--yes")
     preview(plan)
     options = global_options()
     if options.yes:

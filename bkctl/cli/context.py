@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from bkctl.cli.confirm import note
 from bkctl.cli.context_file import Context, select_context
 from bkctl.cli.options import GlobalOptions, global_options
+from bkctl.cli.traits import assert_declared
 from bkctl.errors import RefusedError
 
 if TYPE_CHECKING:
@@ -102,6 +103,7 @@ def metadata_uri_to_change(conf: Path | None = None, *, stored: bool = True) -> 
     Raises RefusedError if the cluster is read-only for this invocation, and MetadataUnreachableError if the
     store is not writable. The command therefore fails before it prompts or does part of its work.
     """
+    assert_declared("--read-only")
     context = _chosen(conf)
     if context.read_only:
         raise RefusedError(

@@ -7,9 +7,9 @@ from typing import Any
 import click
 from typer.core import TyperOption
 
-from bkctl.cli import command_traits
-from bkctl.cli.options import DRY_RUN, NO_HEADERS, QUERY, WATCH, add_shared_options, global_options
+from bkctl.cli.options import NO_HEADERS, QUERY, WATCH, add_shared_options, dry_run_option, global_options
 from bkctl.cli.quantities import WholeNumber
+from bkctl.cli.traits import traits_of
 from bkctl.errors import BadInputError
 
 _RELEASED_SPELLINGS = {
@@ -27,19 +27,19 @@ def apply_conventions(command: click.Command, path: tuple[str, ...]) -> click.Co
     """Complete the options of `command`, whose words after `bkctl` are `path`."""
     if isinstance(command, click.Group) or path[0] == "shell":
         return add_shared_options(command)
-    name = " ".join(path)
+    traits = traits_of(command)
     for parameter in command.params:
         _name_value(parameter)
-    if name in command_traits.PREVIEWED and all(each.opts != ["--dry-run"] for each in command.params):
-        command.params.append(DRY_RUN)  # the command stops at `confirm.preview`
+    if traits.is_operation:
+        command.params.append(dry_run_option(traits.dry_run))
     command.params.sort(key=lambda each: _LAST.index(each.opts[0]) if each.opts[0] in _LAST else -1)
     _add_released_spellings(command)
-    add_shared_options(command, lambda option: command_traits.applies(option, name))
-    if name not in command_traits.WITHOUT_ROWS:
+    add_shared_options(command, traits.applies)
+    if traits.rows:
         command.params.append(NO_HEADERS)
-        if name not in command_traits.ENDLESS:
+        if not traits.endless:
             command.params.append(QUERY)
-        if name in command_traits.WATCHABLE:
+        if traits.watch:
             command.params.extend(WATCH)
         assert command.callback is not None
         command.callback = _with_query_and_watch(command.callback)

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from bkctl.cli.bookie_options import load_settings
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
@@ -31,7 +31,7 @@ def known_ledgers(conf: Path | None, ledger_ids: Sequence[int]) -> dict[int, Kno
 
     If the store fails, a warning is printed and the remaining ledgers are omitted.
     """
-    uri = load_settings(conf, without_metadata=True).metadata_uri
+    uri = LocalBookie(conf).load(without_metadata=True).metadata_uri
     return run(_asked(uri, sorted(map(LedgerId, ledger_ids)))) if uri else None
 
 

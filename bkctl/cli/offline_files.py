@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.arguments import parse_ledger_id, parse_ledger_range, read_password
-from bkctl.cli.bookie_options import bookie_directories, warn_directory_users
+from bkctl.cli.bookie_options import LocalBookie, warn_directory_users
 from bkctl.cli.render import Column, Row
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 
@@ -77,15 +77,11 @@ CORRUPTION_COLUMNS = [
 ]
 
 
-def directories_from_options(
-    conf: Path | None,
-    journals: list[str] | None = None,
-    ledgers: list[str] | None = None,
-) -> "BookieDirectories | None":
-    """Return the directories that the options specify, if any. Raises as `bookie_directories` does."""
-    if conf is None and not journals and not ledgers:
+def directories_from_options(local: LocalBookie) -> "BookieDirectories | None":
+    """Return the directories that the options specify, if any. Raises as `directories` does."""
+    if local.conf is None and not local.journals and not local.ledgers:
         return None
-    return bookie_directories(conf, journals, ledgers, None)
+    return local.directories()
 
 
 def find_file(text: str, suffix: str, directories: Sequence[Path] | None, option: str) -> Path:

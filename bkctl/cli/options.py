@@ -48,7 +48,7 @@ class GlobalOptions:
     watch: bool = False
     refresh_s: float = 2.0
     timeout_s: float | None = None
-    dry_run: bool = False  # only for commands that do not declare --dry-run themselves
+    dry_run: bool = False
     yes: bool = False
     no_input: bool = False
     read_only: bool = False
@@ -71,6 +71,10 @@ def global_options() -> GlobalOptions:
     options = click.get_current_context().find_root().obj
     assert isinstance(options, GlobalOptions), options
     return options
+
+
+def is_dry_run() -> bool:
+    return global_options().dry_run
 
 
 def with_global_options(call: Callable[[], None]) -> Callable[[], None]:
@@ -172,7 +176,6 @@ SHARED_OPTIONS: tuple[TyperOption, ...] = (
 )
 
 # Only the commands to which these options apply accept them; see `bkctl.cli.conventions`.
-DRY_RUN = _option("--dry-run", panel="Options", is_flag=True, help="Describe the change without making it.")
 NO_HEADERS = _option("--no-headers", panel=_ROWS, is_flag=True, help="Omit the header of a table or of CSV.")
 QUERY = _option(
     "--query",
@@ -191,6 +194,10 @@ WATCH = (
         help="With --watch: the time between two runs. Default: 2s.",
     ),
 )
+
+
+def dry_run_option(help_text: str | None) -> TyperOption:
+    return _option("--dry-run", panel="Options", is_flag=True, help=help_text)
 
 
 def add_shared_options(

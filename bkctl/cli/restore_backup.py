@@ -9,6 +9,7 @@ from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import command_line, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.restore_steps import describe_consequences, report_steps
 from bkctl.cli.run_admin import run_admin
@@ -36,21 +37,19 @@ def restore_backup(
     ledgers: Sequence[str] = (),
     streams: Sequence[str] = (),
     streams_under: str | None = None,
-    *,
-    plan_only: bool,
 ) -> None:
     """Restore the selected kinds of nodes, ledgers and streams, or the whole backup if none is selected."""
     from bkctl.operations.metadata.backup_file import read_head
     from bkctl.operations.metadata.restore_plans import select_nodes
 
     if not (kinds or ledgers or streams):
-        _restore_all(file, streams_under, plan_only=plan_only)
+        _restore_all(file, streams_under)
         return
     ledger_ids = [parse_ledger_id(word) for word in ledgers]
     select_nodes(kinds, ledger_ids, streams)  # bad arguments are reported before a cluster is needed
     if streams_under is not None:
         raise BadInputError("--streams-under needs a full restore, or two streams would share their ledgers")
-    uri = metadata_uri() if plan_only else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     read_head(file)
     plan = run_admin(
         uri,
@@ -60,19 +59,19 @@ def restore_backup(
     )
     steps = plan.steps
     count = sum(step.wanted for step in steps)
-    if count and not plan_only:
+    if count and not is_dry_run():
         confirm_change(f"restores {count} nodes from {file}{describe_consequences(steps)}")
         steps = run_admin(uri, lambda admin, progress: admin.partial_restore(plan, progress=progress)).steps
-    report_steps(steps, done=not plan_only)
+    report_steps(steps, done=not is_dry_run())
 
 
-def _restore_all(file: Path, streams_under: str | None, *, plan_only: bool) -> None:
+def _restore_all(file: Path, streams_under: str | None) -> None:
     from bkctl.operations.metadata.restore_plans import execute_restore, plan_restore
 
-    uri = metadata_uri() if plan_only else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     with show_events() as progress:
         plan = run(plan_restore(uri, file, streams_under, progress=progress))
-        if plan.missing_nodes and not plan_only:
+        if plan.missing_nodes and not is_dry_run():
             confirm_change(_describe(plan))
             run(execute_restore(plan, progress, command=command_line()))
             note(
@@ -84,8 +83,8 @@ def _restore_all(file: Path, streams_under: str | None, *, plan_only: bool) -> N
         "nodes": plan.nodes,
         "ledgers": plan.ledgers,
         "cookies": plan.cookies,
-        "missing": plan.missing_nodes if plan_only else 0,
-        "state": "missing" if plan.missing_nodes and plan_only else "complete",
+        "missing": plan.missing_nodes if is_dry_run() else 0,
+        "state": "missing" if plan.missing_nodes and is_dry_run() else "complete",
         "instance_id": plan.instance_id,
         "streams": plan.streams,
         "open_ledgers": plan.unclosed_ledgers,

@@ -13,6 +13,7 @@ from bkctl.cli.context import report_current_context, resolve_context
 from bkctl.cli.context_file import Context, contexts_path, edit_contexts, read_contexts
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, ConflictError
 from bkctl.formats import properties
 from bkctl.runtime import text as user_text
@@ -42,6 +43,7 @@ def _row(context: Context, current: str | None) -> Row:
 
 
 @app.command("list")
+@Traits(cluster=False, watch=True)
 def list_contexts() -> None:
     """List the contexts.
 
@@ -53,6 +55,7 @@ def list_contexts() -> None:
 
 
 @app.command("use")
+@Traits(changes=True, read_only=False, cluster=False, rows=False)
 def use_context(name: Name) -> None:
     """Select the cluster that commands work on.
 
@@ -66,6 +69,7 @@ def use_context(name: Name) -> None:
 
 
 @app.command("add")
+@Traits(changes=True, read_only=False, cluster=False, rows=False)
 def add_context(
     name: Name,
     uri: Annotated[str, typer.Argument(metavar="URI", help="Metadata URI of the cluster.")],
@@ -173,6 +177,7 @@ def _warn_about(client_conf: Path) -> None:
 
 
 @app.command("set")
+@Traits(changes=True, read_only=False, cluster=False, rows=False)
 def set_context(
     name: Name,
     pairs: Annotated[list[str], typer.Argument(metavar="KEY=VALUE...", help="KEY= removes a setting.")],
@@ -227,6 +232,7 @@ def _setting(text: str) -> tuple[str, str]:
 
 
 @app.command("show")
+@Traits(timeout=False)
 def show_context(
     name: Annotated[
         str | None, typer.Argument(metavar="NAME", help="Name of the context. Default: the current one.")
@@ -265,6 +271,7 @@ def _protection(context: Context) -> str:
 
 
 @app.command("rm")
+@Traits(changes=True, read_only=False, cluster=False, rows=False)
 def remove_context(
     names: Annotated[list[str], typer.Argument(metavar="NAME...", help="Names of contexts.")],
 ) -> None:

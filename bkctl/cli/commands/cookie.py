@@ -8,15 +8,7 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.bookie_options import (
-    AdvertisedAddress,
-    BookieIdOption,
-    ConfFile,
-    Indexes,
-    Journals,
-    Ledgers,
-    Port,
-    Settings,
-    load_settings,
+    BookieOptions,
 )
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
@@ -24,6 +16,7 @@ from bkctl.cli.cookie_lookup import configured_cookie, fetch_cookie
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 
 if TYPE_CHECKING:
@@ -74,6 +67,7 @@ _DIFF_COLUMNS = [
 
 
 @app.command("list")
+@Traits(watch=True)
 def list_cookies() -> None:
     """List the cookies in the metadata store.
 
@@ -130,14 +124,8 @@ def diff(
     bookie: Annotated[
         str | None, typer.Argument(metavar="BOOKIE", help="Bookie id. Default: from the configuration.")
     ] = None,
-    conf: ConfFile = None,
-    port: Port = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    bookie_id: BookieIdOption = None,
-    advertised_address: AdvertisedAddress = None,
-    settings: Settings = None,
+    *,
+    local: BookieOptions,
 ) -> None:
     """Compare a bookie's configuration with its stored cookies.
 
@@ -152,12 +140,10 @@ def diff(
     """
     from bkctl.offline.cookies import compare_cookies, version_source
 
-    if conf is None and not (journals and ledgers):
+    if local.conf is None and not (local.journals and local.ledgers):
         raise BadInputError("no directories named; give -c FILE, or -j DIR and -l DIR")
-    loaded = load_settings(
-        conf, port, journals, ledgers, indexes, bookie_id, advertised_address, settings, without_metadata=True
-    )
-    identity = _identity(loaded, bookie if conf is None and port is None else None)
+    loaded = local.load(without_metadata=True)
+    identity = _identity(loaded, bookie if local.conf is None and local.port is None else None)
     stored, instance_id = run(fetch_cookie(loaded.metadata_uri, bookie or identity))
     names = dict.fromkeys(
         [*loaded.journal_directories, *loaded.ledger_directories, *loaded.index_directories]

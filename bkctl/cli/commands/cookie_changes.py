@@ -7,21 +7,14 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.bookie_options import (
-    AdvertisedAddress,
-    BookieIdOption,
-    ConfFile,
-    Indexes,
-    Journals,
-    Ledgers,
-    Port,
-    Settings,
-    load_settings,
+    BookieOptions,
 )
 from bkctl.cli.confirm import confirm_change, preview
 from bkctl.cli.context import metadata_store, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, ConflictError, CorruptDataError, NotFoundError, RefusedError
 
 if TYPE_CHECKING:
@@ -35,6 +28,7 @@ CookieFile = Annotated[
 _COLUMNS = [Column("bookie_id"), Column("state")]
 
 
+@Traits(changes=True)
 def create(bookie: Bookie, file: CookieFile) -> None:
     """Store a cookie for a bookie that has none: `bkctl cookie create b1:3181 --file cookie`."""
     identity, cookie = parse_cookie(bookie, file)
@@ -42,6 +36,7 @@ def create(bookie: Bookie, file: CookieFile) -> None:
     emit("CookieChange", [{"bookie_id": identity, "state": "created"}], _COLUMNS)
 
 
+@Traits(changes=True, prompts=True)
 def update(bookie: Bookie, file: CookieFile) -> None:
     """Replace the cookie of a bookie: `bkctl cookie update b1:3181 --file cookie`.
 
@@ -54,6 +49,7 @@ def update(bookie: Bookie, file: CookieFile) -> None:
     emit("CookieChange", [{"bookie_id": identity, "state": "updated"}], _COLUMNS)
 
 
+@Traits(changes=True, prompts=True)
 def delete(bookie: Bookie) -> None:
     """Delete the cookie of a removed bookie: `bkctl cookie delete b1:3181`.
 
@@ -71,15 +67,9 @@ def delete(bookie: Bookie) -> None:
     emit("CookieChange", [{"bookie_id": identity, "state": "deleted"}], _COLUMNS)
 
 
+@Traits(rows=False)
 def generate(
-    conf: ConfFile = None,
-    port: Port = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    bookie_id: BookieIdOption = None,
-    advertised_address: AdvertisedAddress = None,
-    settings: Settings = None,
+    local: BookieOptions,
     instance_id: Annotated[
         str | None,
         typer.Option(
@@ -101,10 +91,7 @@ def generate(
     from bkctl.cli.cookie_lookup import configured_cookie
     from bkctl.operations.bookies.control import resolve_own_bookie_id
 
-    loaded = load_settings(
-        conf, port, journals, ledgers, indexes, bookie_id, advertised_address, settings,
-        without_metadata=instance_id is not None,
-    )  # fmt: skip
+    loaded = local.load(without_metadata=instance_id is not None)
     known = instance_id if instance_id is not None else run(instance_id_of(loaded.metadata_uri))
     write(configured_cookie(loaded, resolve_own_bookie_id(loaded), known or None), to)
 

@@ -5,14 +5,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import load_settings
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.confirm import confirm_change
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.errors import RefusedError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 
@@ -30,13 +31,13 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True, prompts=True, dry_run="Only check whether that is possible.")
 def rename(
     old: Annotated[str, typer.Argument(metavar="OLD", help="The bookie's current id.")],
     new: Annotated[str, typer.Argument(metavar="NEW", help="The bookie's new id.")],
     conf: Annotated[
         Path, typer.Option("-c", "--conf", metavar="FILE", help="Its bk_server.conf, with the new id.")
     ],
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check whether that is possible.")] = False,
 ) -> None:
     """Give a stopped bookie another id, and keep its data.
 
@@ -50,7 +51,7 @@ def rename(
     """
     from bkctl.formats.bookie_id import parse
 
-    emit("CookieRename", [rename_bookie(parse(old), parse(new), conf, dry_run=dry_run)], _COLUMNS)
+    emit("CookieRename", [rename_bookie(parse(old), parse(new), conf, dry_run=is_dry_run())], _COLUMNS)
 
 
 def rename_bookie(old: "BookieId", new: "BookieId", conf: Path, *, dry_run: bool = False) -> Row:
@@ -62,7 +63,7 @@ def rename_bookie(old: "BookieId", new: "BookieId", conf: Path, *, dry_run: bool
     )
 
     require_new_id(old, new)
-    loaded = load_settings(conf)
+    loaded = LocalBookie(conf).load()
     require_configured_id(conf, configured_id(conf), new)
     global_options().changes_metadata = not dry_run
     plan = run(_plan(loaded, old, new))
@@ -84,7 +85,7 @@ def configured_id(conf: Path, *settings: str) -> "BookieId":
     """Return the id that a new bookie would have with this configuration and with `settings` (KEY=VALUE)."""
     from bkctl.operations.bookies.rename import NO_JOURNAL
 
-    return resolve_own_bookie_id(load_settings(conf, journals=[NO_JOURNAL], settings=list(settings)))
+    return resolve_own_bookie_id(LocalBookie(conf, journals=[NO_JOURNAL], settings=list(settings)).load())
 
 
 async def _plan(settings: "BookieSettings", old: "BookieId", new: "BookieId") -> "RenamePlan":

@@ -12,6 +12,7 @@ from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
@@ -41,6 +42,7 @@ _COLUMNS = [
 
 
 @app.command("list")
+@Traits(watch=True)
 def list_directories(bookies: Bookies = None) -> None:
     """List the ledger directories of running bookies: `bkctl disk list b1:3181`.
 
@@ -61,6 +63,7 @@ def list_directories(bookies: Bookies = None) -> None:
 
 
 @app.command("offline")
+@Traits(changes=True, prompts=True)
 def offline(
     bookie: _Bookie,
     directory: _Directory,
@@ -102,6 +105,7 @@ def offline(
 
 
 @app.command("online")
+@Traits(changes=True)
 def online(
     bookie: _Bookie,
     directory: _Directory,

@@ -12,15 +12,7 @@ import typer
 
 from bkctl.cli.app import single_command
 from bkctl.cli.bookie_options import (
-    AdvertisedAddress,
-    BookieIdOption,
-    ConfFile,
-    Indexes,
-    Journals,
-    Ledgers,
-    Port,
-    Settings,
-    load_settings,
+    BookieOptions,
 )
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
@@ -65,14 +57,8 @@ def doctor(
             metavar="[disk|net|time|conf|cookie|limits|tls]...", help="Areas to check. Default: all."
         ),
     ] = None,
-    conf: ConfFile = None,
-    port: Port = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    bookie_id: BookieIdOption = None,
-    advertised_address: AdvertisedAddress = None,
-    settings: Settings = None,
+    *,
+    local: BookieOptions,
 ) -> None:
     """Check this machine and a bookie's configuration: `bkctl doctor -c conf/bk_server.conf`.
 
@@ -89,26 +75,25 @@ def doctor(
     Exit code 0: no problems; 11: warnings only; 10: a problem.
     """
     wanted = list(dict.fromkeys(areas or list(CheckArea)))
-    local = [area for area in wanted if area not in _OF_ANY_MACHINE or (area is CheckArea.TLS and conf)]
-    if local and conf is None and not (journals and ledgers):
-        raise BadInputError(f"which bookie? {local[0]} needs -c FILE, or -j DIR and -l DIR")
+    of_bookie = [
+        area for area in wanted if area not in _OF_ANY_MACHINE or (area is CheckArea.TLS and local.conf)
+    ]
+    if of_bookie and local.conf is None and not (local.journals and local.ledgers):
+        raise BadInputError(f"which bookie? {of_bookie[0]} needs -c FILE, or -j DIR and -l DIR")
     found: list[Check] = []
     loaded: BookieSettings | None = None
-    if local:
-        _check_readable(conf)
+    if of_bookie:
+        _check_readable(local.conf)
         try:
-            loaded = load_settings(
-                conf, port, journals, ledgers, indexes, bookie_id, advertised_address, settings,
-                without_metadata=True,
-            )  # fmt: skip
+            loaded = local.load(without_metadata=True)
         except NotFoundError:
             raise
         except BadInputError as error:
-            if conf is None:
+            if local.conf is None:
                 raise
-            found += _unusable(str(conf), str(error), wanted)
+            found += _unusable(str(local.conf), str(error), wanted)
     found += _all_checks(wanted, loaded)
-    if CheckArea.TLS in wanted and (loaded is not None or conf is None):
+    if CheckArea.TLS in wanted and (loaded is not None or local.conf is None):
         found += _tls(loaded, asked=areas is not None)
     found.sort(key=lambda check: list(CheckArea).index(check.area))
     _show(found)

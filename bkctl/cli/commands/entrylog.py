@@ -9,7 +9,7 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.arguments import parse_digest
-from bkctl.cli.bookie_options import ConfFile, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import EntryLogOptions, LocalBookie
 from bkctl.cli.confirm import note
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.extraction import uses_file_per_entry, write_files, write_stream
@@ -34,6 +34,7 @@ from bkctl.cli.offline_files import (
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime.text import format_bytes
@@ -52,7 +53,8 @@ LogArgument = Annotated[str, typer.Argument(metavar="LOG", help=_LOG_HELP)]
 
 
 @app.command("list")
-def list_logs(conf: ConfFile = None, ledgers: Ledgers = None) -> None:
+@Traits(cluster=False, watch=True)
+def list_logs(local: EntryLogOptions) -> None:
     """List the entry logs.
 
     `bkctl entrylog list -c bk_server.conf`
@@ -63,7 +65,7 @@ def list_logs(conf: ConfFile = None, ledgers: Ledgers = None) -> None:
     """
     from bkctl.offline.entry_logs import log_files
 
-    directories = bookie_directories(conf, None, ledgers, None)
+    directories = local.directories()
     rows = [_log_row(log) for log in log_files(directories.ledgers)]
     emit("EntryLogList", rows, _LOG_COLUMNS)
     if any(row["error"] for row in rows):
@@ -99,7 +101,8 @@ def _log_row(log: "LogFile") -> Row:
 
 
 @app.command("show")
-def show(log: LogArgument, conf: ConfFile = None, ledgers: Ledgers = None) -> None:
+@Traits(cluster=False)
+def show(log: LogArgument, local: EntryLogOptions) -> None:
     """Show the ledgers in an entry log and their sizes.
 
     `bkctl entrylog show 1a.log -l /data/ledgers`
@@ -109,7 +112,7 @@ def show(log: LogArgument, conf: ConfFile = None, ledgers: Ledgers = None) -> No
     Specify the log by path or, with -l or -c, by id: 26 (decimal), 0x1a or 1a.log. `source` is the ledgers
     map, or a scan of the entries if the log has no readable map.
     """
-    path = _log_path(log, conf, ledgers)
+    path = _log_path(log, local)
     found, source, sizes = ledger_sizes(path)
     if found.header is not None:
         seal = (
@@ -152,10 +155,10 @@ def ledger_sizes(path: Path) -> "tuple[LogFile, str, dict[int, int]]":
 
 
 @app.command("dump")
+@Traits(cluster=False)
 def dump(
     log: LogArgument,
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
+    local: EntryLogOptions,
     ledger: LedgerOption = None,
     entries: EntryOption = None,
     first: Annotated[int, typer.Option("--from", min=0, metavar="POSITION", help="First position.")] = 0,
@@ -178,7 +181,7 @@ def dump(
     from bkctl.offline import entry_logs
 
     wanted, known = parse_entry_filter(ledger, entries), known_digests(password_files)
-    path = _log_path(log, conf, ledgers)
+    path = _log_path(log, local)
     default = Output.TABLE if sys.stdout.isatty() else Output.JSONL
     columns = [*_ENTRY_COLUMNS, PAYLOAD_COLUMN] if payload else _ENTRY_COLUMNS
     writer = RowWriter("EntryLogEntryList", columns, global_options(), default=default, stream=sys.stdout)
@@ -223,11 +226,12 @@ def _entry_rows(
 
 
 @app.command("verify")
+@Traits(cluster=False)
 def verify(
     logs: Annotated[list[str] | None, typer.Argument(metavar="[LOG]...", help=_LOG_HELP)] = None,
     every: Annotated[bool, typer.Option("--all", help="All logs of the ledger directories.")] = False,
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
+    *,
+    local: EntryLogOptions,
     password_files: PasswordFiles = None,
 ) -> None:
     """Verify the entries and ledgers maps of entry logs.
@@ -248,7 +252,7 @@ def verify(
     if bool(logs) == every:
         raise BadInputError("name logs to verify, or give --all with -l DIR or -c FILE")
     known = known_digests(password_files)
-    directories = directories_from_options(conf, None, ledgers)
+    directories = directories_from_options(local)
     if logs:
         paths = [find_file(log, "log", directories.ledgers if directories else None, "-l") for log in logs]
     elif directories is None:
@@ -322,6 +326,7 @@ def _verify_row(path: Path, known: "KnownDigests", progress: Callable[[int, int]
 
 
 @app.command("extract")
+@Traits(cluster=False, rows=False)
 def extract(
     log: LogArgument,
     ledger: Annotated[
@@ -357,8 +362,8 @@ def extract(
             help="Required for DUMMY and MAC, which cannot be detected.",
         ),
     ] = None,
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
+    *,
+    local: EntryLogOptions,
     password_files: PasswordFiles = None,
 ) -> None:
     """Extract a ledger's payloads from an entry log.
@@ -378,7 +383,7 @@ def extract(
     digester = None
     if digest is not None:
         digester = Digester(parse_digest(digest), known.passwords[0])
-    path = _log_path(log, conf, ledgers)
+    path = _log_path(log, local)
     per_file = uses_file_per_entry(to, path, entry_per)
     groups = entry_logs.extract(path, wanted, known, digester, whole=whole)
     if per_file:
@@ -389,6 +394,6 @@ def extract(
     note(f"{count} {'entries' if count != 1 else 'entry'} of ledger {wanted.ledger_id} written")
 
 
-def _log_path(log: str, conf: Path | None, ledgers: list[str] | None) -> Path:
-    directories = directories_from_options(conf, None, ledgers)
+def _log_path(log: str, local: LocalBookie) -> Path:
+    directories = directories_from_options(local)
     return find_file(log, "log", directories.ledgers if directories else None, "-l")

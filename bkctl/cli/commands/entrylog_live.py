@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import ConfFile, Ledgers, load_settings
+from bkctl.cli.bookie_options import EntryLogOptions, LocalBookie
 from bkctl.cli.commands.entrylog import ledger_sizes
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
@@ -24,8 +24,7 @@ def live(
     log: Annotated[
         str, typer.Argument(metavar="LOG", help="A path, or with -l or -c an id: 26 (decimal), 0x1a, 1a.log.")
     ],
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
+    local: EntryLogOptions,
 ) -> None:
     """List the ledgers of an entry log that exist in the metadata store.
 
@@ -35,10 +34,10 @@ def live(
     deleted when no ledger remains. `gc explain` reports the same from the bookie's index, without the
     metadata store.
     """
-    directories = directories_from_options(conf, None, ledgers)
+    directories = directories_from_options(local)
     path = find_file(log, "log", directories.ledgers if directories else None, "-l")
     found, _, sizes = ledger_sizes(path)
-    alive = run(filter_existing_ledgers(_uri(conf), sizes))
+    alive = run(filter_existing_ledgers(_uri(local.conf), sizes))
     rows = [{"ledger_id": i, "bytes": size, "log_id": found.log_id} for i, size in alive.items()]
     emit("EntryLogLiveLedgerList", rows, _COLUMNS)
     share = sum(alive.values()) / (sum(sizes.values()) or 1)
@@ -48,7 +47,7 @@ def live(
 def _uri(conf: Path | None) -> str:
     if conf is None:
         return metadata_uri()
-    return load_settings(conf).metadata_uri
+    return LocalBookie(conf).load().metadata_uri
 
 
 async def filter_existing_ledgers(uri: str, sizes: Mapping[int, int]) -> dict[int, int]:

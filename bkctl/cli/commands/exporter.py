@@ -11,6 +11,7 @@ from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.snapshots import Refresh, create_poller, open_store
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataStoreError
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ _PASS_PAUSE_MS = 600_000  # between scans of all ledgers, which load the metadat
 
 
 @app.command("exporter")
+@Traits(rows=False)
 def exporter(
     listen: Annotated[
         str,

@@ -16,6 +16,7 @@ from bkctl.cli.ledger_rows import SkippedLedgers
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, NotFoundError
 from bkctl.operations.ledgers.scan import all_metadata
 
@@ -52,6 +53,7 @@ _CHECK_COLUMNS = [
 
 
 @app.command("show")
+@Traits(watch=True)
 def show() -> None:
     """Show the rack of each bookie.
 
@@ -67,6 +69,7 @@ def show() -> None:
 
 
 @app.command("set")
+@Traits(changes=True, prompts=True)
 def set_rack(
     rack: Annotated[
         str, typer.Argument(metavar="RACK", help="The rack: /rack, /region/rack or /zone/domain.")
@@ -92,6 +95,7 @@ def set_rack(
 
 
 @app.command("delete")
+@Traits(changes=True, prompts=True)
 def delete(bookies: Bookies) -> None:
     """Remove bookies from the rack mapping.
 

@@ -17,6 +17,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.formats.scrub import IDLE, ScrubStatus, UnrepairedEntries
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
@@ -57,6 +58,7 @@ _COLUMNS = [
 
 
 @app.command("status")
+@Traits(watch=True)
 def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     """Show the scrub status of all or some bookies.
 
@@ -70,6 +72,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
 
 
 @app.command("start")
+@Traits(changes=True)
 def start(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -114,6 +117,7 @@ def start(
 
 
 @app.command("pause")
+@Traits(changes=True)
 def pause(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookies = False) -> None:
     """Pause scrubbing until `scrub resume` or `scrub start`, also across restarts.
 
@@ -128,6 +132,7 @@ def pause(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
 
 
 @app.command("resume")
+@Traits(changes=True)
 def resume(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookies = False) -> None:
     """Resume scrubbing where `scrub pause` stopped it.
 

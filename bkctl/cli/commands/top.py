@@ -18,6 +18,7 @@ from bkctl.cli.event_loop import run, store_use_of, termination_signals
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataUnreachableError
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ _END_S = 3.0
 
 
 @app.command()
+@Traits(read_only=True, endless=True)
 def top(
     once: Annotated[
         bool, typer.Option("--once", help="Print one snapshot and exit; this needs no terminal.")

@@ -5,11 +5,13 @@ import platform
 from bkctl import __version__, native
 from bkctl.cli.app import single_command
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 
 app = single_command()
 
 
 @app.command()
+@Traits(cluster=False)
 def version() -> None:
     """Show the versions of bkctl, Python and the platform.
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from bkctl.cli.command_traits import PREVIEWED
+from tests.unit.cli.declared_traits import PREVIEWED
 from tests.unit.cli.small_cluster import STOPPED, SmallCluster
 
 ASKS = "prompt"  # the command describes the change and asks for confirmation

@@ -20,7 +20,7 @@ def origin(monkeypatch: pytest.MonkeyPatch, conf: Path | None, **options: str) -
     """The metadata URI and where it was said."""
     given = GlobalOptions(**options)  # type: ignore[arg-type]
     monkeypatch.setattr(bookie_options, "global_options", lambda: given)
-    loaded = bookie_options.load_settings(conf, None, None, None, None, None, None, None)
+    loaded = bookie_options.LocalBookie(conf).load()
     return loaded.metadata_uri, loaded.origins["metadataServiceUri"]
 
 
@@ -45,7 +45,7 @@ def test_zookeeper_credentials_apply_at_once_and_bookie_credentials_when_a_serve
     conf.write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
     monkeypatch.setattr(bookie_options, "global_options", GlobalOptions)
     try:
-        loaded = bookie_options.load_settings(conf)
+        loaded = bookie_options.LocalBookie(conf).load()
         access = process_access()
         assert access is not None
         assert access.zk_tls

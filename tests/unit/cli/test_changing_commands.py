@@ -4,21 +4,17 @@ import json
 import re
 from pathlib import Path
 
-import click
 import pytest
 
-from bkctl.cli.command_traits import PREVIEWED
-from bkctl.cli.command_tree import nodes
 from bkctl.operations.metadata.steps import fence_saved_metadata
 from tests.unit.cli.changing_commands import ASKS, OTHERS, ROWS, TRIED, Row, all_stopped, page
 from tests.unit.cli.changing_fixtures import cluster, prepare_command
-from tests.unit.cli.reachability import reachable_names
+from tests.unit.cli.declared_traits import PREVIEWED, TRAITS
 from tests.unit.cli.small_cluster import Nodes, SmallCluster
 
 __all__ = ["cluster"]  # fixtures
 
 _ROOT = Path(__file__).parents[3]
-_CHANGES = {"metadata_uri_to_change", "confirm_change", "confirm_destruction"}
 _RECORD = "state/"  # steps that keep what is there for `undo`: alike in all commands
 _EACH_STEP = "ledger delete"  # is killed before these, too
 
@@ -172,9 +168,10 @@ def _with_data(found: Nodes) -> Nodes:
 
 def test_every_command_that_changes_metadata_has_a_row() -> None:
     """The old shell's names run the code of the new ones."""
-    leaves = [node for node in nodes() if not isinstance(node.command, click.Group)]
     changing = {
-        " ".join(node.path) for node in leaves if node.path[0] != "shell" and _CHANGES & reachable_names(node)
+        name
+        for name, traits in TRAITS.items()
+        if traits.prompts or (traits.changes and traits.applies("--read-only"))
     }
     assert changing == ROWS.keys() | OTHERS.keys()
     assert [other.test for other in OTHERS.values() if not (_ROOT / other.test).exists()] == []

@@ -8,6 +8,7 @@ import pytest
 
 from bkctl.cli import confirm
 from bkctl.cli.options import GlobalOptions
+from bkctl.cli.traits import Traits
 from bkctl.errors import RefusedError
 
 
@@ -22,7 +23,7 @@ Typed = Callable[[str], Keyboard]
 @pytest.fixture
 def options() -> Iterator[GlobalOptions]:
     options = GlobalOptions()
-    with click.Context(click.Command("bkctl"), obj=options):
+    with click.Context(click.Command("bkctl", callback=Traits(prompts=True)(lambda: None)), obj=options):
         yield options
 
 

@@ -7,34 +7,23 @@ from pathlib import Path
 import click
 import pytest
 
-from bkctl.cli import command_traits as traits
 from bkctl.cli.app import BkctlGroup
 from bkctl.cli.command_tree import nodes
-from bkctl.cli.options import DRY_RUN, GlobalOptions
+from bkctl.cli.options import GlobalOptions
+from bkctl.cli.traits import Traits
 from tests.unit.cli.changing_commands import OTHERS, ROWS
 from tests.unit.cli.conftest import Bkctl
-from tests.unit.cli.reachability import reachable_names
+from tests.unit.cli.declared_traits import CHANGING, TRAITS
 
 _NODES = {" ".join(node.path): node for node in nodes() if node.path[:1] != ("shell",)}
 _COMMANDS = {name: node for name, node in _NODES.items() if not isinstance(node.command, click.Group)}
 
 
-def _reaching(*functions: str) -> set[str]:
-    return {name for name, node in _COMMANDS.items() if reachable_names(node) & {*functions}}
-
-
-def test_the_tables_name_existing_commands() -> None:
-    tables = [table for table in vars(traits).values() if isinstance(table, frozenset)]
-    assert frozenset().union(*tables) - _COMMANDS.keys() == set()
-
-
-def test_the_tables_agree_with_the_code() -> None:
-    assert _reaching("_can_prompt") == traits.PROMPTING
-    assert _reaching("metadata_uri_to_change") <= traits.CHANGING - traits.WITHOUT_READ_ONLY
-    assert _COMMANDS.keys() - (_reaching("run") - {"repl"}) == traits.WITHOUT_TIMEOUT
-    assert _COMMANDS.keys() - _reaching("RowWriter") == traits.WITHOUT_ROWS
-    with_cluster = _reaching("resolve_context") | {"generate k8s"}  # which copies -u into its output
-    assert _COMMANDS.keys() - with_cluster == traits.WITHOUT_CLUSTER
+@pytest.mark.parametrize(("declared", "option"), [(Traits(), "--read-only"), (Traits(changes=True), "--yes")])
+def test_a_command_cannot_use_an_undeclared_trait(bkctl, uri, monkeypatch, declared, option):
+    monkeypatch.setattr("bkctl.cli.commands.rack.set_rack.traits", declared)
+    with pytest.raises(AssertionError, match=f"bkctl rack set omit {option}"):
+        bkctl("rack", "set", "/r1", "b1:3181", "--yes", "-u", uri)
 
 
 def test_help_shows_only_options_that_apply_and_the_others_are_accepted(bkctl: Bkctl) -> None:
@@ -81,8 +70,8 @@ def test_an_alias_names_its_command(bkctl: Bkctl, alias: str, command: str) -> N
 
 
 def test_a_reading_verb_never_leads_to_a_changing_command() -> None:
-    verbs = {name.split()[-1] for name in _COMMANDS.keys() - traits.CHANGING}
-    verbs -= {name.split()[-1] for name in traits.CHANGING}
+    verbs = {name.split()[-1] for name in _COMMANDS.keys() - CHANGING}
+    verbs -= {name.split()[-1] for name in CHANGING}
     verbs |= {"status", "stat", "state", "describe", "get", "cat", "view", "lst", "statsu", "sow", "raed"}
     found = []
     for name, node in _NODES.items():
@@ -90,7 +79,7 @@ def test_a_reading_verb_never_leads_to_a_changing_command() -> None:
             for verb in verbs:
                 alias = node.command.get_command(node.context, verb)
                 meant = [alias.name] if alias else node.command.nearest(node.context, verb)
-                found += [(verb, f"{name} {each}") for each in meant if f"{name} {each}" in traits.CHANGING]
+                found += [(verb, f"{name} {each}") for each in meant if f"{name} {each}" in CHANGING]
     assert found == [("check", "autorecovery verify")]  # which only reads without --clear-healthy
 
 
@@ -113,7 +102,7 @@ def test_lists_and_health_take_the_options_for_lists() -> None:
     for name in lists:
         spellings = {spelling for option in _COMMANDS[name].options for spelling in option.opts}
         assert spellings >= {"-w", "--watch", "--refresh", "--no-headers", "--query"}, name
-    assert not traits.WATCHABLE & traits.CHANGING
+    assert not any(TRAITS[name].watch for name in CHANGING)
 
 
 def test_every_tail_accepts_follow() -> None:
@@ -132,11 +121,9 @@ _WITHOUT_DRY_RUN = {
 
 
 def test_every_changing_command_has_a_dry_run() -> None:
-    assert ROWS.keys() | OTHERS.keys() <= traits.CHANGING
+    assert ROWS.keys() | OTHERS.keys() <= CHANGING
     having = {name for name, node in _COMMANDS.items() if ["--dry-run"] in [o.opts for o in node.options]}
-    assert having == traits.CHANGING.difference(*_WITHOUT_DRY_RUN.values())
-    added = {name for name, node in _COMMANDS.items() if DRY_RUN in node.options}
-    assert added - _reaching("preview") == {"autorecovery verify"}  # which checks without clearing
+    assert having == CHANGING.difference(*_WITHOUT_DRY_RUN.values())
 
 
 @pytest.mark.parametrize(

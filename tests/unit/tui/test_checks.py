@@ -6,17 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli import command_traits, top_processes
+from bkctl.cli import top_processes
 from bkctl.monitoring.snapshot import Snapshot
 from bkctl.tui.actions import CommandResult, ContextChoice, Danger, actions_on
 from bkctl.tui.app import TopApp
 from bkctl.tui.dialogs import ActionMenu, ContextMenu, Question
+from tests.unit.cli.declared_traits import CHANGING
 from tests.unit.tui.stage import Stage, StillFeed, play
 
 
 def test_no_check_can_change_anything() -> None:
     checks = [a for kind in ("bookie", "ledger") for a in actions_on(kind, "42") if a.danger is Danger.CHECK]
-    changing = [action.words for action in checks if " ".join(action.words[:2]) in command_traits.CHANGING]
+    changing = [action.words for action in checks if " ".join(action.words[:2]) in CHANGING]
     assert len(checks) >= 9
     assert changing == [("bookie", "probe", "42")]  # which writes only with --write
     assert actions_on("bookie", "--write") == []

@@ -11,14 +11,16 @@ import typer
 
 from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import BookieIdOption, ConfFile, Settings, load_settings
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.autorecovery.underreplicated import list_marked
 from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
 from bkctl.runtime.timestamps import iso_time
 
@@ -67,7 +69,8 @@ class CheckName(enum.StrEnum):
 
 
 @app.command("start")
-def start(conf: ConfFile = None, bookie_id: BookieIdOption = None, settings: Settings = None) -> None:
+@Traits(changes=True, dry_run=None, read_only=False, rows=False)
+def start(local: Annotated[LocalBookie, OptionGroup("conf", "bookie_id", "settings")]) -> None:
     """Run the auditor and a replication worker until SIGTERM or Ctrl-C.
 
     `bkctl autorecovery start`
@@ -86,7 +89,7 @@ def start(conf: ConfFile = None, bookie_id: BookieIdOption = None, settings: Set
     httpServerEnabled or statsProviderClass serve metrics and the HTTP admin API. With the configuration of a
     bookie the port is left to that bookie, unless --bookie-id gives this process a name of its own.
     """
-    loaded = load_settings(conf, bookie_id=bookie_id, settings=settings)
+    loaded = local.load()
     os.nice(max(0, _NICENESS - os.nice(0)))
     try:
         run(_start(loaded), busy=True)
@@ -114,6 +117,7 @@ async def _start(settings: "BookieSettings") -> None:
 
 
 @app.command("on")
+@Traits(changes=True)
 def on() -> None:
     """Enable re-replication.
 
@@ -125,6 +129,7 @@ def on() -> None:
 
 
 @app.command("off")
+@Traits(changes=True)
 def off() -> None:
     """Disable re-replication until it is enabled again.
 
@@ -139,6 +144,7 @@ def off() -> None:
 
 
 @app.command("status")
+@Traits(watch=True)
 def status() -> None:
     """Show whether autorecovery runs, and how many ledgers are under-replicated.
 
@@ -246,6 +252,7 @@ async def _auditor(marks: "Underreplication") -> Row | None:
 
 
 @app.command("audit")
+@Traits(changes=True)
 def audit(
     checks: Annotated[
         list[CheckName] | None,
@@ -306,6 +313,7 @@ async def reset_checks(uri: str, checks: "Sequence[Check]", time_ms: int) -> Non
 
 
 @app.command("delay")
+@Traits(changes=True)
 def delay(
     seconds: Annotated[
         int | None,

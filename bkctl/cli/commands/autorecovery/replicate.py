@@ -15,6 +15,7 @@ from bkctl.cli.ledger_impact import assess_impact
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column
 from bkctl.cli.replica_moves import live_row_writer
+from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, MetadataUnreachableError
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ _STATES = ("restored", "whole", "gone", "busy", "failed")
 _COLUMNS = [Column("ledger_id"), Column("state", words=_STATES), Column("error")]
 
 
+@Traits(changes=True, prompts=True)
 def replicate(
     ledgers: LedgerArguments,
     rate: Annotated[

@@ -12,6 +12,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.ledger_rows import owner_fields
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, row_filters
+from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import LedgerMetadata
@@ -36,6 +37,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(watch=True)
 def list_marked(
     bookie: Annotated[
         str | None,

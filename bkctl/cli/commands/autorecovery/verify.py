@@ -13,10 +13,11 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import client_to_change, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import global_options
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
 from bkctl.cli.replica_moves import live_row_writer
+from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:
     from bkctl.types import LedgerId
@@ -47,6 +48,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True)
 def verify(
     ledgers: Annotated[
         list[str] | None,
@@ -74,7 +76,7 @@ def verify(
     wanted = (
         None if not ledgers else list(dict.fromkeys(map(parse_ledger_id, expand_stdin_arguments(ledgers))))
     )
-    clear = clear_healthy and not global_options().dry_run
+    clear = clear_healthy and not is_dry_run()
     uri = metadata_uri_to_change() if clear else metadata_uri()
     states = run(_verify(uri, wanted, clear), busy=True)
     if clear_healthy and not clear:

@@ -12,6 +12,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.quantities import parse_duration_ms
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
 from bkctl.runtime.timestamps import iso_time
 from bkctl.tui.numbers import span
@@ -34,6 +35,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(watch=True)
 def workers(
     stuck_after: Annotated[
         str,

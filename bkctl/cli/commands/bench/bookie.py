@@ -13,9 +13,11 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.render import emit
+from bkctl.cli.traits import Traits
 from bkctl.types import BookieId
 
 
+@Traits(changes=True, dry_run=None)
 def bookie(
     name: Annotated[
         str, typer.Argument(metavar="BOOKIE", help="Bookie id, as 'bkctl bookie list' shows it.")

@@ -11,6 +11,7 @@ import typer
 
 from bkctl.cli.confirm import note
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime import text as user_text
 
@@ -59,6 +60,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(cluster=False)
 def compare(
     a: Annotated[Path, typer.Argument(metavar="A", help="Results from before.")],
     others: Annotated[

@@ -11,12 +11,14 @@ from bkctl.cli.commands.bench.options import Entries
 from bkctl.cli.commands.bench.rows import columns
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 
 _SIZES = [100, 1024, 65536]
 _OUTSTANDING = [1, 1000]
 
 
+@Traits(changes=True, dry_run=None, read_only=False, cluster=False)
 def journal(
     directory: Annotated[
         Path,

@@ -11,6 +11,7 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 
 _COLUMNS = [
     Column("ledger_id"),
@@ -26,6 +27,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True, dry_run=None)
 def smoke(
     entries: Annotated[
         int, typer.Option("--entries", "-n", min=1, metavar="N", help="Number of entries, of 100 bytes.")

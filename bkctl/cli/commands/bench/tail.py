@@ -22,10 +22,12 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.render import emit
+from bkctl.cli.traits import Traits
 
 _OUTSTANDING = 2000
 
 
+@Traits(changes=True, dry_run=None)
 def tail(
     size: Size = 1024,
     entries: Entries = None,

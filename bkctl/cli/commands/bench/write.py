@@ -22,6 +22,7 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.render import emit
+from bkctl.cli.traits import Traits
 
 _LEDGERS_MAX = 10_000
 
@@ -37,6 +38,7 @@ Rate = Annotated[
 Keep = Annotated[bool, typer.Option("--keep", help="Keep the ledgers at the end.")]
 
 
+@Traits(changes=True, dry_run=None)
 def write(
     size: Size = 1024,
     entries: Entries = None,

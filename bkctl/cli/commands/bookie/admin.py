@@ -19,6 +19,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, NotFoundError, RefusedError
 from bkctl.operations.bookies import control
 
@@ -54,6 +55,7 @@ _MODE_COLUMNS = [
 ]
 
 
+@Traits(changes=True)
 def readonly(
     mode: Annotated[
         Mode, typer.Argument(help="on: reject adds; off: accept them again; status: show the mode.")
@@ -97,6 +99,7 @@ def readonly(
         raise RefusedError(f"still read-only, for other reasons: {', '.join(held)}")
 
 
+@Traits(changes=True)
 def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookies = False) -> None:
     """Flush bookies' memory to their entry logs and indexes: `bkctl bookie flush b1:3181`.
 
@@ -113,6 +116,7 @@ def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
     answers.finish()
 
 
+@Traits(changes=True)
 def log_level(
     level: Annotated[Level, typer.Argument(help="The lowest level of messages to log.")],
     bookies: Bookies = None,

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -13,20 +14,13 @@ from typer.core import TyperCommand
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.bookie_options import (
-    AdvertisedAddress,
-    BookieIdOption,
-    ConfFile,
-    Indexes,
-    Journals,
-    Ledgers,
-    Port,
-    Settings,
-    load_settings,
+    BookieOptions,
 )
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, with_global_options
 from bkctl.cli.render import Column, Row, emit, sort_for_output
+from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
     BkctlError,
@@ -82,15 +76,9 @@ class _StartCommand(TyperCommand):
 
 
 @app.command("start", _StartCommand)
+@Traits(changes=True, dry_run=None, read_only=False, timeout=False, rows=False)
 def start(
-    conf: ConfFile = None,
-    port: Port = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    bookie_id: BookieIdOption = None,
-    advertised_address: AdvertisedAddress = None,
-    settings: Settings = None,
+    local: BookieOptions,
     force_read_only: Annotated[
         bool, typer.Option("--force-read-only", help="Serve reads only, even if the disks have free space.")
     ] = False,
@@ -144,20 +132,20 @@ def start(
     from bkctl.cli.replay_bar import replay_bar
     from bkctl.daemon import run_bookie
 
-    settings = settings or []
-    configured = any((conf, journals, ledgers, indexes, bookie_id, advertised_address))
+    settings = local.settings or []
+    configured = any(
+        (local.conf, local.journals, local.ledgers, local.indexes, local.bookie_id, local.advertised_address)
+    )
     try:
         standalone = choose_standalone(requested=alone, configured=configured, settings=settings)
         if standalone is not None:
             standalone.write_conf()
-            conf = standalone.conf
+            local = replace(local, conf=standalone.conf)
         if accept_empty:
             settings = [*settings, "dataIntegrityChecking=true", "dataIntegrityStampMissingCookies=true"]
         if accept_missing:
             settings = [*settings, "bkctl.acceptMissingDirectories=true"]
-        loaded = load_settings(
-            conf, port, journals, ledgers, indexes, bookie_id, advertised_address, settings, force_read_only
-        )
+        loaded = replace(local, settings=settings).load(force_read_only=force_read_only)
     except BadInputError as error:
         raise BookieStartError(str(error), BookieExitCode.CONFIGURATION) from error
     if standalone is not None:
@@ -174,16 +162,7 @@ def start(
 
 
 @app.command("init")
-def init(
-    conf: ConfFile = None,
-    port: Port = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    bookie_id: BookieIdOption = None,
-    advertised_address: AdvertisedAddress = None,
-    settings: Settings = None,
-) -> None:
+def init(local: BookieOptions) -> None:
     """Check that a new bookie can start here.
 
     `bkctl bookie init -c bk_server.conf`
@@ -192,7 +171,7 @@ def init(
 
     This writes nothing; the first start does.
     """
-    loaded = load_settings(conf, port, journals, ledgers, indexes, bookie_id, advertised_address, settings)
+    loaded = local.load()
     row = check_new(loaded)
     emit("BookieInit", [row], [Column("bookie_id"), Column("state"), Column("directories")])
 
@@ -211,15 +190,9 @@ def check_new(loaded: "BookieSettings") -> Row:
 
 
 @app.command("format")
+@Traits(changes=True, prompts=True)
 def format_bookie(
-    conf: ConfFile = None,
-    port: Port = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    bookie_id: BookieIdOption = None,
-    advertised_address: AdvertisedAddress = None,
-    settings: Settings = None,
+    local: BookieOptions,
     delete_cookie: Annotated[
         bool, typer.Option("--delete-cookie", help="Delete the cookie in the metadata store, too.")
     ] = False,
@@ -234,7 +207,7 @@ def format_bookie(
     If the bookie is registered but does not respond, this waits up to twice its zkTimeout for the
     registration to expire.
     """
-    loaded = load_settings(conf, port, journals, ledgers, indexes, bookie_id, advertised_address, settings)
+    loaded = local.load()
 
     def confirm_format(plan: str, identity: str) -> None:
         from bkctl.cli.bookie_impact import describe_ledgers
@@ -288,6 +261,7 @@ _LIST_COLUMNS = [
 
 
 @app.command("list")
+@Traits(watch=True)
 def list_bookies(
     writable: Annotated[bool, typer.Option("--rw", help="Show only writable bookies.")] = False,
     readonly: Annotated[bool, typer.Option("--ro", help="Show only read-only bookies.")] = False,

@@ -21,6 +21,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.config import file as config_file
 from bkctl.config import upstream_keys
 from bkctl.config.bookie import SECRETS, BookieSettings, load_bookie_settings, settings_as_text
@@ -141,6 +142,7 @@ def diff(
 
 
 @app.command("lint")
+@Traits(cluster=False)
 def lint(conf: ConfFile = None) -> None:
     """Find unknown, ineffective and dangerous settings: `bkctl bookie config lint -c bk_server.conf`.
 
@@ -173,6 +175,7 @@ def lint(conf: ConfFile = None) -> None:
 
 
 @app.command("set")
+@Traits(changes=True, prompts=True, cluster=False)
 def set_(
     pairs: Annotated[list[str], typer.Argument(metavar="KEY=VALUE...", help="New values.")],
     conf: ConfFile = None,

@@ -18,11 +18,12 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.ledger_impact import assess_impact
 from bkctl.cli.ledger_list_file import read_words
 from bkctl.cli.operation_events import show_events
-from bkctl.cli.options import GlobalOptions, Output, global_options
+from bkctl.cli.options import GlobalOptions, Output, global_options, is_dry_run
 from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.replica_moves import Grace, Rate, describe_fencing
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId
@@ -49,11 +50,9 @@ _COLUMNS = [
 _LEDGER_COLUMNS = [Column("ledger_id"), Column("reason"), Column("lost"), Column("lost_with")]
 
 
+@Traits(changes=True, prompts=True, dry_run="Show what would move, and check it; change nothing.")
 def decommission(
     bookie: Annotated[str, typer.Argument(metavar="BOOKIE", help="A bookie that is running or lost.")],
-    plan: Annotated[
-        bool, typer.Option("--dry-run", help="Show what would move, and check it; change nothing.")
-    ] = False,
     rate: Rate = None,
     grace: Grace = "30s",
     accept_loss: Annotated[
@@ -96,8 +95,8 @@ def decommission(
     bookie_id = parse_bookie_id(bookie)
     given_up = {} if accept_loss is None else _read_entry_ranges(accept_loss)
     bytes_per_s, grace_s = math.ceil(rate or 0), parse_duration_s(grace)
-    uri = metadata_uri() if plan else metadata_uri_to_change()
-    if plan:
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    if is_dry_run():
         planned = run(_preview(uri, bookie_id, if_down, given_up))
         if loss := _plan_loss(uri, planned, given_up)[1]:
             note(f"without --dry-run, this {loss}")

@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import ConfFile, Indexes, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import StorageOptions
 from bkctl.cli.confirm import note
 from bkctl.cli.known_ledgers import DELETED, UNKNOWN, KnownLedger, known_ledgers
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.pulsar.topic_names import namespace
 from bkctl.runtime.text import format_bytes
@@ -78,10 +79,9 @@ _LOG_COLUMNS = [
 ]
 
 
+@Traits(watch=True)
 def du(
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
+    local: StorageOptions,
     by: Annotated[By, typer.Option("--by", help="How to group the rows.")] = By.LEDGER,
     no_metadata: Annotated[
         bool,
@@ -100,7 +100,7 @@ def du(
 
     --by topic and namespace: those of Pulsar, with cursors and schemas; `other` are other ledgers.
     """
-    directories = bookie_directories(conf, None, ledgers, indexes)
+    directories = local.directories()
     if not directories.ledgers:
         raise BadInputError("no ledger directories named; give -c FILE, or -l DIR")
     if by is By.LOG:
@@ -110,7 +110,7 @@ def du(
 
     uses = ledger_disk_usage(_reports(directories))
     stored = [use.ledger_id for use in uses.values() if use.stored]
-    known = {} if no_metadata else known_ledgers(conf, stored)
+    known = {} if no_metadata else known_ledgers(local.conf, stored)
     if known is None:
         note("no metadata store is named: states and owners are unknown, and ages are rough")
         known = {}

@@ -1,26 +1,17 @@
 """`bkctl bookie expand`: adds ledger and index directories to a stopped bookie."""
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated
-
-import typer
+from typing import TYPE_CHECKING
 
 from bkctl.cli.bookie_options import (
-    AdvertisedAddress,
-    BookieIdOption,
-    ConfFile,
-    Indexes,
-    Journals,
-    Ledgers,
-    Port,
-    Settings,
-    load_settings,
+    BookieOptions,
 )
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 
@@ -38,17 +29,8 @@ _COLUMNS = [
 ]
 
 
-def expand(
-    conf: ConfFile = None,
-    port: Port = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    bookie_id: BookieIdOption = None,
-    advertised_address: AdvertisedAddress = None,
-    settings: Settings = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be done.")] = False,
-) -> None:
+@Traits(changes=True, prompts=True, dry_run="Only show what would be done.")
+def expand(local: BookieOptions) -> None:
     """Add empty directories to a stopped bookie: `bkctl bookie expand -c FILE --dry-run`.
 
     First append the new directories to the lists in the configuration file. Then this command changes the
@@ -62,9 +44,9 @@ def expand(
     from bkctl.offline.repair import expansion
     from bkctl.offline.repair.preconditions import exclusive_access, require_no_state
 
-    loaded = load_settings(conf, port, journals, ledgers, indexes, bookie_id, advertised_address, settings)
+    loaded = local.load()
     identity = resolve_own_bookie_id(loaded)
-    global_options().changes_metadata = not dry_run
+    global_options().changes_metadata = not is_dry_run()
     stored, instance_id = run(_stored(loaded.metadata_uri, identity))
     wanted = expansion.plan(loaded, stored.value, instance_id)
     columns = {
@@ -82,7 +64,7 @@ def expand(
     with exclusive_access(old, databases=True):
         require_no_state(old, ServiceState.RESTORING)
         expansion.check_no_ledger_moves(old, len(before), len(loaded.ledger_directories))
-        if dry_run:
+        if is_dry_run():
             emit("BookieExpansion", [columns | {"state": "planned", "backups": []}], _COLUMNS)
             return
         if global_options().read_only:

@@ -4,8 +4,11 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import ConfFile, Indexes, Journals, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import (
+    DirectoryOptions,
+)
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import format_bytes
 
@@ -17,11 +20,9 @@ _COLUMNS = [
 ]
 
 
+@Traits(cluster=False, watch=True)
 def files(
-    conf: ConfFile = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
+    local: DirectoryOptions,
     kind: Annotated[
         str | None,
         typer.Option(
@@ -46,7 +47,7 @@ def files(
         raise BadInputError(f"no type '{kind}'; there are {', '.join(FileType)}")
     rows = (
         {"path": str(file.path), "type": str(file.type), "size_bytes": file.size_bytes, "id": file.file_id}
-        for file in bookie_files(bookie_directories(conf, journals, ledgers, indexes))
+        for file in bookie_files(local.directories())
         if kind in (None, file.type)
     )
     emit("BookieFileList", rows, _COLUMNS)

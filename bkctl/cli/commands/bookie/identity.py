@@ -9,18 +9,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.bookie_options import (
-    AdvertisedAddress,
-    BookieIdOption,
-    ConfFile,
-    Indexes,
-    Journals,
-    Ledgers,
-    Port,
-    Settings,
-    load_settings,
+    BookieOptions,
 )
 from bkctl.cli.confirm import note
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError
 
 if TYPE_CHECKING:
@@ -39,15 +32,9 @@ class _Rule:
     origin: str
 
 
+@Traits(timeout=False)
 def id(
-    conf: ConfFile = None,
-    port: Port = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    bookie_id: BookieIdOption = None,
-    advertised_address: AdvertisedAddress = None,
-    settings: Settings = None,
+    local: BookieOptions,
     explain: Annotated[
         bool, typer.Option("--explain", help="Show all rules, and which one applies.")
     ] = False,
@@ -63,9 +50,7 @@ def id(
     from bkctl.operations.bookies.control import resolve_own_bookie_id
     from bkctl.server.identity import bookie_address
 
-    loaded = load_settings(
-        conf, port, journals, ledgers, indexes, bookie_id, advertised_address, settings, without_metadata=True
-    )
+    loaded = local.load(without_metadata=True)
     if explain:
         rules = list(_rules(loaded))
         counting = next(rule for rule in rules if rule.gives is not None)

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import load_settings
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.confirm import confirm_change, confirm_destruction, preview
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import ConflictError, RefusedError
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ _COLUMNS = [Column("directory"), Column("state"), Column("files")]
 
 
 @app.command("upgrade")
+@Traits(changes=True, prompts=True)
 def upgrade(conf: Conf) -> None:
     """Move the files of a stopped bookie to `current`: `bkctl bookie layout upgrade -c bk_server.conf`.
 
@@ -60,6 +62,7 @@ def upgrade(conf: Conf) -> None:
 
 
 @app.command("finalize")
+@Traits(changes=True, prompts=True)
 def finalize(conf: Conf) -> None:
     """Delete the old names of upgraded files: `bkctl bookie layout finalize -c bk_server.conf`.
 
@@ -78,6 +81,7 @@ def finalize(conf: Conf) -> None:
 
 
 @app.command("rollback")
+@Traits(changes=True, prompts=True)
 def rollback(
     conf: Conf,
     confirmed: Annotated[
@@ -126,7 +130,7 @@ def _stopped(conf: Path) -> "Iterator[tuple[BookieSettings, BookieId]]":
     from bkctl.offline.repair.preconditions import locked
     from bkctl.operations.bookies.control import resolve_own_bookie_id
 
-    loaded = load_settings(conf)
+    loaded = LocalBookie(conf).load()
     identity = resolve_own_bookie_id(loaded)
     if global_options().read_only:
         raise RefusedError("--read-only: nothing was changed")

@@ -9,10 +9,11 @@ from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
-from bkctl.cli.options import global_options
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.stop_options import Ignore
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.operations.bookies.forecast import format_duration
@@ -35,6 +36,7 @@ _COLUMNS = [
 
 
 @app.command("start")
+@Traits(changes=True)
 def start(
     bookies: Annotated[
         list[str], typer.Argument(metavar="BOOKIE...", help="The bookies that will be down at the same time.")
@@ -75,7 +77,7 @@ def start(
 
     ignored = parse_ignored(ignore or ())
     request = MaintenanceRequest(parse_bookie_ids(bookies), duration_s, reason, ignored, extend)
-    if global_options().dry_run:
+    if is_dry_run():
         check = run_admin(
             metadata_uri(),
             lambda admin, progress: admin.check_maintenance(bookies, extend=extend, progress=progress),
@@ -101,6 +103,7 @@ def start(
 
 
 @app.command("stop")
+@Traits(changes=True)
 def stop(
     bookies: Annotated[
         list[str] | None, typer.Argument(metavar="[BOOKIE]...", help="The bookies that are back in service.")
@@ -124,6 +127,7 @@ def stop(
 
 
 @app.command("list")
+@Traits(watch=True)
 def list_maintenance() -> None:
     """List the bookies in maintenance: `bkctl bookie maintenance list`.
 

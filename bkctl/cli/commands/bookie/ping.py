@@ -15,6 +15,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit, sort_for_output
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.operations.bookies.common import require_registered_bookies
 from bkctl.operations.progress import Notice, Progress
@@ -40,6 +41,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True)
 def ping(
     bookies: Bookies = None,
     everyone: AllBookies = False,

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from bkctl.cli import quantities
-from bkctl.cli.bookie_options import ConfFile, load_settings
+from bkctl.cli.bookie_options import ConfFile, LocalBookie
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import configure_client_security, metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.context_file import Context
@@ -16,6 +16,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.operations.bookies.control import resolve_own_bookie_id
@@ -41,6 +42,7 @@ _EXIT_CODES = {
 }
 
 
+@Traits(changes=True)
 def probe(
     bookie: Annotated[
         str | None,
@@ -108,7 +110,7 @@ def _resolve_target(
     where = None if address is None else _parsed_address(address)
     uri = ""
     if conf is not None:
-        loaded = load_settings(conf, without_metadata=True)
+        loaded = LocalBookie(conf).load(without_metadata=True)
         uri = loaded.metadata_uri
         if write:  # the other checks work without TLS, even if it is required
             configure_client_security(Context("", uri), loaded)

@@ -12,10 +12,12 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.ledger_impact import assess_impact
 from bkctl.cli.operation_events import show_events
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.replica_moves import Grace, MoveRows, Rate, describe_fencing, live_row_writer
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId
@@ -36,13 +38,11 @@ _PLAN_COLUMNS = [
 ]
 
 
+@Traits(changes=True, prompts=True, dry_run="Show what would change, and change nothing.")
 def recover(
     bookies: Annotated[
         list[str], typer.Argument(metavar="BOOKIE...", help="Bookies that are running or lost.")
     ],
-    plan: Annotated[
-        bool, typer.Option("--dry-run", help="Show what would change, and change nothing.")
-    ] = False,
     ledger: OnlyLedgers = None,
     skip_open: Annotated[bool, typer.Option("--skip-open", help="Skip ledgers that are not closed.")] = False,
     rate: Rate = None,
@@ -69,9 +69,9 @@ def recover(
     evacuating = parse_bookie_ids(bookies)
     bytes_per_s, grace_s = math.ceil(rate or 0), parse_duration_s(grace)
     only = [parse_ledger_id(text) for text in ledger or ()]
-    uri = metadata_uri() if plan else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     planned = plan_recovery(uri, evacuating, only, skip_open=skip_open)
-    if plan:
+    if is_dry_run():
         run(show_plan(uri, planned))
         return
     if planned.ledgers.sizes:

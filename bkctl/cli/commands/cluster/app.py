@@ -15,11 +15,13 @@ from bkctl.cli.context_file import read_contexts
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 
 app = CommandGroup("Inspect a cluster, or run one on this machine.")
 
 
 @app.command("up")
+@Traits(changes=True, dry_run=None, read_only=False, cluster=False, timeout=True, endless=True)
 def up(
     bookies: Annotated[
         int | None,
@@ -82,6 +84,7 @@ def up(
 
 
 @app.command("down")
+@Traits(changes=True, read_only=False, timeout=False, rows=False)
 def down(
     directory: Annotated[
         Path | None,
@@ -127,6 +130,7 @@ app.commands_of("bkctl.cli.commands.metadata.removal", "nuke")
 
 
 @app.command("init")
+@Traits(changes=True)
 def init() -> None:
     """Create the cluster's metadata. An existing cluster is not changed.
 

@@ -9,6 +9,7 @@ import typer
 from bkctl.cli import confirm
 from bkctl.cli.app import single_command
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ _SERVER_ROLE = "bookie"
 
 
 @app.command("certificates")
+@Traits(changes=True, read_only=False, cluster=False)
 def certificates(
     hosts: Annotated[
         list[str] | None,

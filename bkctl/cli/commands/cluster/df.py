@@ -12,6 +12,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieHandleNotAvailableError, MetadataUnreachableError
 from bkctl.runtime.connection_errors import TIMEOUT_REASON, describe_unresponsive
 from bkctl.runtime.text import format_bytes
@@ -90,6 +91,7 @@ def _columns(*, with_rates: bool) -> list[Column]:
     ]
 
 
+@Traits(watch=True)
 def df(
     by: Annotated[By, typer.Option("--by", help="How to group the rows.")] = By.BOOKIE,
     since: Annotated[

@@ -11,10 +11,11 @@ from bkctl.cli import quantities
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import GlobalOptions, Output, global_options
+from bkctl.cli.options import GlobalOptions, Output, global_options, is_dry_run
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.replica_moves import MoveRows, Rate
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.placement.balance import Disk, ReplicaMove
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId
@@ -46,11 +47,10 @@ _MOVE_COLUMNS = [
 ]
 
 
+@Traits(
+    changes=True, prompts=True, dry_run="Show what would move, and how full the disks get; change nothing."
+)
 def rebalance(
-    plan: Annotated[
-        bool,
-        typer.Option("--dry-run", help="Show what would move, and how full the disks get; change nothing."),
-    ] = False,
     max_skew: Annotated[
         float,
         typer.Option(
@@ -87,14 +87,14 @@ def rebalance(
     Exit code 9: some ledgers did not move, and the output says why; 124: --timeout expired.
     """
     bytes_per_s = math.ceil(rate or 0)
-    uri = metadata_uri() if plan else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     found = run_admin(
         uri,
         lambda admin, progress: admin.plan_rebalance(
             max_skew=max_skew / 100, max_bytes=bytes_max, progress=progress
         ),
     )
-    if plan:
+    if is_dry_run():
         _show_plan(found)
         _report_imbalance(found, found.disks, max_skew / 100)
         return

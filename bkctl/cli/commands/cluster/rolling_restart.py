@@ -9,9 +9,11 @@ from bkctl.cli import quantities
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.stop_options import Ignore
+from bkctl.cli.traits import Traits
 from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
@@ -32,6 +34,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True, prompts=True, dry_run="Show the order, the commands and the checks; change nothing.")
 def rolling_restart(
     command: Annotated[
         str,
@@ -73,9 +76,6 @@ def rolling_restart(
     start_over: Annotated[
         bool, typer.Option("--start-over", help="Discard an unfinished run, and restart all bookies again.")
     ] = False,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Show the order, the commands and the checks; change nothing.")
-    ] = False,
 ) -> None:
     """Restart the bookies one at a time, without re-replication.
 
@@ -102,7 +102,7 @@ def rolling_restart(
 
     parse_command(command)
     ignored = parse_ignored(ignore or ())
-    uri = metadata_uri() if dry_run else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     plan = run_admin(
         uri,
         lambda admin, progress: admin.plan_rolling_restart(
@@ -112,7 +112,7 @@ def rolling_restart(
     if plan.resumed is not None:
         done = len(plan.steps) - len(plan.remaining)
         note(f"resuming an unfinished rolling restart: {done} of {len(plan.steps)} bookies are done")
-    if dry_run:
+    if is_dry_run():
         _show_plan(uri, plan, ignored)
         return
     if plan.remaining:

@@ -12,6 +12,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.render import Column, emit, sort_for_output
+from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:
     from bkctl.operations.bookies.self_test import SelfTestResult
@@ -31,6 +32,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True)
 def self_test(
     within: Annotated[
         float,

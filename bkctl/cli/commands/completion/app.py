@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.app import single_command
+from bkctl.cli.traits import Traits
 
 app = single_command()
 
@@ -20,6 +21,7 @@ class Shell(enum.StrEnum):
 
 
 @app.command()
+@Traits(cluster=False, rows=False)
 def completion(
     shell: Annotated[Shell, typer.Argument(metavar="bash|zsh|fish", help="The shell.")],
 ) -> None:

@@ -16,6 +16,7 @@ from bkctl.cli.commands.debug.input_bytes import read_input_bytes
 from bkctl.cli.offline_files import Payload, PayloadForm
 from bkctl.cli.options import Output
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError
 
 
@@ -51,6 +52,7 @@ _SIGNS: dict[Kind, Callable[[bytes], Any]] = {  # patterns that identify metadat
 }
 
 
+@Traits(cluster=False)
 def decode(
     data: Annotated[
         str | None,

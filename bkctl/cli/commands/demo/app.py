@@ -14,6 +14,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, colored, emit, use_color
+from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:
     from bkctl.cli.commands.demo.scenario import StepResult
@@ -22,6 +23,7 @@ app = single_command()
 
 
 @app.command()
+@Traits(changes=True, dry_run=None, read_only=False, cluster=False, timeout=True, endless=True)
 def demo(
     keep: Annotated[
         bool, typer.Option("--keep", help="Keep the bookies running until `bkctl cluster down`.")

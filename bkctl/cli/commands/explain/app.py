@@ -20,6 +20,7 @@ from bkctl.cli.exit_codes import (
 )
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
     BkctlError,
@@ -53,6 +54,7 @@ class Explanation:
 
 
 @app.command(context_settings={"ignore_unknown_options": True})  # `-101` is not an option
+@Traits(cluster=False)
 def explain(
     code: Annotated[
         str | None, typer.Argument(metavar="[CODE]", help="A number or a name. Default: list all.")

@@ -8,11 +8,12 @@ import typer
 
 from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import ConfFile, Indexes, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import StorageOptions
 from bkctl.cli.confirm import note
 from bkctl.cli.offline_files import find_file
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import format_bytes
 
@@ -82,9 +83,7 @@ _STEP_COLUMNS = [
 
 
 @app.command("explain")
-def explain(
-    log: _LogArgument = None, conf: ConfFile = None, ledgers: Ledgers = None, indexes: Indexes = None
-) -> None:
+def explain(log: _LogArgument = None, *, local: StorageOptions) -> None:
     """Show why each entry log is kept, and which step would reclaim it.
 
     `bkctl gc explain -c bk_server.conf`
@@ -100,15 +99,15 @@ def explain(
     """
     from bkctl.cli.known_ledgers import known_ledgers
 
-    if conf is None and not ledgers:
+    if local.conf is None and not local.ledgers:
         bookie = f" {log}" if log is not None and ":" in log else ""
         raise BadInputError(
             "this command reads a bookie's files: run it on that machine with -c FILE or -l DIR;"
             f" for a remote bookie, use 'bkctl gc status{bookie}'"
         )
-    directories = bookie_directories(conf, None, ledgers, indexes)
+    directories = local.directories()
     path = None if log is None else find_file(log, "log", directories.ledgers or None, "-l")
-    reports = _reports(directories, _thresholds(conf, None, None), path)
+    reports = _reports(directories, _thresholds(local.conf, None, None), path)
     if path is None:
         emit("GcLogList", [_log_row(report) for report in reports], _LOG_COLUMNS)
         return
@@ -116,18 +115,13 @@ def explain(
         raise BadInputError(f"{path} is not in a ledger directory of this bookie")
     row = _log_row(reports[0])
     note(f"{path}: {row['usage']:.1%} of {row['entry_bytes']} bytes are live; {row['reason']}")
-    known = known_ledgers(conf, [*reports[0].live_ledgers]) or {}
+    known = known_ledgers(local.conf, [*reports[0].live_ledgers]) or {}
     emit("GcLogLedgerList", _ledger_rows(reports[0], known), _LEDGER_COLUMNS)
 
 
 @app.command("simulate")
-def simulate(
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    minor: _Minor = None,
-    major: _Major = None,
-) -> None:
+@Traits(cluster=False)
+def simulate(local: StorageOptions, minor: _Minor = None, major: _Major = None) -> None:
     """Show what a garbage collection with other thresholds would free and copy.
 
     `bkctl gc simulate -c bk_server.conf --major 0.5`
@@ -136,8 +130,8 @@ def simulate(
     """
     from bkctl.offline import gc_report
 
-    directories = bookie_directories(conf, None, ledgers, indexes)
-    thresholds = _thresholds(conf, minor, major)
+    directories = local.directories()
+    thresholds = _thresholds(local.conf, minor, major)
     steps = gc_report.simulate(_reports(directories, thresholds, None), thresholds)
     rows: list[Row] = [
         {

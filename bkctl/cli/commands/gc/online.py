@@ -13,6 +13,7 @@ from bkctl.cli.event_loop import run as run_coroutine
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
 
@@ -59,6 +60,7 @@ _COLUMNS = [
 _RUN_COLUMNS = [Column("bookie_id"), Column("started"), *(c for c in _COLUMNS if c.key != "bookie_id")]
 
 
+@Traits(watch=True)
 def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     """Show the garbage collection status of all or some bookies.
 
@@ -75,6 +77,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     answers.finish()
 
 
+@Traits(changes=True)
 def run(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -134,6 +137,7 @@ def run(
         raise typer.Exit(ExitCode.PARTIAL)
 
 
+@Traits(changes=True)
 def pause(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -152,6 +156,7 @@ def pause(
     _change(bookies, conf, all_bookies, minor, major, paused=True)
 
 
+@Traits(changes=True)
 def resume(
     bookies: Bookies = None,
     conf: ConfFile = None,

@@ -10,7 +10,9 @@ from bkctl.cli.bookie_options import ConfFile
 from bkctl.cli.confirm import confirm_change, confirm_destruction, note
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
@@ -42,11 +44,9 @@ _RELEASE_COLUMNS = [
 ]
 
 
+@Traits(changes=True, prompts=True, dry_run="Only show which bookies have refused the store.")
 def accept_store(
     conf: ConfFile = None,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only show which bookies have refused the store.")
-    ] = False,
 ) -> None:
     """Let bookies start on a metadata store that is older than their data.
 
@@ -57,17 +57,17 @@ def accept_store(
     the ledger ids in use, and deletes nothing: each bookie retains the ledgers that the store does not know
     until `bkctl gc release`. After `bkctl metadata restore` this command is not needed.
     """
-    uri = metadata_uri(conf) if dry_run else metadata_uri_to_change(conf)
+    uri = metadata_uri(conf) if is_dry_run() else metadata_uri_to_change(conf)
     refusing, next_ledger_id = run(_accept(uri, apply=False))
-    if not dry_run:
+    if not is_dry_run():
         confirm_change(
             f"accepts {uri} although it is older than its bookies' data ({len(refusing)} refused it):"
             " newer ledgers stay unreadable, and newer metadata of the other ledgers is lost"
         )
         _, next_ledger_id = run(_accept(uri, apply=True))
-    row = {"refusing_bookies": refusing, "accepted": not dry_run, "next_ledger_id": next_ledger_id}
+    row = {"refusing_bookies": refusing, "accepted": not is_dry_run(), "next_ledger_id": next_ledger_id}
     emit("GcAcceptedStore", [row], _ACCEPT_COLUMNS)
-    if not dry_run:
+    if not is_dry_run():
         note("start the bookies; 'bkctl gc release --all --dry-run' then lists the ledgers that they retain")
 
 
@@ -82,11 +82,11 @@ async def _accept(uri: str, *, apply: bool) -> "tuple[list[BookieId], int]":
         return refusing, await generations.next_ledger_id()
 
 
+@Traits(changes=True, prompts=True, dry_run="Only list the retained ledgers.")
 def release(
     bookies: Bookies = None,
     conf: ConfFile = None,
     all_bookies: AllBookies = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the retained ledgers.")] = False,
     confirmed: Annotated[
         str | None,
         typer.Option(
@@ -105,10 +105,10 @@ def release(
     them again after the restore of a newer backup that has them. Releasing them cannot be undone.
     """
     own = conf_for_target(bookies, conf)
-    uri = metadata_uri(own) if dry_run else metadata_uri_to_change(own, stored=False)
+    uri = metadata_uri(own) if is_dry_run() else metadata_uri_to_change(own, stored=False)
     answers = run(query_bookies(uri, bookies, conf, _retained, _java_retained, everyone=all_bookies))
     retaining = [row for row in answers.rows if row.get("retained")]
-    if retaining and not dry_run:
+    if retaining and not is_dry_run():
         count = sum(row["retained"] for row in retaining)
         ledger_ids = sorted({ledger_id for row in retaining for ledger_id in row["ledger_ids"]})
         confirm_destruction(
@@ -120,7 +120,7 @@ def release(
         )
         for row in retaining:
             run(_release(uri, row["bookie_id"], row["retained"]))
-    rows = [{**row, "released": not dry_run and bool(row.get("retained"))} for row in answers.rows]
+    rows = [{**row, "released": not is_dry_run() and bool(row.get("retained"))} for row in answers.rows]
     emit("GcRetainedList", rows, _RELEASE_COLUMNS)
     answers.finish()
 

@@ -22,6 +22,7 @@ from bkctl.cli.commands.generate.files import (
 from bkctl.cli.commands.generate.unit_paths import ServicePaths, paths_of, quote_argument, quote_word
 from bkctl.cli.confirm import note
 from bkctl.cli.options import global_options
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieExitCode
 
 app = CommandGroup("Generate units, images, manifests, alerts and dashboards.")
@@ -36,6 +37,7 @@ Image = Annotated[str, typer.Option("--image", metavar="NAME", help="The contain
 
 
 @app.command("systemd")
+@Traits(changes=True, prompts=True, read_only=False, cluster=False)
 def systemd(
     name: File = None,
     conf: ConfFile = None,
@@ -105,6 +107,7 @@ def systemd(
 
 
 @app.command("compose")
+@Traits(changes=True, prompts=True, read_only=False, cluster=False)
 def compose(name: File = None, bookies: Bookies = 3, image: Image = "bkctl", to: To = None) -> None:
     """Generate a Dockerfile and a Compose cluster for one machine.
 
@@ -129,6 +132,7 @@ def compose(name: File = None, bookies: Bookies = 3, image: Image = "bkctl", to:
 
 
 @app.command("k8s")
+@Traits(changes=True, prompts=True, read_only=False, timeout=False)
 def k8s(
     bookies: Bookies = 3,
     image: Image = "bkctl",

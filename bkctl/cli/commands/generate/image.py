@@ -7,6 +7,7 @@ import typer
 
 from bkctl import __version__
 from bkctl.cli.commands.generate.files import File, To, build_stage, output_files, template
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 
 _REFERENCE = re.compile(r"(?P<repository>(?:[\w.-]+(?::\d+)?/)*[\w.-]+):(?P<tag>\w[\w.-]*)", re.ASCII)
@@ -18,6 +19,7 @@ _COPIED = (
 )
 
 
+@Traits(changes=True, prompts=True, read_only=False, cluster=False)
 def image(
     name: File = None,
     reference: Annotated[

@@ -14,6 +14,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.health_report import HealthReport, build_report, note_unchecked_bookies, unreachable_problem
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
     BkctlError,
@@ -63,6 +64,7 @@ _CODE_COLUMNS = [Column("code"), Column("severity"), Column("meaning"), Column("
 
 
 @app.command()
+@Traits(watch=True)
 def health(
     detail: Annotated[
         bool, typer.Option("--detail", help="Print one row for each bookie or worker, not for each code.")

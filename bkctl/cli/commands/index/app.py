@@ -9,7 +9,10 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.arguments import LedgerArgument, parse_ledger_id, parse_ledger_range
-from bkctl.cli.bookie_options import ConfFile, Indexes, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import (
+    LocalBookie,
+    StorageOptions,
+)
 from bkctl.cli.commands.index import rebuild
 from bkctl.cli.confirm import note
 from bkctl.cli.exit_codes import ExitCode
@@ -17,6 +20,7 @@ from bkctl.cli.offline_files import LedgerOption
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, NotFoundError
 from bkctl.runtime.text import format_bytes
 
@@ -69,11 +73,10 @@ _FINDING_COLUMNS = [
 
 
 @app.command("show")
+@Traits(cluster=False)
 def show(
     ledger: LedgerArgument,
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
+    local: StorageOptions,
     entries: Annotated[
         str | None,
         typer.Option("--entries", metavar="A-B", help="List the locations of these entries; 0- lists all."),
@@ -94,7 +97,7 @@ def show(
     """
     ledger_id = parse_ledger_id(ledger)
     wanted = None if entries is None else parse_ledger_range(f"{ledger_id}:{entries}")
-    _, found = _found(conf, ledgers, indexes)
+    _, found = _found(local)
     rows = [row for index in found if (row := _ledger_row(index, ledger_id, master_key)) is not None]
     if not rows:
         raise NotFoundError(f"no directory of this bookie has ledger {ledger_id}; see 'bkctl index stats'")
@@ -105,22 +108,22 @@ def show(
 
 
 @app.command("stats")
-def stats(conf: ConfFile = None, ledgers: Ledgers = None, indexes: Indexes = None) -> None:
+@Traits(cluster=False)
+def stats(local: StorageOptions) -> None:
     """Count the ledgers, entries and entry logs of each directory.
 
     `bkctl index stats -c bk_server.conf`
     """
-    _, found = _found(conf, ledgers, indexes)
+    _, found = _found(local)
     with counting_progress("counting", "entries") as counted:
         rows = [_stats_row(index, lambda count: counted(count, count)) for index in found]
     emit("IndexStats", rows, _STATS_COLUMNS)
 
 
 @app.command("verify")
+@Traits(cluster=False)
 def verify(
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
+    local: StorageOptions,
     ledger: LedgerOption = None,
     only: Annotated[
         str | None,
@@ -143,7 +146,7 @@ def verify(
     if only not in (None, "ledgers", "locations"):
         raise BadInputError(f"cannot check only '{only}'; write ledgers or locations")
     ledger_id = None if ledger is None else parse_ledger_id(ledger)
-    directories, found = _found(conf, ledgers, indexes)
+    directories, found = _found(local)
     if ledger_id is not None and not any(_ledger_row(index, ledger_id, False) for index in found):
         raise NotFoundError(f"no directory of this bookie has ledger {ledger_id}; see 'bkctl index stats'")
     with counting_progress("checking", "entries") as counted:
@@ -163,12 +166,10 @@ def verify(
         raise typer.Exit(ExitCode.INTEGRITY)
 
 
-def _found(
-    conf: Any, ledgers: list[str] | None, indexes: list[str] | None
-) -> "tuple[BookieDirectories, list[Index]]":
+def _found(local: LocalBookie) -> "tuple[BookieDirectories, list[Index]]":
     from bkctl.offline.indexes import find_indexes
 
-    directories = bookie_directories(conf, None, ledgers, indexes)
+    directories = local.directories()
     if not directories.ledgers:
         raise BadInputError("no ledger directories named; give -c FILE, or -l DIR")
     found = find_indexes(directories)

@@ -1,14 +1,12 @@
 """`bkctl index compact`: compacts a bookie's entry location index."""
 
 from pathlib import Path
-from typing import Annotated
 
-import typer
-
-from bkctl.cli.bookie_options import ConfFile, Indexes, Ledgers, bookie_directories
-from bkctl.cli.options import global_options
+from bkctl.cli.bookie_options import StorageOptions
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime.text import format_bytes
 
@@ -21,12 +19,8 @@ _COLUMNS = [
 ]
 
 
-def compact(
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the sizes.")] = False,
-) -> None:
+@Traits(changes=True, cluster=False, dry_run="Only show the sizes.")
+def compact(local: StorageOptions) -> None:
     """Compact the location index of a stopped bookie: `bkctl index compact -c bk_server.conf`.
 
     The command rewrites the RocksDB index `locations` without deleted entries. A running bookie does this
@@ -36,12 +30,12 @@ def compact(
     from bkctl.storage.index import LOCATIONS_NAME, LocationsIndex
     from bkctl.storage.index.database import new_block_cache
 
-    directories = bookie_directories(conf, None, ledgers, indexes, only_looking=dry_run)
+    directories = local.directories(only_looking=is_dry_run())
     found = [index / LOCATIONS_NAME for index in directories.indexes if (index / LOCATIONS_NAME).is_dir()]
     if not found:
         raise BadInputError("no index in RocksDB here; name the bookie's directories with -c FILE or -l DIR")
     sizes = [*map(_data_bytes, found)]
-    if not dry_run:
+    if not is_dry_run():
         if global_options().read_only:
             raise RefusedError("--read-only: nothing was changed")
         with (
@@ -58,7 +52,7 @@ def compact(
     rows: list[Row] = [
         {
             "directory": str(path.parent),
-            "state": "not changed" if dry_run else "compacted",
+            "state": "not changed" if is_dry_run() else "compacted",
             "size_before_bytes": before,
             "size_bytes": _data_bytes(path),
         }

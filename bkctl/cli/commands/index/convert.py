@@ -6,11 +6,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import ConfFile, Indexes, Journals, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import (
+    DirectoryOptions,
+    LocalBookie,
+)
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime.text import format_bytes
 
@@ -38,18 +42,17 @@ _COLUMNS = [
 ]
 
 
+@Traits(
+    changes=True,
+    prompts=True,
+    cluster=False,
+    dry_run="Only count what would be converted, and report obstacles.",
+)
 def convert(
     to: Annotated[
         str, typer.Option("--to", metavar="db|interleaved|sorted", help="The target ledger storage.")
     ],
-    conf: ConfFile = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    dry_run: Annotated[
-        bool,
-        typer.Option("--dry-run", help="Only count what would be converted, and report obstacles."),
-    ] = False,
+    local: DirectoryOptions,
 ) -> None:
     """Convert the index of a stopped bookie for another ledger storage.
 
@@ -62,18 +65,10 @@ def convert(
     interrupted, no bookie starts on the partial index; run the command again. Exit code 4: the bookie is
     running; 7: a file is corrupt. In both cases, nothing was changed.
     """
-    emit("IndexConversion", run_conversion(to, conf, journals, ledgers, indexes, dry_run=dry_run), _COLUMNS)
+    emit("IndexConversion", run_conversion(to, local, dry_run=is_dry_run()), _COLUMNS)
 
 
-def run_conversion(
-    to: str,
-    conf: Path | None,
-    journals: list[str] | None = None,
-    ledgers: list[str] | None = None,
-    indexes: list[str] | None = None,
-    *,
-    dry_run: bool = False,
-) -> list[Row]:
+def run_conversion(to: str, local: LocalBookie, *, dry_run: bool = False) -> list[Row]:
     """Convert the index, and return a row for each directory."""
     from bkctl.offline.repair.preconditions import exclusive_access
     from bkctl.offline.repair.staged_change import interrupted
@@ -82,7 +77,7 @@ def run_conversion(
 
     if to not in _STORAGES:
         raise BadInputError(f"cannot convert to '{to}'; write db, interleaved or sorted")
-    directories = bookie_directories(conf, journals, ledgers, indexes, only_looking=dry_run)
+    directories = local.directories(only_looking=dry_run)
     if not directories.ledgers or not directories.journals:
         raise BadInputError("name the bookie's directories with -c FILE, or with -j DIR and -l DIR")
     if dry_run and interrupted(directories.ledgers):
@@ -97,7 +92,7 @@ def run_conversion(
         backups = finish_interrupted(directories, OsFs())
         for backup in backups:
             note(f"finished a conversion that was interrupted; the old index is {backup}")
-        return _convert(directories, to, page_size(conf))
+        return _convert(directories, to, page_size(local.conf))
 
 
 def _convert(directories: "BookieDirectories", to: str, page_bytes: int) -> list[Row]:

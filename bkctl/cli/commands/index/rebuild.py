@@ -8,11 +8,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import ConfFile, Indexes, Journals, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import (
+    DirectoryOptions,
+    LocalBookie,
+    StorageOptions,
+)
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError, RefusedError
 from bkctl.runtime.text import format_bytes
 
@@ -29,9 +34,6 @@ app.commands_of("bkctl.cli.commands.index.rebuild_files", "files")
 OneDirectory = Annotated[
     str | None,
     typer.Option("--directory", metavar="DIR", help="Rebuild only the index of this ledger directory."),
-]
-DryRun = Annotated[
-    bool, typer.Option("--dry-run", help="Only report the new index's contents and any corruption.")
 ]
 SkipDamaged = Annotated[
     bool,
@@ -80,13 +82,14 @@ _LEDGERS_BYTES = 1 << 20
 
 
 @app.command("locations")
+@Traits(
+    changes=True,
+    prompts=True,
+    cluster=False,
+    dry_run="Only report the new index's contents and any corruption.",
+)
 def locations(
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    directory: OneDirectory = None,
-    dry_run: DryRun = False,
-    skip_damaged: SkipDamaged = False,
+    local: StorageOptions, directory: OneDirectory = None, skip_damaged: SkipDamaged = False
 ) -> None:
     """Rebuild the location index from the entry logs: `bkctl index rebuild locations -c FILE`.
 
@@ -94,21 +97,13 @@ def locations(
     must be found again. The old index is kept as `locations.BACKUP-TIME`; delete it once the bookie runs
     well. Exit code 4: the bookie is running; 7: a file is corrupt. In both cases, nothing was changed.
     """
-    rows = run_locations_rebuild(
-        conf, ledgers, indexes, directory, dry_run=dry_run, skip_damaged=skip_damaged
-    )
+    rows = run_locations_rebuild(local, directory, dry_run=is_dry_run(), skip_damaged=skip_damaged)
     emit("IndexLocationsRebuild", rows, _LOCATIONS_COLUMNS)
-    report_next_steps(rows, dry_run=dry_run)
+    report_next_steps(rows, dry_run=is_dry_run())
 
 
 def run_locations_rebuild(
-    conf: Path | None,
-    ledgers: list[str] | None = None,
-    indexes: list[str] | None = None,
-    directory: str | None = None,
-    *,
-    dry_run: bool = False,
-    skip_damaged: bool = False,
+    local: LocalBookie, directory: str | None = None, *, dry_run: bool = False, skip_damaged: bool = False
 ) -> list[Row]:
     """Rebuild the location indexes, and return a row for each directory."""
     from bkctl.offline.entry_logs import log_files
@@ -116,7 +111,7 @@ def run_locations_rebuild(
     from bkctl.offline.repair.locations_rebuild import LocationsRebuild, LocationsRebuilder
     from bkctl.storage.fs import OsFs
 
-    directories = _directories(conf, None, ledgers, indexes, journals_needed=False, dry_run=dry_run)
+    directories = _directories(local, journals_needed=False, dry_run=dry_run)
     chosen = _chosen(directories, directory)
     logs = {number: log_files([directories.ledgers[number]]) for number in chosen}
     total_bytes = sum(_size(found) for found in logs.values())
@@ -155,14 +150,14 @@ def run_locations_rebuild(
 
 
 @app.command("ledgers")
+@Traits(
+    changes=True,
+    prompts=True,
+    cluster=False,
+    dry_run="Only report the new index's contents and any corruption.",
+)
 def rebuild_ledgers(
-    conf: ConfFile = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    directory: OneDirectory = None,
-    dry_run: DryRun = False,
-    skip_damaged: SkipDamaged = False,
+    local: DirectoryOptions, directory: OneDirectory = None, skip_damaged: SkipDamaged = False
 ) -> None:
     """Rebuild the ledger index from entry logs and journals: `bkctl index rebuild ledgers -c FILE`.
 
@@ -173,22 +168,13 @@ def rebuild_ledgers(
     The old index is kept as `ledgers.PREV-TIME`; delete it once the bookie runs well. Exit code 4: the bookie
     is running; 7: a file is corrupt. In both cases, nothing was changed.
     """
-    rows = run_ledgers_rebuild(
-        conf, journals, ledgers, indexes, directory, dry_run=dry_run, skip_damaged=skip_damaged
-    )
+    rows = run_ledgers_rebuild(local, directory, dry_run=is_dry_run(), skip_damaged=skip_damaged)
     emit("IndexLedgersRebuild", rows, _LEDGERS_COLUMNS)
-    report_next_steps(rows, dry_run=dry_run)
+    report_next_steps(rows, dry_run=is_dry_run())
 
 
 def run_ledgers_rebuild(
-    conf: Path | None,
-    journals: list[str] | None = None,
-    ledgers: list[str] | None = None,
-    indexes: list[str] | None = None,
-    directory: str | None = None,
-    *,
-    dry_run: bool = False,
-    skip_damaged: bool = False,
+    local: LocalBookie, directory: str | None = None, *, dry_run: bool = False, skip_damaged: bool = False
 ) -> list[Row]:
     """Rebuild the ledger indexes, and return a row for each directory."""
     from bkctl.offline.entry_logs import log_files
@@ -196,7 +182,7 @@ def run_ledgers_rebuild(
     from bkctl.offline.repair.ledgers_rebuild import LedgersRebuild, LedgersRebuilder
     from bkctl.storage.fs import OsFs
 
-    directories = _directories(conf, journals, ledgers, indexes, journals_needed=True, dry_run=dry_run)
+    directories = _directories(local, journals_needed=True, dry_run=dry_run)
     chosen = _chosen(directories, directory)
     logs = {number: log_files([directories.ledgers[number]]) for number in chosen}
     journal = journal_files(directories.journals)
@@ -233,21 +219,13 @@ def run_ledgers_rebuild(
     return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "ledgers", dry_run=dry_run)
 
 
-def _directories(
-    conf: Path | None,
-    journals: list[str] | None,
-    ledgers: list[str] | None,
-    indexes: list[str] | None,
-    *,
-    journals_needed: bool,
-    dry_run: bool,
-) -> "BookieDirectories":
+def _directories(local: LocalBookie, *, journals_needed: bool, dry_run: bool) -> "BookieDirectories":
     """Return all directories of the bookie, and check that its indexes are in RocksDB."""
     from bkctl.offline.indexes import IdxIndex
     from bkctl.offline.repair.index_volume import create_missing_currents
     from bkctl.offline.repair.preconditions import check_all_directories_given
 
-    directories = bookie_directories(conf, journals, ledgers, indexes, only_looking=dry_run)
+    directories = local.directories(only_looking=dry_run)
     if not directories.ledgers:
         raise BadInputError("no ledger directories named; give -c FILE, or -l DIR")
     if journals_needed and not directories.journals:

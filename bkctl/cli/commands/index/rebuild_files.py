@@ -9,12 +9,16 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.arguments import parse_ledger_id, read_password
-from bkctl.cli.bookie_options import ConfFile, Indexes, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import (
+    LocalBookie,
+    StorageOptions,
+)
 from bkctl.cli.commands.index.convert import page_size
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 
 _COLUMNS = [
@@ -28,11 +32,10 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True, prompts=True, cluster=False, dry_run="Only show which entries the logs contain.")
 def files(
     ledger: Annotated[list[str], typer.Argument(metavar="LEDGER...", help="Ledgers: 42, 0x2a, or UUIDs.")],
-    conf: ConfFile = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
+    local: StorageOptions,
     password_file: Annotated[
         Path | None,
         typer.Option(
@@ -42,9 +45,6 @@ def files(
             " BKCTL_LEDGER_PASSWORD.",
         ),
     ] = None,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only show which entries the logs contain.")
-    ] = False,
 ) -> None:
     """Rebuild the `.idx` files of ledgers from the entry logs.
 
@@ -57,7 +57,7 @@ def files(
     """
     ledger_ids = [parse_ledger_id(text) for text in ledger]
     password = read_password(password_file)
-    show(run_files_rebuild(ledger_ids, password, conf, ledgers, indexes, dry_run=dry_run))
+    show(run_files_rebuild(ledger_ids, password, local, dry_run=is_dry_run()))
 
 
 def show(rows: list[Row]) -> None:
@@ -65,13 +65,7 @@ def show(rows: list[Row]) -> None:
 
 
 def run_files_rebuild(
-    ledger_ids: Sequence[int],
-    password: bytes | None,
-    conf: Path | None,
-    ledgers: list[str] | None = None,
-    indexes: list[str] | None = None,
-    *,
-    dry_run: bool,
+    ledger_ids: Sequence[int], password: bytes | None, local: LocalBookie, *, dry_run: bool
 ) -> list[Row]:
     """Rebuild the files, and return a row for each ledger."""
     from bkctl.formats.entry import master_key
@@ -81,7 +75,7 @@ def run_files_rebuild(
     from bkctl.storage.fs import OsFs
     from bkctl.storage.index import LEDGERS_NAME
 
-    directories = bookie_directories(conf, None, ledgers, indexes, only_looking=dry_run)
+    directories = local.directories(only_looking=dry_run)
     if not directories.ledgers:
         raise BadInputError("no ledger directories named; give -c FILE, or -l DIR")
     check_all_directories_given(directories, journals=False)
@@ -106,7 +100,7 @@ def run_files_rebuild(
                 None if password is None else master_key(password),
                 timestamp(datetime.now().astimezone()),
                 OsFs(),
-                page_size(conf),
+                page_size(local.conf),
             )
             state = "rebuilt"
     for each in found:

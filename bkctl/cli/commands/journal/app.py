@@ -8,7 +8,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import ConfFile, Journals, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import (
+    JournalOptions,
+    LocalBookie,
+)
 from bkctl.cli.confirm import note
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.offline_files import (
@@ -30,9 +33,11 @@ from bkctl.cli.offline_files import (
     raise_corruption,
     verify_files,
 )
+from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError
 from bkctl.runtime.text import format_bytes
 
@@ -51,10 +56,9 @@ FileArgument = Annotated[str, typer.Argument(metavar="FILE|ID", help=_FILE_HELP)
 
 
 @app.command("list")
+@Traits(cluster=False, watch=True)
 def list_journals(
-    conf: ConfFile = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
+    local: JournalOptions,
     count_records: Annotated[
         bool, typer.Option("--records", help="Also count the records, which reads every file.")
     ] = False,
@@ -67,7 +71,7 @@ def list_journals(
     """
     from bkctl.offline.journals import journal_files, last_marks
 
-    directories = bookie_directories(conf, journals, ledgers, None)
+    directories = local.directories()
     if not directories.journals:
         raise BadInputError("no journal directories named; add -j DIR")
     marks = last_marks(directories)
@@ -118,7 +122,8 @@ def _file_row(file: "JournalFile", relation: str | None, *, count_records: bool)
 
 
 @app.command("mark")
-def mark(conf: ConfFile = None, journals: Journals = None, ledgers: Ledgers = None) -> None:
+@Traits(cluster=False)
+def mark(local: JournalOptions) -> None:
     """Show the log mark of each journal, where its next replay starts.
 
     `bkctl journal mark -c bk_server.conf`
@@ -130,7 +135,7 @@ def mark(conf: ConfFile = None, journals: Journals = None, ledgers: Ledgers = No
     from bkctl.formats.journal import file_name
     from bkctl.offline.journals import recorded_marks
 
-    directories = bookie_directories(conf, journals, ledgers, None)
+    directories = local.directories()
     if not directories.ledgers:
         raise BadInputError("no ledger directories named; add -l DIR: they hold the marks")
     rows = []
@@ -170,10 +175,10 @@ _MARK_COLUMNS = [
 
 
 @app.command("dump")
+@Traits(cluster=False)
 def dump(
     file: FileArgument,
-    conf: ConfFile = None,
-    journals: Journals = None,
+    local: Annotated[LocalBookie, OptionGroup("conf", "journals")],
     offset: Annotated[
         int, typer.Option("--from", min=0, metavar="OFFSET", help="Start with the record at this offset.")
     ] = 0,
@@ -196,7 +201,7 @@ def dump(
     from bkctl.offline.journals import records
 
     wanted, known = parse_entry_filter(ledger, entries), known_digests(password_files)
-    directories = directories_from_options(conf, journals)
+    directories = directories_from_options(local)
     path = find_file(file, "txn", directories.journals if directories else None, "-j")
     if offset > (size := file_status(path).st_size):
         raise BadInputError(f"--from {offset} is beyond the {size} bytes of {path}")
@@ -255,14 +260,14 @@ def _record_rows(
 
 
 @app.command("verify")
+@Traits(cluster=False)
 def verify(
     files: Annotated[
         list[str] | None,
         typer.Argument(metavar="[FILE|ID]...", help=f"{_FILE_HELP} Default: all of -j or -c."),
     ] = None,
-    conf: ConfFile = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
+    *,
+    local: JournalOptions,
     password_files: PasswordFiles = None,
 ) -> None:
     """Check every record of journals, and the digests of entries where possible.
@@ -279,7 +284,7 @@ def verify(
     from bkctl.offline.files import file_status
 
     known = known_digests(password_files)
-    directories = directories_from_options(conf, journals, ledgers)
+    directories = directories_from_options(local)
     named = directories.journals if directories and directories.journals else None
     if files:
         paths = [find_file(text, "txn", named, "-j") for text in files]

@@ -5,11 +5,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.bookie_options import ConfFile, Indexes, Journals, Ledgers, bookie_directories
+from bkctl.cli.bookie_options import (
+    DirectoryOptions,
+)
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError, RefusedError
 from bkctl.runtime.text import format_bytes
 
@@ -44,12 +47,9 @@ _MIB = 1 << 20
 _WRITE_CACHE_BYTES = 64 * _MIB  # for each ledger directory; enough for the largest entries of any bookie
 
 
+@Traits(changes=True, prompts=True, cluster=False, dry_run="Only show what would be replayed.")
 def replay(
-    conf: ConfFile = None,
-    journals: Journals = None,
-    ledgers: Ledgers = None,
-    indexes: Indexes = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be replayed.")] = False,
+    local: DirectoryOptions,
     skip_damaged: Annotated[
         bool,
         typer.Option(
@@ -71,13 +71,13 @@ def replay(
     from bkctl.offline.repair.preconditions import check_all_directories_given, exclusive_access
     from bkctl.storage.fs import OsFs
 
-    directories = bookie_directories(conf, journals, ledgers, indexes, only_looking=dry_run)
+    directories = local.directories(only_looking=is_dry_run())
     if not directories.journals or not directories.ledgers:
         raise BadInputError("journal and ledger directories are needed; give -c FILE, or -j DIR and -l DIR")
     check_all_directories_given(directories, journals=True)
     fs = OsFs()
     total_bytes = sum(path.stat().st_size for j in directories.journals for path in j.glob("*.txn"))
-    if dry_run:
+    if is_dry_run():
         with counting_progress("reading", "records", total_bytes) as counted:
             plans = journal_replay.plan(directories, fs, counted)
         emit("JournalReplay", [_row(found, "not replayed") for found in plans], _COLUMNS)

@@ -9,8 +9,10 @@ from bkctl.cli.confirm import confirm_destruction, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.ledger_impact import assess_impact
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.types import LedgerId
 
@@ -30,6 +32,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True, prompts=True, dry_run="Show what is lost; change nothing and fence no writer.")
 def accept_loss(
     ledger: LedgerArgument,
     lost_bookie: Annotated[
@@ -40,9 +43,6 @@ def accept_loss(
             help="Treat this bookie, which is down or has an offline directory, as lost. Repeatable.",
         ),
     ] = None,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Show what is lost; change nothing and fence no writer.")
-    ] = False,
     confirm: Annotated[
         str | None,
         typer.Option(
@@ -71,7 +71,7 @@ def accept_loss(
     bookie does not respond.
     """
     ledger_id, lost_bookies = parse_ledger_id(ledger), parse_bookie_ids(lost_bookie or ())
-    uri = metadata_uri() if dry_run else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     planned = run_admin(
         uri,
         lambda admin, progress: admin.plan_loss_acceptance(
@@ -83,7 +83,7 @@ def accept_loss(
     users = run(assess_impact(uri, [ledger_id])).users if loss else ""
     if not loss:
         note(f"ledger {ledger_id} has lost nothing that is not given up already")
-    elif dry_run:
+    elif is_dry_run():
         note(f"without --dry-run, this {_described(ledger_id, loss)}{users}")
     else:
         plan = _described(ledger_id, loss) + users
@@ -91,7 +91,7 @@ def accept_loss(
         loss = run_admin(
             uri, lambda admin, progress: admin.accept_loss(planned, progress=progress), busy=True
         )
-    emit("LedgerLoss", [_row(ledger_id, loss, dry_run=dry_run)], _COLUMNS)
+    emit("LedgerLoss", [_row(ledger_id, loss, dry_run=is_dry_run())], _COLUMNS)
 
 
 def _described(ledger_id: LedgerId, loss: "LedgerLoss") -> str:

@@ -41,6 +41,7 @@ from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, row_filters
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BkctlError,
     ConflictError,
@@ -73,6 +74,7 @@ app.commands_of("bkctl.cli.commands.ledger.import_ledgers", "import")
 
 
 @app.command("create")
+@Traits(changes=True)
 def create(
     ensemble: EnsembleSize = None,
     write_quorum: WriteQuorumSize = None,
@@ -98,6 +100,7 @@ def create(
 
 
 @app.command("list")
+@Traits(watch=True)
 def list_ledgers(
     state: Annotated[
         str | None,
@@ -169,6 +172,7 @@ def lac(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
 
 
 @app.command("fence")
+@Traits(changes=True, prompts=True)
 def fence(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
     """Fence a ledger, so that its writer can add no more entries.
 
@@ -186,6 +190,7 @@ def fence(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
 
 
 @app.command("recover")
+@Traits(changes=True, prompts=True)
 def recover(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
     """Fence a ledger, find and replicate its last entries, and close it.
 
@@ -210,6 +215,7 @@ def recover(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
 
 
 @app.command("delete")
+@Traits(changes=True, prompts=True)
 def delete(
     ledgers: Annotated[
         list[str],

@@ -8,8 +8,10 @@ import typer
 from bkctl.cli.arguments import AckQuorumSize, EnsembleSize, WriteQuorumSize
 from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.runtime.text import format_bytes
 
 if TYPE_CHECKING:
@@ -26,6 +28,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True, dry_run="Only check the file.")
 def import_(
     file: Annotated[
         str, typer.Argument(metavar="FILE", help="An archive from 'ledger export', or - for standard input.")
@@ -36,7 +39,6 @@ def import_(
     ensemble: EnsembleSize = None,
     write_quorum: WriteQuorumSize = None,
     ack_quorum: AckQuorumSize = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check the file.")] = False,
 ) -> None:
     """Import ledgers from an archive, with their ids, entries and custom metadata.
 
@@ -51,7 +53,7 @@ def import_(
     from bkctl.operations.ledgers.import_ import check_archive
 
     source = sys.stdin.buffer if file == "-" else file
-    if dry_run:
+    if is_dry_run():
         emit("LedgerImport", list(map(_row, check_archive(source).ledgers)), _COLUMNS)
         return
     result = run_admin(

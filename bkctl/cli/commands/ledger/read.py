@@ -20,6 +20,7 @@ from bkctl.cli.context import metadata_uri
 from bkctl.cli.entry_options import EntryPer, Hex, Raw
 from bkctl.cli.event_loop import run
 from bkctl.cli.next_steps import suggest_diagnosis
+from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
     BookieHandleNotAvailableError,
@@ -90,6 +91,7 @@ def read(
         run(_read(metadata_uri(), wanted, password, sink, unconfirmed=unconfirmed), busy=True)
 
 
+@Traits(endless=True)
 def tail(
     ledger: LedgerArgument,
     _follow: Annotated[

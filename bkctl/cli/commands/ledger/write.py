@@ -29,6 +29,7 @@ from bkctl.cli.entry_source import EntrySource
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
     BkctlError,
@@ -47,6 +48,7 @@ _LINGER_MS = 5_000  # time to send replicas beyond the ack quorum before the pro
 _LAC_INTERVAL_MS = 500  # if the input pauses, readers see the last entry after this time
 
 
+@Traits(changes=True)
 def write(
     ledger: Annotated[
         str | None,

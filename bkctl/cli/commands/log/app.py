@@ -20,6 +20,7 @@ from bkctl.cli.context import metadata_tree, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, CorruptDataError
 from bkctl.runtime.timestamps import iso_time
 
@@ -58,6 +59,7 @@ _SEGMENT_COLUMNS = [
 
 
 @app.command("bind")
+@Traits(changes=True)
 def bind(
     path: Annotated[
         str, typer.Argument(metavar="[PATH]", help="The path of the namespace in the metadata store.")
@@ -78,6 +80,7 @@ def bind(
 
 
 @app.command("create")
+@Traits(changes=True)
 def create(
     streams: Annotated[
         list[str], typer.Argument(metavar="STREAM...", help="Stream names, which may contain / as in a/b.")
@@ -97,6 +100,7 @@ def create(
 
 
 @app.command("list")
+@Traits(watch=True)
 def list_streams(
     directory: Annotated[
         str, typer.Argument(metavar="[DIRECTORY]", help="Only streams below this name.")
@@ -135,6 +139,7 @@ def show(stream: StreamArgument, namespace: NamespaceOption = None) -> None:
 
 
 @app.command("delete")
+@Traits(changes=True, prompts=True)
 def delete(
     stream: StreamArgument,
     confirmed: Annotated[

@@ -15,8 +15,10 @@ from bkctl.cli.commands.log.namespace import (
 )
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.quantities import parse_duration_ms
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
 _DELETED_COLUMNS = [Column("segment"), Column("ledger_id"), Column("records"), Column("completed")]
 
 
+@Traits(changes=True, prompts=True, dry_run="Only show which segments would be deleted.")
 def truncate(
     stream: StreamArgument,
     before: Annotated[
@@ -52,9 +55,6 @@ def truncate(
         typer.Option(
             "--unread-too", help="With --older-than, also remove records that a subscriber has not read."
         ),
-    ] = False,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only show which segments would be deleted.")
     ] = False,
     confirmed: Annotated[
         str | None,
@@ -86,7 +86,7 @@ def truncate(
             f"removes {plan.impact.describe_records()} of stream {stream}, all before {plan.end}, and "
             f"deletes {len(going)} segments; {plan.impact.describe_subscribers()}"
         )
-        if dry_run:
+        if is_dry_run():
             confirm.note(f"this {effect}")
         else:
             confirm.confirm_destruction(
@@ -143,6 +143,7 @@ async def _truncate(namespace: str | None, stream: str, end: Dlsn) -> "list[LogS
         return await logs.upkeep(stream).truncate(end)
 
 
+@Traits(changes=True, prompts=True)
 def subscribers(
     stream: StreamArgument,
     move: Annotated[
@@ -195,6 +196,7 @@ async def _subscribers(
         ]
 
 
+@Traits(watch=True)
 def lag(
     streams: Annotated[
         list[str] | None, typer.Argument(metavar="[STREAM...]", help="Default: all streams.")

@@ -15,6 +15,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.operations.ledgers.framing import Framing, frame_entries
 
@@ -79,6 +80,7 @@ def read(
     run(_read(namespace, stream, start, sink, follows=False), busy=True)
 
 
+@Traits(endless=True)
 def tail(
     stream: StreamArgument,
     follow: Annotated[

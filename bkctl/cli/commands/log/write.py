@@ -17,6 +17,7 @@ from bkctl.cli.commands.log.namespace import (
 from bkctl.cli.entry_source import EntrySource
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.log_record import PAYLOAD_BYTES_MAX, codec_named
 from bkctl.operations.ledgers.create import resolve_replication
@@ -53,6 +54,7 @@ AcceptLost = Annotated[
 ]
 
 
+@Traits(changes=True, prompts=True)
 def write(
     stream: StreamArgument,
     files: Annotated[

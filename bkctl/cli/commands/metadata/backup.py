@@ -8,9 +8,10 @@ import typer
 
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_uri
-from bkctl.cli.options import global_options
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import format_bytes
 
@@ -26,6 +27,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(changes=True, read_only=False)
 def backup(
     file: Annotated[
         str | None, typer.Argument(metavar="FILE", help="The file to create, or - for standard output.")
@@ -64,7 +66,7 @@ def backup(
         result = run_admin(uri, lambda admin, progress: admin.backup_metadata(destination, progress=progress))
     elif file is None and directory is not None:
         uri = metadata_uri()
-        if global_options().dry_run:
+        if is_dry_run():
             _preview_rotation(uri, directory, keep)
         result = run_admin(
             uri, lambda admin, progress: admin.rotate_backups(directory, keep=keep, progress=progress)

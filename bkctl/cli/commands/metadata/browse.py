@@ -14,6 +14,7 @@ from bkctl.cli.node_rows import decode_node_or_error
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowWriter, emit, sort_for_output
+from bkctl.cli.traits import Traits
 from bkctl.errors import NoNodeError, NotFoundError
 from bkctl.metadata.api import UNKNOWN
 from bkctl.operations.metadata.nodes import NODE_KINDS, classify_node
@@ -38,6 +39,7 @@ _SIZE = [Column("children"), Column("bytes", text=format_bytes)]
 _MORE = [Column("version", wide=True), Column("ctime", wide=True), Column("session", wide=True)]
 
 
+@Traits(watch=True)
 def ls(path: PathArgument = "") -> None:
     """List the children of a node.
 

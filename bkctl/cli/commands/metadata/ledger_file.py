@@ -11,9 +11,11 @@ import typer
 from bkctl.cli.arguments import LedgerArgument, parse_ledger_id
 from bkctl.cli.confirm import confirm_change
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.restore_steps import describe_consequences, report_steps
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.runtime.text import format_bytes
 
 
@@ -34,6 +36,7 @@ def export(
     emit("MetadataExport", [row], [Column("ledger_id"), Column("file"), Column("bytes", text=format_bytes)])
 
 
+@Traits(changes=True, prompts=True, dry_run="Only check whether the import is possible.")
 def import_(
     ledger: LedgerArgument,
     file: Annotated[
@@ -42,9 +45,6 @@ def import_(
     ],
     update: Annotated[
         bool, typer.Option("--update", help="Replace the metadata of a ledger that exists.")
-    ] = False,
-    plan: Annotated[
-        bool, typer.Option("--dry-run", help="Only check whether the import is possible.")
     ] = False,
 ) -> None:
     """Restore the metadata of one ledger from a file.
@@ -61,13 +61,13 @@ def import_(
 
     ledger_id = parse_ledger_id(ledger)
     read_metadata(file)  # a bad file is reported before a cluster is needed
-    uri = metadata_uri() if plan else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     planned = run_admin(uri, lambda admin, _: admin.plan_metadata_import(ledger_id, file, update=update))
     step = planned.step
-    if step.wanted and not plan:
+    if step.wanted and not is_dry_run():
         action = "restores" if step.now == "deleted" else "replaces"
         confirm_change(
             f"{action} the metadata of ledger {ledger_id} from {file}{describe_consequences([step])}"
         )
         (step,) = run_admin(uri, lambda admin, _: admin.import_ledger_metadata(planned)).steps
-    report_steps([step], done=not plan)
+    report_steps([step], done=not is_dry_run())

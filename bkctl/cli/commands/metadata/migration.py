@@ -10,7 +10,9 @@ from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 
 _Target = Annotated[
     str,
@@ -53,6 +55,7 @@ def check_migration(target: _Target = "") -> None:
     note("the migration can start" if is_before else f"the cluster has moved to {checked.target}: no errors")
 
 
+@Traits(changes=True, dry_run="Only show what would change.")
 def repair_migration(
     target: _Target = "",
     assume_completed: Annotated[
@@ -61,7 +64,6 @@ def repair_migration(
             "--assume-completed", help="With an Oxia URI: the migration to this namespace has completed."
         ),
     ] = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
 ) -> None:
     """Repair the ledger id counter that Pulsar's migration loses.
 
@@ -74,15 +76,15 @@ def repair_migration(
     """
     from bkctl.operations.metadata import migration
 
-    uri = metadata_uri() if dry_run else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     with show_events() as progress:
         repair = run(
             migration.repair_migration(
-                uri, target, None, progress, assume_completed=assume_completed, dry_run=dry_run
+                uri, target, None, progress, assume_completed=assume_completed, dry_run=is_dry_run()
             )
         )
     emit("MigrationRepair", [asdict(repair)], _REPAIR_COLUMNS)
     if repair.next_id == repair.next_id_before and not repair.confirmed:
         note("nothing needs repair")
-    elif dry_run:
+    elif is_dry_run():
         note("nothing was changed, because this is a dry run")

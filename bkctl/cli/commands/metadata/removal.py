@@ -11,7 +11,9 @@ from bkctl.cli.confirm import confirm_destruction, note
 from bkctl.cli.context import command_line, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 
 _COLUMNS = [
     Column("state"),
@@ -30,10 +32,10 @@ Confirm = Annotated[
         help="Skip the confirmation prompt. The value must be the cluster's instance id.",
     ),
 ]
-Plan = Annotated[bool, typer.Option("--dry-run", help="Only show what would be deleted.")]
 
 
-def nuke(confirmed: Confirm = None, plan: Plan = False) -> None:
+@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.")
+def nuke(confirmed: Confirm = None) -> None:
     """Delete all metadata of a cluster whose bookies are stopped.
 
     `bkctl cluster nuke --dry-run`
@@ -42,10 +44,11 @@ def nuke(confirmed: Confirm = None, plan: Plan = False) -> None:
     All entries become unreachable. The metadata is first saved in the file that `backup` names, from which
     'bkctl metadata restore' can restore it. If the command is interrupted, run it again to resume.
     """
-    emit("ClusterRemoval", [remove_cluster(confirmed, plan=plan, initialise=False)], _COLUMNS)
+    emit("ClusterRemoval", [remove_cluster(confirmed, initialise=False)], _COLUMNS)
 
 
-def format(confirmed: Confirm = None, plan: Plan = False) -> None:
+@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.")
+def format(confirmed: Confirm = None) -> None:
     """Delete all metadata of a cluster, and create a new cluster in its place.
 
     `bkctl metadata format --dry-run`
@@ -55,16 +58,18 @@ def format(confirmed: Confirm = None, plan: Plan = False) -> None:
     saved in the file that `backup` names, from which 'bkctl metadata restore' can restore it. If the command
     is interrupted, run it again to resume.
     """
-    emit("ClusterRemoval", [remove_cluster(confirmed, plan=plan, initialise=True)], _COLUMNS)
+    emit("ClusterRemoval", [remove_cluster(confirmed, initialise=True)], _COLUMNS)
 
 
-def remove_cluster(confirmed: str | None, *, plan: bool, initialise: bool) -> Row:
+def remove_cluster(confirmed: str | None, *, initialise: bool) -> Row:
     """Confirm and run the removal, and return its row. `initialise` creates a new cluster afterwards."""
     from bkctl.operations.metadata.format import execute_removal, plan_removal
     from bkctl.streams.owners import describe_streams
 
     with show_events() as progress:
-        planned = run(plan_removal(metadata_uri() if plan else metadata_uri_to_change(), progress=progress))
+        planned = run(
+            plan_removal(metadata_uri() if is_dry_run() else metadata_uri_to_change(), progress=progress)
+        )
     row = {
         "state": "would be deleted",
         "ledgers": planned.ledgers,
@@ -73,7 +78,7 @@ def remove_cluster(confirmed: str | None, *, plan: bool, initialise: bool) -> Ro
         "instance_id": planned.instance_id,
         "metadata_uri": planned.metadata_uri,
     }
-    if plan:
+    if is_dry_run():
         return row
     segments = planned.stream_segments
     streams = f", including all records of {describe_streams(segments)}" if segments else ""

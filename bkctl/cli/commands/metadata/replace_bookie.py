@@ -8,8 +8,10 @@ from bkctl.cli import quantities
 from bkctl.cli.confirm import confirm_change
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.types import BookieId
 
@@ -19,12 +21,10 @@ if TYPE_CHECKING:
 _COLUMNS = [Column("ledger_id"), Column("state"), Column("reason")]
 
 
+@Traits(changes=True, prompts=True, dry_run="Only show which ledgers would name the new one.")
 def replace_bookie(
     old: Annotated[str, typer.Argument(metavar="OLD", help="A bookie that is no longer running.")],
     new: Annotated[str, typer.Argument(metavar="NEW", help="The bookie that has its disks now.")],
-    plan: Annotated[
-        bool, typer.Option("--dry-run", help="Only show which ledgers would name the new one.")
-    ] = False,
     rate: Annotated[
         float,
         typer.Option(
@@ -53,12 +53,12 @@ def replace_bookie(
 
     gone, successor = parse_bookie_id(old), parse_bookie_id(new)
     require_successor(gone, successor)
-    uri = metadata_uri() if plan else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     planned = plan_replacement(uri, gone, successor, limit)
-    if planned.ledgers and not plan:
+    if planned.ledgers and not is_dry_run():
         confirm_change(f"names {successor} in place of {gone} in {len(planned.ledgers):,} ledgers")
-    result = run_replacement(uri, planned, rate, dry_run=plan)
-    changed = "would change" if plan else "ok"
+    result = run_replacement(uri, planned, rate, dry_run=is_dry_run())
+    changed = "would change" if is_dry_run() else "ok"
     rows: list[Row] = [
         {
             "ledger_id": ledger_id,

@@ -6,9 +6,11 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.restore_backup import restore_backup
+from bkctl.cli.traits import Traits
 from bkctl.operations.metadata.nodes import RESTORABLE_KINDS
 
 
+@Traits(changes=True, prompts=True, dry_run="Only check the file, and show what would be done.")
 def restore(
     file: Annotated[Path, typer.Argument(metavar="BACKUP", help="A backup file.")],
     only: Annotated[
@@ -25,9 +27,6 @@ def restore(
             "--ledger", metavar="LEDGER", help="Restore only this ledger, if it is missing. Repeatable."
         ),
     ] = None,
-    plan: Annotated[
-        bool, typer.Option("--dry-run", help="Only check the file, and show what would be done.")
-    ] = False,
     streams: Annotated[
         list[str] | None,
         typer.Option(
@@ -63,4 +62,4 @@ def restore(
     ledgers only if they were closed and their entries still exist. The exit codes are then those of 'undo
     apply'.
     """
-    restore_backup(file, only or [], ledgers or [], streams or [], streams_under, plan_only=plan)
+    restore_backup(file, only or [], ledgers or [], streams or [], streams_under)

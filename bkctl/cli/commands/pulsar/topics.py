@@ -12,6 +12,7 @@ from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.pulsar_stores import ExtraStores, pulsar
 from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
@@ -40,6 +41,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(watch=True)
 def topics(
     namespace: Annotated[
         str | None,

@@ -14,6 +14,7 @@ from bkctl.cli.context import resolve_context
 from bkctl.cli.event_loop import shared_loop
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, global_options
+from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, RefusedError
 from bkctl.runtime.text import one_line
 
@@ -27,6 +28,7 @@ _ENDS = ("exit", "quit")
 
 
 @app.command()
+@Traits(read_only=True, timeout=False, rows=False)
 def repl() -> None:
     """Run commands interactively, without the `bkctl` prefix.
 

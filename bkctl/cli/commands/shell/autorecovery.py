@@ -27,6 +27,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
+from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError, NoSuchLedgerOnMetadataServerError, NotFoundError, RefusedError
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from bkctl.types import LedgerId
 
 
+@Traits(changes=True)
 def autorecovery(
     enable: Annotated[bool, typer.Option("-e", "--enable", help="Enable autorecovery.")] = False,
     disable: Annotated[bool, typer.Option("-d", "--disable", help="Disable autorecovery.")] = False,
@@ -81,6 +83,7 @@ def whoisauditor() -> None:
     print_lines([f"Auditor: {found['auditor']}"])
 
 
+@Traits(changes=True)
 def triggeraudit() -> None:
     """Trigger an audit for lost bookies.
 
@@ -103,6 +106,7 @@ async def _asked(uri: str) -> int | None:
         return await marks.lost_bookie_delay_s()
 
 
+@Traits(changes=True)
 def forceauditchecks(
     ledgers: Annotated[
         bool, typer.Option("-calc", "--checkallledgerscheck", help="Force the all-ledgers check.")
@@ -144,6 +148,7 @@ def _timestamp(time_ms: int) -> str:
     return text.rstrip("0") + ("0" if text.endswith(".000") else "")
 
 
+@Traits(changes=True)
 def lostbookierecoverydelay(
     get: Annotated[bool, typer.Option("-g", "--get", help="Show the delay in seconds.")] = False,
     wanted: Annotated[

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import load_settings
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.bookie.app import check_new, erase_bookie
 from bkctl.cli.commands.shell.file_lookup import configured_conf
 from bkctl.cli.commands.shell.prompt import confirm_prompt
@@ -16,6 +16,7 @@ from bkctl.cli.commands.shell.settings import exit_one_on_failure, uses_bkctl_ou
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import ConflictError, RefusedError
 from bkctl.types import BookieId
 
@@ -25,13 +26,14 @@ def initbookie() -> None:
 
     `bkctl shell -conf bk_server.conf initbookie`
     """
-    loaded = load_settings(configured_conf())
+    loaded = LocalBookie(configured_conf()).load()
     with exit_one_on_failure(ConflictError):
         row = check_new(loaded)
     if uses_bkctl_output():
         _show("BookieInit", row)
 
 
+@Traits(changes=True)
 def bookieformat(
     not_interactive: Annotated[bool, typer.Option("-n", "--nonInteractive", help="Do not ask.")] = False,
     force: Annotated[bool, typer.Option("-f", "--force", help="With -n: delete existing data.")] = False,
@@ -52,7 +54,7 @@ def bookieformat(
         if not (force if not_interactive else confirm_prompt("Are you sure to format Bookie data..?")):
             raise RefusedError("Bookie format aborted!!")
 
-    loaded = load_settings(configured_conf())
+    loaded = LocalBookie(configured_conf()).load()
     with exit_one_on_failure(RefusedError):
         row = erase_bookie(loaded, confirm, delete_cookie=delete_cookie)
     if uses_bkctl_output():

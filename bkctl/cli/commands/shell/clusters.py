@@ -28,6 +28,7 @@ from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
     ConflictError,
@@ -105,6 +106,7 @@ def _endpoint_lines(row: Row) -> Iterator[str]:
         yield "Bookie did not publish any endpoint info. Maybe it is down"
 
 
+@Traits(changes=True)
 def initnewcluster() -> None:
     """Create the metadata of a new cluster.
 
@@ -122,6 +124,7 @@ def initnewcluster() -> None:
     note(f"made a cluster at {root}, instance id {row['instance_id']}")
 
 
+@Traits(changes=True)
 def deleteledger(
     ledger: Annotated[str, typer.Option("-l", "--ledgerid", metavar="LEDGER", help="The ledger.")],
     force: Annotated[bool, typer.Option("-f", "--force", help="Do not ask.")] = False,
@@ -145,6 +148,7 @@ def deleteledger(
 _DELETION_COLUMNS = [Column("ledger_id"), Column("state")]
 
 
+@Traits(changes=True, prompts=True)
 def metaformat(
     not_interactive: Annotated[bool, typer.Option("-n", "--nonInteractive", help="Do not ask.")] = False,
     force: Annotated[bool, typer.Option("-f", "--force", help="With -n: delete existing data.")] = False,
@@ -166,6 +170,7 @@ def metaformat(
             _remove(instance_id, initialise=True)
 
 
+@Traits(changes=True, prompts=True)
 def nukeexistingcluster(
     root: Annotated[
         str, typer.Option("-p", "--zkledgersrootpath", metavar="PATH", help="The root of its metadata.")
@@ -192,7 +197,7 @@ def nukeexistingcluster(
 
 
 def _remove(instance_id: str | None, *, initialise: bool) -> None:
-    row = remove_cluster(instance_id, plan=False, initialise=initialise)
+    row = remove_cluster(instance_id, initialise=initialise)
     if uses_bkctl_output():
         emit("ClusterRemoval", [row], [Column(key) for key in row])
 

@@ -10,7 +10,7 @@ from typing import Annotated
 import click
 import typer
 
-from bkctl.cli.bookie_options import load_settings
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands import cookie_changes
 from bkctl.cli.commands.bookie.expand import expand
 from bkctl.cli.commands.cookie_rename import rename_bookie
@@ -24,6 +24,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
+from bkctl.cli.traits import Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.types import BookieId
 
@@ -31,6 +32,7 @@ Bookie = Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie id.")]
 CookieFile = Annotated[Path, typer.Option("-cf", "--cookie-file", metavar="FILE", help="The cookie.")]
 
 
+@Traits(changes=True)
 def cookie_create(bookie: Bookie, file: CookieFile) -> None:
     """Store a cookie for a bookie that has none: `bkctl shell cookie_create b1:3181 -cf cookie`."""
     uri = cluster_uri_to_change()
@@ -40,6 +42,7 @@ def cookie_create(bookie: Bookie, file: CookieFile) -> None:
         run(cookie_changes.create_cookie(uri, *cookie_changes.parse_cookie(bookie, file)))
 
 
+@Traits(changes=True, prompts=True)
 def cookie_update(bookie: Bookie, file: CookieFile) -> None:
     """Replace the cookie of a bookie: `bkctl shell cookie_update b1:3181 -cf cookie`."""
     uri = cluster_uri_to_change()
@@ -50,6 +53,7 @@ def cookie_update(bookie: Bookie, file: CookieFile) -> None:
         run(cookie_changes.update_cookie(uri, *cookie_changes.parse_cookie(bookie, file)))
 
 
+@Traits(changes=True, prompts=True)
 def cookie_delete(bookie: Bookie) -> None:
     """Delete the cookie of a bookie: `bkctl shell cookie_delete b1:3181`."""
     uri = cluster_uri_to_change()
@@ -89,6 +93,7 @@ def cookie_generate(
     print_lines([PlainLine(f"Successfully saved the generated cookie to {to}")])
 
 
+@Traits(changes=True, prompts=True)
 def updatecookie(
     to: Annotated[
         str | None,
@@ -122,7 +127,7 @@ def updatecookie(
         return
     if expand_storage:
         global_options().yes = True
-        expand(conf)
+        expand(LocalBookie(conf))
         return
     uri = cluster_uri() if list_cookies else cluster_uri_to_change()
     identity, files = _of_bookie(conf)
@@ -150,7 +155,7 @@ def _of_bookie(conf: Path) -> tuple[BookieId, list[Path]]:
     """Return the configured bookie's id and its local cookie files."""
     from bkctl.operations.bookies.control import resolve_own_bookie_id
 
-    loaded = load_settings(conf)
+    loaded = LocalBookie(conf).load()
     names = [*loaded.journal_directories, *loaded.ledger_directories, *loaded.index_directories]
     files = [Path(name, "current", "VERSION") for name in dict.fromkeys(names)]
     return resolve_own_bookie_id(loaded), [file for file in files if file.exists()]

@@ -25,6 +25,7 @@ from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import global_options
 from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.operations.bookies.control import resolve_own_bookie_id
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
 _GRACE = "30s"  # upstream's openLedgerRereplicationGracePeriod
 
 
+@Traits(changes=True, prompts=True)
 def recover(
     sources: Annotated[str, typer.Argument(metavar="BOOKIE[,BOOKIE]", help="The bookies to recover.")],
     query: Annotated[
@@ -80,9 +82,10 @@ def recover(
     evacuating = parse_bookie_ids([name for name in sources.split(",") if name])
     only = [] if ledger is None else [shell_settings().parse_ledger_id(ledger)]
     global_options().yes |= force
+    global_options().dry_run = not changes
     try:
         if uses_bkctl_output():
-            new_recover(sorted(evacuating), not changes, [str(i) for i in only], skip_open, rate, _GRACE)
+            new_recover(sorted(evacuating), [str(i) for i in only], skip_open, rate, _GRACE)
         else:
             plan = plan_recovery(uri, evacuating, only, skip_open=skip_open)
             if changes:
@@ -218,6 +221,7 @@ def _ensemble_text(segment: Segment, evacuating: Collection[BookieId]) -> str:
     return f"[{', '.join(b + ('*' if b in evacuating else ' ') for b in segment.ensemble)}]"
 
 
+@Traits(changes=True, prompts=True)
 def decommissionbookie(
     bookie: Annotated[
         str | None,

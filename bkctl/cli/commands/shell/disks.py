@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.arguments import parse_ledger_id
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.bookie.files import files
 from bkctl.cli.commands.index.app import show
 from bkctl.cli.commands.shell.file_lookup import configured_conf, configured_directories
@@ -37,7 +38,7 @@ def listfilesondisc(
     kinds = {"journal": journals, "entrylog": logs, "index": indexes}
     chosen = [kind for kind, flag in kinds.items() if flag]
     if uses_bkctl_output():
-        files(configured_conf(), kind=chosen[0] if len(chosen) == 1 else None)
+        files(LocalBookie(configured_conf()), kind=chosen[0] if len(chosen) == 1 else None)
         return
     directories = configured_directories()
     every = not chosen
@@ -75,7 +76,7 @@ def ledger(
 
     wanted = parse_ledger_id(ledger_id)
     if uses_bkctl_output():
-        show(str(wanted), configured_conf(), entries=None if meta else "0-", master_key=meta)
+        show(str(wanted), LocalBookie(configured_conf()), entries=None if meta else "0-", master_key=meta)
         return
     known = [index for index in find_indexes(configured_directories()) if index.ledger(wanted) is not None]
     if not known:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import click
 import typer
 
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands import entrylog
 from bkctl.cli.commands.shell.file_lookup import (
     Body,
@@ -69,7 +70,7 @@ def readlog(
     if uses_bkctl_output():
         entrylog.dump(
             log,
-            conf,
+            LocalBookie(conf),
             ledger=None if ledger_id is None else str(ledger_id),
             entries=None if entry_id < 0 else str(entry_id),
             first=max(start, 0),
@@ -125,7 +126,7 @@ def readlogmetadata(
     conf = configuration()
     log = normalize_file_id(log, "log", 16, conf)
     if uses_bkctl_output():
-        entrylog.show(log, conf)
+        entrylog.show(log, LocalBookie(conf))
         return
     path, log_id = locate_file(log, "log", _directories)
     _, _, sizes = entrylog.ledger_sizes(path)
@@ -160,7 +161,7 @@ def activeledgers(
     log = normalize_file_id(log, "log", 10, conf)
     uri = cluster_uri()
     if uses_bkctl_output():
-        live(log, conf)
+        live(log, LocalBookie(conf))
         return
     path, log_id = locate_file(log, "log", _directories)
     _, _, sizes = entrylog.ledger_sizes(path)

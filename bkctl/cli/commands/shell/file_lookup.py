@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import bookie_directories
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.shell.settings import configuration, shell_settings
 from bkctl.cli.offline_files import PayloadForm, find_file
 from bkctl.errors import BadInputError
@@ -28,7 +28,7 @@ def configured_conf() -> Path:
 
 def configured_directories() -> "BookieDirectories":
     """Return the configured directories. Raises BadInputError, or NotFoundError if one is missing."""
-    return bookie_directories(configured_conf())
+    return LocalBookie(configured_conf()).directories()
 
 
 def normalize_file_id(text: str, suffix: str, base: int, named: Path | None) -> str:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.index import app as index_app
 from bkctl.cli.commands.index import convert, rebuild, rebuild_files
 from bkctl.cli.commands.shell.file_lookup import configured_conf, configured_directories
@@ -21,6 +22,7 @@ from bkctl.cli.commands.shell.settings import exit_one_on_failure, shell_setting
 from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError
 
 if TYPE_CHECKING:
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from bkctl.offline.indexes import DbIndex
 
 
+@Traits(changes=True, prompts=True)
 def convert_to_db_storage() -> None:
     """Convert the index of a stopped bookie to that of DbLedgerStorage.
 
@@ -36,6 +39,7 @@ def convert_to_db_storage() -> None:
     _convert("db", "=== Converting to DbLedgerStorage ===", "---- Done Converting ----")
 
 
+@Traits(changes=True, prompts=True)
 def convert_to_interleaved_storage() -> None:
     """Convert the index of a stopped bookie to that of InterleavedLedgerStorage.
 
@@ -45,31 +49,33 @@ def convert_to_interleaved_storage() -> None:
 
 
 def _convert(to: str, first: str, last: str) -> None:
-    conf = configured_conf()
+    local = LocalBookie(configured_conf())
     global_options().yes = True
     if uses_bkctl_output():
-        convert.convert(to, conf)
+        convert.convert(to, local)
         return
     print_lines([first])
-    rows = convert.run_conversion(to, conf)
+    rows = convert.run_conversion(to, local)
     print_lines([last.format(sum(row["ledgers"] for row in rows))])
 
 
+@Traits(changes=True, prompts=True)
 def rebuild_db_ledger_locations_index() -> None:
     """Rebuild the location index from the entry logs.
 
     `bkctl shell -conf bk_server.conf rebuild-db-ledger-locations-index`
     """
-    conf = configured_conf()
+    local = LocalBookie(configured_conf())
     global_options().yes = True
     if uses_bkctl_output():
-        rebuild.locations(conf)
+        rebuild.locations(local)
         return
     print_lines(["=== Rebuilding DBStorage locations index ==="])
-    rebuild.report_next_steps(rebuild.run_locations_rebuild(conf), dry_run=False)
+    rebuild.report_next_steps(rebuild.run_locations_rebuild(local), dry_run=False)
     print_lines(["-- Done rebuilding DBStorage locations index --"])
 
 
+@Traits(changes=True, prompts=True)
 def rebuild_db_ledgers_index() -> None:
     """Rebuild the ledger index, and fence all ledgers.
 
@@ -77,14 +83,14 @@ def rebuild_db_ledgers_index() -> None:
 
     With -v it lists them.
     """
-    conf = configured_conf()
+    local = LocalBookie(configured_conf())
     global_options().yes = True
     if uses_bkctl_output():
-        rebuild.rebuild_ledgers(conf)
+        rebuild.rebuild_ledgers(local)
         return
     print_lines(["=== Rebuilding DBStorage ledgers index ==="])
     try:
-        rebuild.report_next_steps(rebuild.run_ledgers_rebuild(conf), dry_run=False)
+        rebuild.report_next_steps(rebuild.run_ledgers_rebuild(local), dry_run=False)
     except (CorruptDataError, OSError):
         print_lines(["-- Aborted rebuilding DBStorage ledgers index --"])
         raise
@@ -105,7 +111,7 @@ def check_db_ledgers_index() -> None:
     With -v it shows each ledger.
     """
     if uses_bkctl_output():
-        index_app.verify(configured_conf(), only="ledgers")
+        index_app.verify(LocalBookie(configured_conf()), only="ledgers")
         return
     print_lines(["=== Checking DBStorage ledgers index by running a read scan ==="])
     try:
@@ -146,7 +152,7 @@ def localconsistencycheck() -> None:
     from bkctl.storage.fs import OsFs
 
     if uses_bkctl_output():
-        index_app.verify(configured_conf())
+        index_app.verify(LocalBookie(configured_conf()))
         return
     print_lines(["=== Performing local consistency check ==="])
     directories = configured_directories()
@@ -164,6 +170,7 @@ def localconsistencycheck() -> None:
         raise typer.Exit(ExitCode.INTEGRITY)
 
 
+@Traits(changes=True, prompts=True)
 def regenerate_interleaved_storage_index_file(
     ledgers: Annotated[
         str, typer.Option("-l", "--ledgerIds", metavar="LEDGER[,LEDGER]", help="The ledgers.")
@@ -182,7 +189,7 @@ def regenerate_interleaved_storage_index_file(
     """
     from bkctl.offline.entry_logs import log_files
 
-    conf, settings = configured_conf(), shell_settings()
+    local, settings = LocalBookie(configured_conf()), shell_settings()
     ledger_ids = [settings.parse_ledger_id(text) for text in ledgers.split(",")]
     secret = None if password is None else password.encode()
     if secret is None and base64_password is not None:
@@ -192,14 +199,14 @@ def regenerate_interleaved_storage_index_file(
             raise BadInputError(f"-b64password is not base64: {error}") from error
     global_options().yes = True
     if uses_bkctl_output():
-        rebuild_files.show(rebuild_files.run_files_rebuild(ledger_ids, secret, conf, dry_run=dry_run))
+        rebuild_files.show(rebuild_files.run_files_rebuild(ledger_ids, secret, local, dry_run=dry_run))
         return
     named = f"[{', '.join(map(settings.ledger_id_text, ledger_ids))}]"
     began = time.monotonic()
     logs = [log.log_id for log in log_files(configured_directories().ledgers)]
     print_lines([f"=== Rebuilding index file for {named} ===", "Starting index rebuilding"])
     print_lines([f"Scanning {len(logs)} entry logs"])
-    rows = rebuild_files.run_files_rebuild(ledger_ids, secret, conf, dry_run=dry_run)
+    rows = rebuild_files.run_files_rebuild(ledger_ids, secret, local, dry_run=dry_run)
     for done, log_id in enumerate(logs, 1):
         print_lines(
             [f"Scanning {log_id}", f"Completed scanning of log {log_id:x}.log -- {done} / {len(logs)}"]

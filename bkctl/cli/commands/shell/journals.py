@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import bookie_directories
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.journal.app import dump, mark
 from bkctl.cli.commands.shell.file_lookup import (
     Body,
@@ -41,9 +41,9 @@ def readjournal(
     journal = normalize_file_id(journal, "txn", 10, conf if directory is None else Path(directory))
     if uses_bkctl_output():
         if directory is None:
-            dump(journal, conf, payload=payload_form(body))
+            dump(journal, LocalBookie(conf), payload=payload_form(body))
         else:
-            dump(journal, journals=[directory], payload=payload_form(body))
+            dump(journal, LocalBookie(journals=[directory]), payload=payload_form(body))
         return
     settings = shell_settings()
     path, journal_id = locate_file(journal, "txn", lambda: _directories(directory))
@@ -57,7 +57,7 @@ def readjournal(
 
 def _directories(directory: str | None) -> tuple[Path, ...]:
     if directory is not None:
-        return bookie_directories(None, [directory], None, None).journals
+        return LocalBookie(journals=[directory]).directories().journals
     found = configured_directories().journals
     if len(found) > 1:
         raise BadInputError(f"the bookie has {len(found)} journals; choose one with -dir: {found[0]} …")
@@ -72,7 +72,7 @@ def lastmark() -> None:
     from bkctl.offline.journals import last_marks
 
     if uses_bkctl_output():
-        mark(configured_conf())
+        mark(LocalBookie(configured_conf()))
         return
     print_lines(
         f"LastLogMark : Journal Id - {at.journal_id}({at.journal_id:x}.txn), Pos - {at.offset}"

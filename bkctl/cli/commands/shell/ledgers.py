@@ -25,6 +25,7 @@ from bkctl.cli.ledger_rows import SkippedLedgers
 from bkctl.cli.operation_events import listing_events
 from bkctl.cli.restore_steps import exit_if_blocked, note_under_replicated
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.ledgers.create import open_reader
 from bkctl.operations.ledgers.scan import all_metadata
@@ -107,6 +108,7 @@ def _metadata_lines(
     return [head] if metadata is None else [head, metadata_text(metadata)]
 
 
+@Traits(changes=True)
 def ledgermetadata(
     ledger: LedgerIdOption,
     dump_to: Annotated[
@@ -158,6 +160,7 @@ def _restore(ledger_id: LedgerId, path: Path, *, update: bool) -> None:
         print_lines([f"successsfully updated ledger metadata {ledger_id}"])  # upstream's spelling
 
 
+@Traits(changes=True, prompts=True)
 def readledger(
     ledger: LedgerIdOption,
     first: Annotated[

@@ -8,17 +8,19 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.arguments import parse_new_ledger
-from bkctl.cli.bookie_options import load_settings
+from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.shell.file_lookup import configured_conf
 from bkctl.cli.commands.shell.settings import cluster_uri_to_change, shell_settings, uses_bkctl_output
 from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.context import metadata_store, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
+from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
 from bkctl.types import BookieId, LedgerId
 
 
+@Traits(changes=True)
 def simpletest(
     ensemble: Annotated[int, typer.Option("-e", "--ensemble", min=1, metavar="N", help="Ensemble size.")] = 3,
     write_quorum: Annotated[
@@ -52,6 +54,7 @@ def simpletest(
     )
 
 
+@Traits(changes=True)
 def bookiesanity(
     entries: Annotated[int, typer.Option("-e", "--entries", min=1, metavar="N", help="Entries.")] = 10,
     timeout_s: Annotated[
@@ -69,7 +72,7 @@ def bookiesanity(
     if uses_bkctl_output():
         probe(None, conf, write=True, within=float(timeout_s))
         return
-    loaded = load_settings(conf)
+    loaded = LocalBookie(conf).load()
     global_options().metadata_uri, global_options().client_conf = loaded.metadata_uri, str(conf)
     ledger_id = run(_sane(metadata_uri_to_change(), resolve_own_bookie_id(loaded), entries, timeout_s * 1000))
     print_lines([f"Read {entries} entries from ledger {ledger_id}", "Bookie sanity test succeeded"])

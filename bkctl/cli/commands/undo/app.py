@@ -11,11 +11,12 @@ from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_tree, metadata_uri, metadata_uri_to_change, resolve_context
 from bkctl.cli.context_file import read_contexts
 from bkctl.cli.event_loop import run
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.restore_backup import restore_backup
 from bkctl.cli.restore_steps import describe_consequences, report_steps
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NoClusterError
 from bkctl.operations.metadata.undo_records import (
     UndoRecord,
@@ -44,6 +45,7 @@ _NODE_COLUMNS = [
 
 
 @app.command("list")
+@Traits(watch=True)
 def list_runs(
     all_clusters: Annotated[bool, typer.Option("--all", help="List the runs of all clusters.")] = False,
 ) -> None:
@@ -130,10 +132,10 @@ def show(name: RunArgument) -> None:
 
 
 @app.command("apply")
+@Traits(changes=True, prompts=True, dry_run="Only show what would be restored.")
 def apply(
     name: RunArgument,
     ledgers: OnlyLedgers = None,
-    plan: Annotated[bool, typer.Option("--dry-run", help="Only show what would be restored.")] = False,
 ) -> None:
     """Revert the metadata changes of a run.
 
@@ -158,16 +160,16 @@ def apply(
     """
     chosen, only = _find_record(name), [parse_ledger_id(word) for word in ledgers or []]
     if chosen.backup:
-        restore_backup(Path(chosen.backup), ledgers=ledgers or [], plan_only=plan)
+        restore_backup(Path(chosen.backup), ledgers=ledgers or [])
         return
     chosen.require_undoable()
-    uri = metadata_uri() if plan else metadata_uri_to_change()
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     planned = run_admin(
         uri, lambda admin, progress: admin.plan_undo(chosen, ledger_ids=only, progress=progress)
     )
     steps = planned.steps
     wanted = sum(step.wanted for step in steps)
-    if wanted and not plan:
+    if wanted and not is_dry_run():
         confirm_change(
             f"restores {wanted} of {len(steps)} nodes that '{chosen.command}' changed"
             f"{describe_consequences(steps)}"
@@ -175,7 +177,7 @@ def apply(
         steps = run_admin(uri, lambda admin, progress: admin.undo(planned, progress=progress)).steps
     if not steps:
         note(f"'{chosen.name}' changed none of the selected nodes")
-    report_steps(steps, done=not plan)
+    report_steps(steps, done=not is_dry_run())
 
 
 def _run_row(found: UndoRecord, context_names: dict[str, str]) -> Row:

@@ -1,0 +1,74 @@
+"""Declares what a command does, which determines its common options, its help and the suggestions for it."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+import click
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Traits:
+    """Decorates the function of a command. A command without it reads a cluster and prints rows.
+
+    The traits of a `shell` command do not affect its options, because it imitates Apache BookKeeper.
+
+    Attributes:
+        changes: It may change a cluster or files.
+        prompts: It may ask for a confirmation.
+        dry_run: The help of a changing command's --dry-run. None is for servers and load generators, which
+            have no single change to describe.
+        read_only: Whether --read-only has an effect. By default, it has one if the command `changes`.
+        cluster: It uses -C and -u.
+        timeout: Whether --timeout has an effect. By default, it has one if the command uses a `cluster`.
+        rows: It prints rows, and takes the output options.
+        endless: It prints rows until it is stopped, so that there is no complete document for --query.
+        watch: --watch repeats it.
+    """
+
+    changes: bool = False
+    prompts: bool = False
+    dry_run: str | None = "Describe the change without making it."
+    read_only: bool | None = None
+    cluster: bool = True
+    timeout: bool | None = None
+    rows: bool = True
+    endless: bool = False
+    watch: bool = False
+
+    def __call__(self, function: Function) -> Function:
+        vars(function)["traits"] = self
+        return function
+
+    @property
+    def is_operation(self) -> bool:
+        """Whether the command makes a change and then ends, unlike a server or a load generator."""
+        return self.changes and self.dry_run is not None
+
+    def applies(self, option: str) -> bool:
+        """Return whether the global option with the long spelling `option` has an effect on the command."""
+        match option:
+            case "--context" | "--metadata-uri" | "--read-migrated":
+                return self.cluster
+            case "--timeout":
+                return self.cluster if self.timeout is None else self.timeout
+            case "--yes" | "--no-input":
+                return self.prompts
+            case "--read-only":
+                return self.changes if self.read_only is None else self.read_only
+            case "--output" | "--columns" | "--sort" | "--filter" | "--limit" | "--color":
+                return self.rows
+        return True
+
+
+def traits_of(command: click.Command) -> Traits:
+    """Return the declared traits of a command, or the defaults."""
+    return getattr(command.callback, "traits", Traits())
+
+
+def assert_declared(option: str) -> None:
+    """Assert that the traits of the running command admit a global option that it is about to use."""
+    context = click.get_current_context()
+    assert traits_of(context.command).applies(option), f"the Traits of {context.command_path} omit {option}"
