@@ -146,67 +146,24 @@ __all__ = [
     "VerificationScope",
 ]
 
-_EXPORTS = {
-    "admin": ("BookKeeperAdmin",),
-    "blocking": ("BlockingBookKeeperAdmin",),
-    "bookies.accept_loss": ("LedgerLoss", "LossPlan"),
-    "bookies.control": ("BookieMode",),
-    "bookies.decommission": ("DecommissionPlan", "DecommissionResult"),
-    "bookies.directories": ("LedgerDirectory", "OfflinePlan"),
-    "bookies.evacuation": ("EvacuationOutcome", "PlannedLoss"),
-    "bookies.lost_ends": ("LedgerEnd",),
-    "bookies.maintenance": ("MaintenanceList", "MaintenanceResult", "Reservation"),
-    "bookies.ping": ("PingLatency", "PingResult"),
-    "bookies.probe": ("ProbeResult", "ProbeState"),
-    "bookies.rebalance": ("RebalancePlan",),
-    "bookies.recover": ("AffectedLedgers", "FragmentMove", "LostRange", "MoveResult", "RecoveryPlan"),
-    "bookies.rename": ("RenamePlan", "RenameResult", "ReplacementPlan", "ReplacementResult"),
-    "bookies.replicate": ("ReplicationOutcome", "ReplicationPlan", "ReplicationResult"),
-    "bookies.rolling_restart": (
-        "BookieRestart",
-        "PlannedRestart",
-        "RestartOutcome",
-        "RollingRestartPlan",
-        "RollingRestartResult",
-    ),
-    "bookies.scrub": ("ScrubStatus", "UnrepairedEntries"),
-    "bookies.self_test": ("SelfTestCase", "SelfTestResult"),
-    "bookies.stop_check": ("BlockingLedger", "StopCheck", "StopReason"),
-    "bookies.verify": (
-        "BadRange",
-        "EntrySample",
-        "LedgerVerification",
-        "MissingEntries",
-        "ReplicationCheck",
-        "VerificationResult",
-        "VerificationScope",
-    ),
-    "metadata.backup_file": ("BackupResult",),
-    "metadata.changes": ("NodeState",),
-    "metadata.verify": ("MetadataVerification", "NodeProblem"),
-    "metadata.diff": ("MetadataDiff", "NodeDifference"),
-    "metadata.format": ("ClusterRemovalPlan", "ClusterRemovalResult"),
-    "metadata.ledger_file": ("MetadataExportResult", "MetadataImportPlan"),
-    "metadata.migration": ("MigrationCheck", "MigrationFinding", "MigrationRepair"),
-    "metadata.nodes": ("NodeSubject",),
-    "metadata.restore_plans": ("FullRestoreResult", "PartialRestorePlan", "RestorePlan"),
-    "metadata.steps": ("RestoreResult", "RestoreStep"),
-    "metadata.undo_plans": ("UndoPlan",),
-    "metadata.undo_records": ("UndoRecord",),
-    "ledgers.delete": ("LedgerDeletionPlan", "LedgerDeletionResult"),
-    "ledgers.export": ("ExportedLedger", "LedgerExportResult"),
-    "ledgers.impact": ("LedgerImpact",),
-    "ledgers.import_": ("ImportedLedger", "LedgerImportResult"),
-    "ledgers.scan": ("LedgerCount", "LedgerListing"),
-    "progress": ("Notice", "Progress", "ProgressCallback"),
-}
+# These are searched in order, so the entry points come before the implementations.
+_MODULES = (
+    "progress", "admin", "blocking", "bookies.accept_loss", "bookies.control", "bookies.decommission",
+    "bookies.directories", "bookies.evacuation", "bookies.lost_ends", "bookies.maintenance", "bookies.ping",
+    "bookies.probe", "bookies.rebalance", "bookies.recover", "bookies.rename", "bookies.replicate",
+    "bookies.rolling_restart", "bookies.scrub", "bookies.self_test", "bookies.stop_check", "bookies.verify",
+    "metadata.backup_file", "metadata.changes", "metadata.verify", "metadata.diff", "metadata.format",
+    "metadata.ledger_file", "metadata.migration", "metadata.nodes", "metadata.restore_plans",
+    "metadata.steps", "metadata.undo_plans", "metadata.undo_records", "ledgers.delete", "ledgers.export",
+    "ledgers.impact", "ledgers.import_", "ledgers.scan",
+)  # fmt: skip
 
 
 if not TYPE_CHECKING:  # a type checker would accept any name
 
     def __getattr__(name: str) -> Any:
         """Import a name on first use, because commands import parts of this package and must start fast."""
-        for module, names in _EXPORTS.items():
-            if name in names:
-                return getattr(import_module(f"{__name__}.{module}"), name)
+        if name in __all__:
+            modules = (vars(import_module(f"{__name__}.{module}")) for module in _MODULES)
+            return next(names[name] for names in modules if name in names)
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,16 +1,23 @@
 """The entry point of the operations library.
 
 Source: upstream BookKeeperAdmin. Unlike upstream, a destructive operation has a planning method and an
-executing method, and the executing method checks the preconditions again.
+executing method, and the executing method checks the preconditions again. Operations that need no running
+cluster, or that create or delete one, are static methods.
 """
 
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
 
-from bkctl.operations.bookies.directories import DirectoryOperations
-from bkctl.operations.bookies.maintenance_methods import MaintenanceOperations
-from bkctl.operations.ledgers.methods import LedgerOperations
-from bkctl.operations.metadata.methods import MetadataOperations
+from bkctl.operations.api.backups import BackupOperations
+from bkctl.operations.api.bookie_ids import BookieIdOperations
+from bkctl.operations.api.bookies import BookieOperations
+from bkctl.operations.api.checks import CheckOperations
+from bkctl.operations.api.cluster import ClusterOperations
+from bkctl.operations.api.directories import DirectoryOperations
+from bkctl.operations.api.ledgers import LedgerOperations
+from bkctl.operations.api.maintenance import MaintenanceOperations
+from bkctl.operations.api.replicas import ReplicaOperations
+from bkctl.operations.api.undo import UndoOperations
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
@@ -18,7 +25,18 @@ if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
 
 
-class BookKeeperAdmin(MaintenanceOperations, DirectoryOperations, LedgerOperations, MetadataOperations):
+class BookKeeperAdmin(
+    ReplicaOperations,
+    CheckOperations,
+    BookieIdOperations,
+    BookieOperations,
+    MaintenanceOperations,
+    DirectoryOperations,
+    LedgerOperations,
+    BackupOperations,
+    UndoOperations,
+    ClusterOperations,
+):
     """Administers one cluster: its bookies, its ledgers and its metadata.
 
     Create it with `connect`, and use it as an async context manager or call `close`. Operations never print

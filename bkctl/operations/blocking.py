@@ -1,25 +1,45 @@
 """A blocking `BookKeeperAdmin` for programs that do not use asyncio."""
 
+import functools
+from collections.abc import Callable, Coroutine
 from types import TracebackType
-from typing import Self, Unpack
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from bkctl.client.blocking import LoopThread
 from bkctl.client.options import ClientOptions
 from bkctl.operations.admin import BookKeeperAdmin
-from bkctl.operations.bookies.directories import BlockingDirectoryOperations
-from bkctl.operations.bookies.maintenance_methods import BlockingMaintenanceOperations
-from bkctl.operations.bookies.methods import BlockingBookieOperations
-from bkctl.operations.ledgers.methods import BlockingLedgerOperations
-from bkctl.operations.metadata.methods import BlockingMetadataOperations
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
-class BlockingBookKeeperAdmin(
-    BlockingBookieOperations,
-    BlockingMaintenanceOperations,
-    BlockingDirectoryOperations,
-    BlockingLedgerOperations,
-    BlockingMetadataOperations,
-):
+def _blocking(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate["BlockingBookKeeperAdmin", P], T]:
+    """Return the blocking form of a method, with the same parameters, result type and docstring."""
+
+    @functools.wraps(method)
+    def wait(self: "BlockingBookKeeperAdmin", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._loop.wait(method(self._admin, *args, **kwargs))
+
+    return wait
+
+
+def _blocking_static(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
+    """Return the blocking form of a static method. Each call runs on an event loop of its own."""
+
+    @functools.wraps(function)
+    def wait(*args: P.args, **kwargs: P.kwargs) -> T:
+        loop = LoopThread()
+        try:
+            return loop.wait(function(*args, **kwargs))
+        finally:
+            loop.stop()
+
+    return wait
+
+
+class BlockingBookKeeperAdmin:
     """Offers every operation of `BookKeeperAdmin` as a method that waits for its result.
 
     A background thread runs the event loop and the progress callbacks, which therefore must not call this
@@ -34,8 +54,6 @@ class BlockingBookKeeperAdmin(
         NoClusterError: The metadata store contains no cluster at this URI.
         MetadataUnreachableError: The metadata store is unavailable.
     """
-
-    _admin: BookKeeperAdmin
 
     def __init__(self, metadata_uri: str, **settings: Unpack[ClientOptions]) -> None:
         self._loop = LoopThread()
@@ -52,3 +70,81 @@ class BlockingBookKeeperAdmin(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+    plan_decommission = _blocking(BookKeeperAdmin.plan_decommission)
+    plan_decommission_loss = _blocking(BookKeeperAdmin.plan_decommission_loss)
+    decommission = _blocking(BookKeeperAdmin.decommission)
+    plan_recovery = _blocking(BookKeeperAdmin.plan_recovery)
+    preview_recovery = _blocking(BookKeeperAdmin.preview_recovery)
+    recover_bookies = _blocking(BookKeeperAdmin.recover_bookies)
+    plan_replication = _blocking(BookKeeperAdmin.plan_replication)
+    replicate = _blocking(BookKeeperAdmin.replicate)
+    plan_loss_acceptance = _blocking(BookKeeperAdmin.plan_loss_acceptance)
+    accept_loss = _blocking(BookKeeperAdmin.accept_loss)
+    plan_rebalance = _blocking(BookKeeperAdmin.plan_rebalance)
+    rebalance = _blocking(BookKeeperAdmin.rebalance)
+    check_stop = _blocking(BookKeeperAdmin.check_stop)
+    verify_ledgers = _blocking(BookKeeperAdmin.verify_ledgers)
+    check_replication = _blocking(BookKeeperAdmin.check_replication)
+    probe = _blocking(BookKeeperAdmin.probe)
+    ping = _blocking(BookKeeperAdmin.ping)
+    self_test = _blocking(BookKeeperAdmin.self_test)
+    plan_rename = _blocking(BookKeeperAdmin.plan_rename)
+    rename_bookie = _blocking(BookKeeperAdmin.rename_bookie)
+    plan_replacement = _blocking(BookKeeperAdmin.plan_replacement)
+    replace_bookie = _blocking(BookKeeperAdmin.replace_bookie)
+    bookie_mode = _blocking(BookKeeperAdmin.bookie_mode)
+    set_read_only = _blocking(BookKeeperAdmin.set_read_only)
+    flush_bookie = _blocking(BookKeeperAdmin.flush_bookie)
+    scrub_status = _blocking(BookKeeperAdmin.scrub_status)
+    start_scrub = _blocking(BookKeeperAdmin.start_scrub)
+    wait_for_scrub = _blocking(BookKeeperAdmin.wait_for_scrub)
+    pause_scrub = _blocking(BookKeeperAdmin.pause_scrub)
+    resume_scrub = _blocking(BookKeeperAdmin.resume_scrub)
+    set_log_level = _blocking(BookKeeperAdmin.set_log_level)
+
+    start_maintenance = _blocking(BookKeeperAdmin.start_maintenance)
+    check_maintenance = _blocking(BookKeeperAdmin.check_maintenance)
+    stop_maintenance = _blocking(BookKeeperAdmin.stop_maintenance)
+    list_maintenance = _blocking(BookKeeperAdmin.list_maintenance)
+    plan_rolling_restart = _blocking(BookKeeperAdmin.plan_rolling_restart)
+    preview_rolling_restart = _blocking(BookKeeperAdmin.preview_rolling_restart)
+    rolling_restart = _blocking(BookKeeperAdmin.rolling_restart)
+
+    list_directories = _blocking(BookKeeperAdmin.list_directories)
+    plan_directory_offline = _blocking(BookKeeperAdmin.plan_directory_offline)
+    take_directory_offline = _blocking(BookKeeperAdmin.take_directory_offline)
+    bring_directory_online = _blocking(BookKeeperAdmin.bring_directory_online)
+
+    list_ledgers = _blocking(BookKeeperAdmin.list_ledgers)
+    count_ledgers = _blocking(BookKeeperAdmin.count_ledgers)
+    plan_ledger_deletion = _blocking(BookKeeperAdmin.plan_ledger_deletion)
+    delete_ledgers = _blocking(BookKeeperAdmin.delete_ledgers)
+    export_ledgers = _blocking(BookKeeperAdmin.export_ledgers)
+    check_ledger_archive = staticmethod(_blocking_static(BookKeeperAdmin.check_ledger_archive))
+    import_ledgers = _blocking(BookKeeperAdmin.import_ledgers)
+
+    backup_metadata = _blocking(BookKeeperAdmin.backup_metadata)
+    rotate_backups = _blocking(BookKeeperAdmin.rotate_backups)
+    preview_backup_rotation = _blocking(BookKeeperAdmin.preview_backup_rotation)
+    diff_metadata = _blocking(BookKeeperAdmin.diff_metadata)
+    diff_backups = staticmethod(_blocking_static(BookKeeperAdmin.diff_backups))
+    verify_metadata = _blocking(BookKeeperAdmin.verify_metadata)
+    verify_backup = staticmethod(_blocking_static(BookKeeperAdmin.verify_backup))
+    plan_restore = staticmethod(_blocking_static(BookKeeperAdmin.plan_restore))
+    restore = staticmethod(_blocking_static(BookKeeperAdmin.restore))
+    plan_partial_restore = _blocking(BookKeeperAdmin.plan_partial_restore)
+    partial_restore = _blocking(BookKeeperAdmin.partial_restore)
+    export_ledger_metadata = _blocking(BookKeeperAdmin.export_ledger_metadata)
+    plan_metadata_import = _blocking(BookKeeperAdmin.plan_metadata_import)
+    import_ledger_metadata = _blocking(BookKeeperAdmin.import_ledger_metadata)
+    list_undo_records = _blocking(BookKeeperAdmin.list_undo_records)
+    last_undo_record = _blocking(BookKeeperAdmin.last_undo_record)
+    inspect_undo_record = _blocking(BookKeeperAdmin.inspect_undo_record)
+    plan_undo = _blocking(BookKeeperAdmin.plan_undo)
+    undo = _blocking(BookKeeperAdmin.undo)
+    check_migration = staticmethod(_blocking_static(BookKeeperAdmin.check_migration))
+    repair_migration = staticmethod(_blocking_static(BookKeeperAdmin.repair_migration))
+    plan_cluster_removal = staticmethod(_blocking_static(BookKeeperAdmin.plan_cluster_removal))
+    nuke = staticmethod(_blocking_static(BookKeeperAdmin.nuke))
+    format = staticmethod(_blocking_static(BookKeeperAdmin.format))

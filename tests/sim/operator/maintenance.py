@@ -57,7 +57,7 @@ class MaintenanceStory(Story):
         with (
             patch.object(stop_check, "check_stop", self._check_stop),
             patch.object(maintenance, "check_stop", self._check_stop),
-            patch.object(directories.DirectoryOperations, "_take_offline", self._offline_request),
+            patch.object(BookKeeperAdmin, "_take_offline", self._offline_request),
             patch.multiple(rolling_restart, run_command=self._run_command, has_exited=self._has_exited),
         ):
             super().tell()

@@ -9,8 +9,8 @@ from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.inspection import restorable
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.maintenance import MaintenanceManager
+from bkctl.operations.api.directories import DirectoryOperations
 from bkctl.operations.bookies import decommission
-from bkctl.operations.bookies.directories import DirectoryOperations
 from bkctl.operations.bookies.rolling_restart import RollingRestart
 from bkctl.operations.bookies.stop_evidence import StopEvidence
 from bkctl.operations.metadata import steps

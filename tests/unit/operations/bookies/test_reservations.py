@@ -9,8 +9,9 @@ import pytest
 
 from bkctl.errors import BookieHandleNotAvailableError, ConflictError, RefusedError
 from bkctl.metadata.generations import timeline_path
+from bkctl.operations.api.directories import DirectoryOperations
 from bkctl.operations.bookies import decommission
-from bkctl.operations.bookies.directories import DirectoryOperations, LedgerDirectory
+from bkctl.operations.bookies.directories import LedgerDirectory
 from bkctl.operations.bookies.reservations import Lease
 from tests.conformance.tree_drivers import MemoryDriver
 from tests.support.maintenance import use_loop_clock

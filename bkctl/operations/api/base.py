@@ -1,13 +1,14 @@
-"""The state that the method groups of `BookKeeperAdmin` and of its blocking form share."""
+"""The state and the decorators that the methods of `BookKeeperAdmin` share."""
 
 import functools
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
 
 if TYPE_CHECKING:
-    from bkctl.client.blocking import LoopThread
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.settings import ClientSettings
+    from bkctl.client.transport.handshake import Credentials
+    from bkctl.config.security import AccessSettings
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations.progress import ProgressCallback
 
@@ -37,24 +38,18 @@ class AdminBase:
             self._created_client = client_over(self._store, self._settings)
         return self._created_client
 
+    @property
+    def _credentials(self) -> "Credentials":
+        """The credentials for additional connections to bookies. This does not create a client."""
+        from bkctl.client.transport.handshake import NO_CREDENTIALS
 
-class BlockingAdminBase:
-    """Holds an asynchronous admin and the thread that runs its event loop."""
+        return NO_CREDENTIALS if self._created_client is None else self._created_client.pool.credentials
 
-    _loop: "LoopThread"
-    _admin: AdminBase
+    @property
+    def _admin_access(self) -> "AccessSettings | None":
+        from bkctl.config.security import admin_access
 
-
-def blocking(
-    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[BlockingAdminBase, P], T]:
-    """Return the blocking form of a method, with the same parameters, result type and docstring."""
-
-    @functools.wraps(method)
-    def wait(self: BlockingAdminBase, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._loop.wait(method(self._admin, *args, **kwargs))
-
-    return wait
+        return admin_access(self._settings)
 
 
 def undoable(
@@ -71,19 +66,3 @@ def undoable(
             return await method(self, *args, **kwargs)
 
     return run
-
-
-def blocking_static(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
-    """Return the blocking form of a static method. Each call runs on an event loop of its own."""
-
-    @functools.wraps(function)
-    def wait(*args: P.args, **kwargs: P.kwargs) -> T:
-        from bkctl.client.blocking import LoopThread
-
-        loop = LoopThread()
-        try:
-            return loop.wait(function(*args, **kwargs))
-        finally:
-            loop.stop()
-
-    return wait

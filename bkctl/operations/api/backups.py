@@ -1,15 +1,11 @@
-"""The methods of `BookKeeperAdmin` that work on the metadata store.
-
-Each method imports its implementation when it is called, so that commands start quickly. Operations that need
-no running cluster, or that create or delete one, are static methods, as in upstream's BookKeeperAdmin.
-"""
+"""The methods of `BookKeeperAdmin` that save, verify and restore metadata."""
 
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Unpack
 
+from bkctl.operations.api.base import AdminBase, undoable
 from bkctl.operations.arguments import ledger_id_list, string_list, valid_ledger_id
-from bkctl.operations.base import AdminBase, BlockingAdminBase, blocking, blocking_static, undoable
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
 
@@ -17,20 +13,14 @@ if TYPE_CHECKING:
     from bkctl.client.options import ClientOptions
     from bkctl.operations.metadata.backup_file import BackupResult
     from bkctl.operations.metadata.diff import MetadataDiff
-    from bkctl.operations.metadata.format import ClusterRemovalPlan, ClusterRemovalResult
     from bkctl.operations.metadata.ledger_file import MetadataExportResult, MetadataImportPlan
-    from bkctl.operations.metadata.migration import MigrationCheck, MigrationRepair
     from bkctl.operations.metadata.restore_plans import FullRestoreResult, PartialRestorePlan, RestorePlan
-    from bkctl.operations.metadata.steps import RestoreResult, RestoreStep
-    from bkctl.operations.metadata.undo_plans import UndoPlan
-    from bkctl.operations.metadata.undo_records import UndoRecord
+    from bkctl.operations.metadata.steps import RestoreResult
     from bkctl.operations.metadata.verify import MetadataVerification
 
 
-class MetadataOperations(AdminBase):
-    """Operations on the metadata store."""
-
-    # -- backups -------------------------------------------------------------------------------------
+class BackupOperations(AdminBase):
+    """Operations that save, verify and restore metadata."""
 
     async def backup_metadata(
         self, destination: FilePath | BinaryIO, *, progress: ProgressCallback | None = None
@@ -197,8 +187,6 @@ class MetadataOperations(AdminBase):
 
         return await MetadataVerifier(open_backup(Path(backup))).verify(progress)
 
-    # -- restoring -----------------------------------------------------------------------------------
-
     @staticmethod
     async def plan_restore(
         metadata_uri: str,
@@ -320,8 +308,6 @@ class MetadataOperations(AdminBase):
 
         return RestoreResult(await execute_partial_restore(self._client, plan, progress))
 
-    # -- the metadata of one ledger ------------------------------------------------------------------
-
     async def export_ledger_metadata(self, ledger_id: int, file: FilePath) -> "MetadataExportResult":
         """Save the metadata of one ledger in the format of Apache BookKeeper's shell.
 
@@ -386,272 +372,3 @@ class MetadataOperations(AdminBase):
         from bkctl.operations.metadata.steps import RestoreResult
 
         return RestoreResult((await execute_import(self._client, plan),))
-
-    # -- undo ----------------------------------------------------------------------------------------
-
-    async def list_undo_records(self) -> "list[UndoRecord]":
-        """List the records of this cluster in the undo log of the current user on this machine.
-
-        Returns:
-            The records of both commands and programs, oldest first. Unreadable files are skipped.
-        """
-        from bkctl.metadata.cluster import read_instance_id
-        from bkctl.operations.metadata.undo_records import records_of_cluster
-
-        instance_id = await read_instance_id(self._store.tree, self._store.root)
-        return records_of_cluster(self._store.uri.text, instance_id)
-
-    async def last_undo_record(self) -> "UndoRecord":
-        """Return the newest of `list_undo_records` that was not itself written by an undo.
-
-        Returns:
-            The record that `bkctl undo apply last` reverts.
-
-        Raises:
-            NotFoundError: There is no such record.
-        """
-        from bkctl.metadata.cluster import read_instance_id
-        from bkctl.operations.metadata.undo_records import last_undo_record
-
-        instance_id = await read_instance_id(self._store.tree, self._store.root)
-        return last_undo_record(self._store.uri.text, instance_id)
-
-    async def inspect_undo_record(self, record: "UndoRecord | FilePath") -> "tuple[RestoreStep, ...]":
-        """Compare the nodes of an undo record with the store, without contacting bookies.
-
-        Args:
-            record: A record, its name, or the path of an undo file.
-
-        Returns:
-            For each node, its data before the recorded operation and its current state.
-
-        Raises:
-            NotFoundError: There is no such record.
-            BadInputError: The file cannot be read, or is not an undo record.
-            CorruptDataError: The record is corrupt.
-            RefusedError: The record belongs to another cluster.
-        """
-        from bkctl.operations.metadata.undo_plans import inspect_record, resolve_record
-
-        return await inspect_record(self._store, resolve_record(record))
-
-    async def plan_undo(
-        self,
-        record: "UndoRecord | FilePath",
-        *,
-        ledger_ids: Iterable[int] = (),
-        progress: ProgressCallback | None = None,
-    ) -> "UndoPlan":
-        """Check which changes of an undo record can be reverted.
-
-        Args:
-            record: A record, its name, or the path of an undo file.
-            ledger_ids: Limits the undo to these ledgers. By default, the whole record is reverted.
-            progress: Receives progress events.
-
-        Returns:
-            The plan for `undo`. Nothing has been written.
-
-        Raises:
-            NotFoundError: There is no such record.
-            BadInputError: The file cannot be read, or is not an undo record.
-            CorruptDataError: The record is corrupt.
-            RefusedError: The record belongs to another cluster, its operation also changed files, or it
-                deleted a whole cluster. In the last case, pass `UndoRecord.backup` to `plan_restore`.
-        """
-        from bkctl.operations.metadata.undo_plans import UndoPlan, resolve_record, undo_record
-
-        found, only = resolve_record(record), tuple(ledger_id_list(ledger_ids))
-        return UndoPlan(found, only, await undo_record(self._client, found, only, progress, apply=False))
-
-    @undoable
-    async def undo(self, plan: "UndoPlan", *, progress: ProgressCallback | None = None) -> "RestoreResult":
-        """Revert the changes of an undo record. If it is interrupted, call it again to resume.
-
-        A deleted ledger returns only while its bookies still have its entries. A node that another client has
-        changed since stays as it is. A stream returns together with its ledgers, or not at all.
-
-        Args:
-            plan: The result of `plan_undo`. Each node is checked again.
-            progress: Receives progress events and warnings.
-
-        Returns:
-            The outcome for each node. A node that cannot be restored is in `blocked` and raises no error.
-
-        Raises:
-            RefusedError: The record belongs to another cluster.
-            CorruptDataError: The record is corrupt.
-            NotRecordedError: The undo log cannot be written, so the undo stopped.
-        """
-        from bkctl.operations.metadata.steps import RestoreResult
-        from bkctl.operations.metadata.undo_plans import undo_record
-
-        return RestoreResult(
-            await undo_record(self._client, plan.record, plan.ledger_ids, progress, apply=True)
-        )
-
-    # -- Pulsar's migration to Oxia ------------------------------------------------------------------
-
-    @staticmethod
-    async def check_migration(
-        metadata_uri: str,
-        target: str = "",
-        *,
-        progress: ProgressCallback | None = None,
-        **settings: "Unpack[ClientOptions]",
-    ) -> "MigrationCheck":
-        """Check a cluster before, during or after Pulsar's migration of its metadata to Oxia.
-
-        Args:
-            metadata_uri: The cluster's URI in ZooKeeper. With its URI in Oxia, only that store is checked.
-            target: Before a migration, its target: `oxia://HOST:PORT/NAMESPACE`.
-            progress: Receives progress events.
-            **settings: The credential and timeout options of `connect`.
-
-        Returns:
-            The phase and the findings. Nothing has been written.
-
-        Raises:
-            BadInputError: A URI is invalid, or the cluster has migrated to another target.
-            NoClusterError: The metadata store contains no cluster at this URI.
-        """
-        from bkctl.client.factory import client_settings
-        from bkctl.operations.metadata.migration import check_migration
-
-        return await check_migration(metadata_uri, target, client_settings(**settings), progress)
-
-    @staticmethod
-    async def repair_migration(
-        metadata_uri: str,
-        target: str = "",
-        *,
-        assume_completed: bool = False,
-        dry_run: bool = False,
-        progress: ProgressCallback | None = None,
-        **settings: "Unpack[ClientOptions]",
-    ) -> "MigrationRepair":
-        """Protect or repair the ledger id counter that Pulsar's migration loses, and confirm its copy.
-
-        Oxia then generates ids from the next multiple of 2**32. This cannot be undone.
-
-        Args:
-            metadata_uri: The cluster's URI in ZooKeeper, or in Oxia if ZooKeeper no longer exists.
-            target: Before a migration, its target: `oxia://HOST:PORT/NAMESPACE`.
-            assume_completed: With an Oxia URI, confirm the copy although its phase cannot be read.
-            dry_run: Only report what would change.
-            progress: Receives progress events.
-            **settings: The credential and timeout options of `connect`.
-
-        Returns:
-            The next ledger id before and after the repair, and whether the copy was confirmed.
-
-        Raises:
-            BadInputError: A URI is invalid, or the target is missing.
-            RefusedError: A migration is running, the target holds another cluster, or the copy may be that
-                of a failed migration.
-        """
-        from bkctl.client.factory import client_settings
-        from bkctl.operations.metadata.migration import repair_migration
-
-        parsed = client_settings(**settings)
-        return await repair_migration(
-            metadata_uri, target, parsed, progress, assume_completed=assume_completed, dry_run=dry_run
-        )
-
-    # -- removing a cluster --------------------------------------------------------------------------
-
-    @staticmethod
-    async def plan_cluster_removal(
-        metadata_uri: str, **settings: "Unpack[ClientOptions]"
-    ) -> "ClusterRemovalPlan":
-        """Check that the metadata of a cluster can be deleted, and count what it contains.
-
-        Args:
-            metadata_uri: The metadata service URI of the cluster, which may be partly removed already.
-            **settings: The credential and timeout options of `connect`.
-
-        Returns:
-            The plan for `nuke` or `format`. Nothing has been written.
-
-        Raises:
-            RefusedError: Bookies are registered.
-            NoClusterError: The metadata store contains no cluster at this URI.
-        """
-        from bkctl.client.factory import client_settings
-        from bkctl.operations.metadata.format import plan_removal
-
-        return await plan_removal(metadata_uri, client_settings(**settings))
-
-    @staticmethod
-    async def nuke(
-        plan: "ClusterRemovalPlan", *, progress: ProgressCallback | None = None
-    ) -> "ClusterRemovalResult":
-        """Delete all metadata of a cluster, after saving a backup in the undo log.
-
-        Args:
-            plan: The result of `plan_cluster_removal`.
-            progress: Receives progress events and warnings.
-
-        Returns:
-            What was deleted, and the path of the backup.
-
-        Raises:
-            RefusedError: Bookies have registered, the instance id has changed, or the root contains nodes
-                that do not belong to BookKeeper.
-            NotRecordedError: The undo log's directory cannot be created, so nothing was deleted.
-        """
-        from bkctl.operations.metadata.format import execute_removal
-
-        return await execute_removal(plan, progress, initialise=False, command="BookKeeperAdmin.nuke")
-
-    @staticmethod
-    async def format(
-        plan: "ClusterRemovalPlan", *, progress: ProgressCallback | None = None
-    ) -> "ClusterRemovalResult":
-        """Replace a cluster with a new, empty one, after saving a backup in the undo log.
-
-        Bookies can join the new cluster only after their directories have been formatted too.
-
-        Args:
-            plan: The result of `plan_cluster_removal`.
-            progress: Receives progress events and warnings.
-
-        Returns:
-            What was deleted, the path of the backup, and the new instance id.
-
-        Raises:
-            RefusedError: Bookies have registered, or the instance id has changed.
-            NotRecordedError: The undo log's directory cannot be created, so nothing was deleted.
-        """
-        from bkctl.operations.metadata.format import execute_removal
-
-        return await execute_removal(plan, progress, initialise=True, command="BookKeeperAdmin.format")
-
-
-class BlockingMetadataOperations(BlockingAdminBase):
-    """The blocking forms of `MetadataOperations`."""
-
-    backup_metadata = blocking(MetadataOperations.backup_metadata)
-    rotate_backups = blocking(MetadataOperations.rotate_backups)
-    preview_backup_rotation = blocking(MetadataOperations.preview_backup_rotation)
-    diff_metadata = blocking(MetadataOperations.diff_metadata)
-    diff_backups = staticmethod(blocking_static(MetadataOperations.diff_backups))
-    verify_metadata = blocking(MetadataOperations.verify_metadata)
-    verify_backup = staticmethod(blocking_static(MetadataOperations.verify_backup))
-    plan_restore = staticmethod(blocking_static(MetadataOperations.plan_restore))
-    restore = staticmethod(blocking_static(MetadataOperations.restore))
-    plan_partial_restore = blocking(MetadataOperations.plan_partial_restore)
-    partial_restore = blocking(MetadataOperations.partial_restore)
-    export_ledger_metadata = blocking(MetadataOperations.export_ledger_metadata)
-    plan_metadata_import = blocking(MetadataOperations.plan_metadata_import)
-    import_ledger_metadata = blocking(MetadataOperations.import_ledger_metadata)
-    list_undo_records = blocking(MetadataOperations.list_undo_records)
-    last_undo_record = blocking(MetadataOperations.last_undo_record)
-    inspect_undo_record = blocking(MetadataOperations.inspect_undo_record)
-    plan_undo = blocking(MetadataOperations.plan_undo)
-    undo = blocking(MetadataOperations.undo)
-    check_migration = staticmethod(blocking_static(MetadataOperations.check_migration))
-    repair_migration = staticmethod(blocking_static(MetadataOperations.repair_migration))
-    plan_cluster_removal = staticmethod(blocking_static(MetadataOperations.plan_cluster_removal))
-    nuke = staticmethod(blocking_static(MetadataOperations.nuke))
-    format = staticmethod(blocking_static(MetadataOperations.format))

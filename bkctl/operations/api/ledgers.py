@@ -1,14 +1,11 @@
-"""The methods of `BookKeeperAdmin` that work on ledgers.
-
-Each method imports its implementation when it is called, so that commands start quickly.
-"""
+"""The methods of `BookKeeperAdmin` that list, delete, export and import ledgers."""
 
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
+from bkctl.operations.api.base import AdminBase
 from bkctl.operations.arguments import ledger_id_list
-from bkctl.operations.base import AdminBase, BlockingAdminBase, blocking, blocking_static
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
 from bkctl.types import MetadataState
@@ -21,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class LedgerOperations(AdminBase):
-    """Operations on ledgers."""
+    """Operations that list, delete, export and import ledgers."""
 
     async def list_ledgers(
         self,
@@ -218,15 +215,3 @@ class LedgerOperations(AdminBase):
 
         sizes = ensemble_size, write_quorum_size, ack_quorum_size
         return await import_ledgers(self._client, source, sizes, progress, new_ids=new_ids)
-
-
-class BlockingLedgerOperations(BlockingAdminBase):
-    """The blocking forms of `LedgerOperations`."""
-
-    list_ledgers = blocking(LedgerOperations.list_ledgers)
-    count_ledgers = blocking(LedgerOperations.count_ledgers)
-    plan_ledger_deletion = blocking(LedgerOperations.plan_ledger_deletion)
-    delete_ledgers = blocking(LedgerOperations.delete_ledgers)
-    export_ledgers = blocking(LedgerOperations.export_ledgers)
-    check_ledger_archive = staticmethod(blocking_static(LedgerOperations.check_ledger_archive))
-    import_ledgers = blocking(LedgerOperations.import_ledgers)

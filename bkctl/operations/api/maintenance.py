@@ -1,19 +1,15 @@
-"""The methods of `BookKeeperAdmin` for maintenance mode and rolling restarts.
-
-Each method imports its implementation when it is called, so that commands start quickly.
-"""
+"""The methods of `BookKeeperAdmin` for maintenance mode and rolling restarts."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING
 
-from bkctl.operations.base import BlockingAdminBase, blocking
+from bkctl.operations.api.base import AdminBase
 from bkctl.operations.bookies.common import (
     parse_bookie_ids,
     parse_bookie_list,
     require_non_negative,
     require_positive,
 )
-from bkctl.operations.bookies.methods import BookieOperations
 from bkctl.operations.progress import ProgressCallback
 
 if TYPE_CHECKING:
@@ -28,8 +24,8 @@ DEFAULT_BOOKIE_TIMEOUT_S = 900.0
 DEFAULT_PAUSE_S = 10.0
 
 
-class MaintenanceOperations(BookieOperations):
-    """Operations that take bookies out of service for a limited time."""
+class MaintenanceOperations(AdminBase):
+    """Operations for maintenance mode and rolling restarts."""
 
     async def start_maintenance(
         self,
@@ -230,15 +226,3 @@ class MaintenanceOperations(BookieOperations):
         result = RollingRestartResult() if result is None else result
         await RollingRestart(self._store, self._credentials, plan, options, result, progress).run()
         return result
-
-
-class BlockingMaintenanceOperations(BlockingAdminBase):
-    """The blocking forms of `MaintenanceOperations`."""
-
-    start_maintenance = blocking(MaintenanceOperations.start_maintenance)
-    check_maintenance = blocking(MaintenanceOperations.check_maintenance)
-    stop_maintenance = blocking(MaintenanceOperations.stop_maintenance)
-    list_maintenance = blocking(MaintenanceOperations.list_maintenance)
-    plan_rolling_restart = blocking(MaintenanceOperations.plan_rolling_restart)
-    preview_rolling_restart = blocking(MaintenanceOperations.preview_rolling_restart)
-    rolling_restart = blocking(MaintenanceOperations.rolling_restart)

@@ -1,0 +1,370 @@
+"""The methods of `BookKeeperAdmin` that move, re-replicate or give up replicas."""
+
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
+
+from bkctl.errors import BadInputError
+from bkctl.operations.api.base import AdminBase, undoable
+from bkctl.operations.arguments import ledger_id_list, valid_ledger_id
+from bkctl.operations.bookies.common import (
+    DEFAULT_GRACE_S,
+    parse_bookie_id,
+    parse_bookie_ids,
+    require_non_negative,
+)
+from bkctl.operations.progress import ProgressCallback
+
+if TYPE_CHECKING:
+    from bkctl.operations.bookies.accept_loss import LedgerLoss, LossPlan
+    from bkctl.operations.bookies.decommission import DecommissionPlan, DecommissionResult
+    from bkctl.operations.bookies.evacuation import OnLedgerDone
+    from bkctl.operations.bookies.rebalance import RebalancePlan
+    from bkctl.operations.bookies.recover import FragmentMove, MoveResult, RecoveryPlan
+    from bkctl.operations.bookies.replicate import OnReplicated, ReplicationPlan, ReplicationResult
+
+
+class ReplicaOperations(AdminBase):
+    """Operations that move, re-replicate or give up replicas."""
+
+    async def plan_decommission(
+        self, bookie_id: str, *, only_if_down: bool = False, progress: ProgressCallback | None = None
+    ) -> "DecommissionPlan":
+        """Find the ledgers of a bookie, and check that the other bookies can take their replicas.
+
+        Args:
+            bookie_id: A bookie that is running or that is gone.
+            only_if_down: Refuse a running bookie, and stop the decommission if the bookie returns.
+            progress: Receives progress events and warnings.
+
+        Returns:
+            The plan for `decommission`. Its `refusal` is set if the other bookies are too few or too full, if
+            the bookie is in maintenance, or if it violates `only_if_down`.
+
+        Raises:
+            NotFoundError: The bookie is not registered, has no cookie, and no ledger names it.
+            RefusedError: The placement settings cannot be honoured.
+        """
+        from bkctl.operations.bookies.decommission import plan_decommission
+
+        return await plan_decommission(
+            self._client, parse_bookie_id(bookie_id), progress, only_if_down=only_if_down
+        )
+
+    async def plan_decommission_loss(
+        self,
+        plan: "DecommissionPlan",
+        entries: Mapping[int, Iterable[tuple[int, int | None]]],
+        *,
+        progress: ProgressCallback | None = None,
+    ) -> "DecommissionPlan":
+        """Extend a plan so that it permanently gives up entries that have no intact replica.
+
+        Without this step, a decommission keeps the bookie in every range that contains such an entry.
+
+        Args:
+            plan: A result of `plan_decommission`.
+            entries: For each ledger id, the inclusive ranges of entry ids that may be given up. A range that
+                ends with None also covers the unknown end of an unclosed ledger.
+            progress: Receives progress events and warnings.
+
+        Returns:
+            A plan whose `losses` are the given entries that are lost now. Only these will be given up.
+
+        Raises:
+            BadInputError: A range is invalid.
+            RefusedError: A bookie in maintenance may have some of the lost entries.
+        """
+        from bkctl.operations.bookies.decommission import parse_entry_ranges, plan_loss
+
+        return await plan_loss(self._client, plan, parse_entry_ranges(entries), progress)
+
+    @undoable
+    async def decommission(
+        self,
+        plan: "DecommissionPlan",
+        *,
+        bytes_per_second: float = 0,
+        grace_s: float = DEFAULT_GRACE_S,
+        result: "DecommissionResult | None" = None,
+        progress: ProgressCallback | None = None,
+    ) -> "DecommissionResult":
+        """Move all replicas of a bookie to other bookies, and delete its cookie.
+
+        The checks of the plan are repeated first, and ledgers that were created since are included. A running
+        bookie is made read-only. Autorecovery may run at the same time. After an interruption, call the
+        method again to resume.
+
+        Args:
+            plan: A result of `plan_decommission` or `plan_decommission_loss`.
+            bytes_per_second: The limit for copying, or 0 for none.
+            grace_s: How long the writer of an unclosed ledger may be idle before the ledger is fenced.
+            result: A new result to fill, so that the caller also has it after an error or a cancellation.
+            progress: Receives progress events and warnings.
+
+        Returns:
+            The result. Discard the bookie's disks only if `removed` is true.
+
+        Raises:
+            RefusedError: A check of the plan fails now, the bookie cannot be made read-only, or it has
+                returned although the plan is `only_if_down`.
+            NotFoundError: The cluster no longer knows the bookie.
+            NotRecordedError: The undo log cannot be written.
+        """
+        from bkctl.operations.bookies.decommission import Decommission, DecommissionResult
+        from bkctl.operations.bookies.recover import RecoveryOptions
+
+        options = RecoveryOptions(bytes_per_second, grace_s, given_up=plan.accepted_loss)
+        result = result or DecommissionResult()
+        await Decommission(self._client, plan, options, result, progress).run()
+        return result
+
+    async def plan_recovery(
+        self,
+        bookies: str | Iterable[str],
+        *,
+        ledgers: Iterable[int] | None = None,
+        skip_open: bool = False,
+        progress: ProgressCallback | None = None,
+    ) -> "RecoveryPlan":
+        """Find the ledgers that have replicas on some bookies.
+
+        Args:
+            bookies: One or more bookies, which may be running or gone.
+            ledgers: The ids of the ledgers to consider, or None for all ledgers.
+            skip_open: Whether to leave ledgers that are not closed unchanged.
+            progress: Receives progress events and warnings.
+
+        Returns:
+            The plan for `recover_bookies` and `preview_recovery`.
+
+        Raises:
+            NotFoundError: No ledger names the bookies, and one of them is unknown.
+            NoSuchLedgerOnMetadataServerError: One of `ledgers` does not exist.
+        """
+        from bkctl.operations.bookies.recover import plan_recovery
+
+        only = None if ledgers is None else ledger_id_list(ledgers)
+        return await plan_recovery(self._store, parse_bookie_ids(bookies), only, skip_open, progress)
+
+    async def preview_recovery(
+        self, plan: "RecoveryPlan | DecommissionPlan", *, progress: ProgressCallback | None = None
+    ) -> "list[FragmentMove]":
+        """List each ensemble position that a plan would change, with a possible replacement bookie.
+
+        Args:
+            plan: A result of `plan_recovery` or `plan_decommission`.
+            progress: Receives progress events.
+
+        Returns:
+            The moves. Nothing is changed.
+
+        Raises:
+            RefusedError: The placement settings cannot be honoured.
+        """
+        from bkctl.operations.bookies.recover import RecoveryPlan, preview_moves
+
+        moves: list[FragmentMove] = []
+        await preview_moves(
+            self._client, plan if isinstance(plan, RecoveryPlan) else plan.recovery, moves.append, progress
+        )
+        return moves
+
+    @undoable
+    async def recover_bookies(
+        self,
+        plan: "RecoveryPlan",
+        *,
+        bytes_per_second: float = 0,
+        grace_s: float = DEFAULT_GRACE_S,
+        on_ledger: "OnLedgerDone | None" = None,
+        result: "MoveResult | None" = None,
+        progress: ProgressCallback | None = None,
+    ) -> "MoveResult":
+        """Move the replicas of the planned ledgers to other bookies.
+
+        Each ledger is read again under its replication lock. The bookies keep their cookies, and new ledgers
+        may use them again; `decommission` removes a bookie permanently.
+
+        Args:
+            plan: A result of `plan_recovery`.
+            bytes_per_second: The limit for copying, or 0 for none.
+            grace_s: How long the writer of an unclosed ledger may be idle before the ledger is fenced.
+            on_ledger: Called with the id, the outcome and any error when a ledger is finished.
+            result: A new result to fill, so that the caller also has it after an error or a cancellation.
+            progress: Receives progress events.
+
+        Returns:
+            The outcome of each ledger. The ledgers in `failed` may still name the bookies.
+
+        Raises:
+            RefusedError: The placement settings cannot be honoured.
+            NotRecordedError: The undo log cannot be written.
+        """
+        from bkctl.operations.bookies.recover import MoveResult, RecoveryOptions, recover_bookies
+
+        options, result = RecoveryOptions(bytes_per_second, grace_s, plan.skip_open), result or MoveResult()
+        await recover_bookies(self._client, plan, options, result, on_ledger, progress)
+        return result
+
+    async def plan_replication(self, ledgers: Iterable[int]) -> "ReplicationPlan":
+        """Find out which of some ledgers would have to be closed to re-replicate them.
+
+        Args:
+            ledgers: The ledger ids. The ledgers need not be marked as under-replicated.
+
+        Returns:
+            The plan for `replicate`.
+        """
+        from bkctl.operations.bookies.replicate import plan_replication
+
+        return await plan_replication(self._client, ledger_id_list(ledgers))
+
+    @undoable
+    async def replicate(
+        self,
+        plan: "ReplicationPlan",
+        *,
+        bytes_per_second: float = 0,
+        grace_s: float = DEFAULT_GRACE_S,
+        on_ledger: "OnReplicated | None" = None,
+        progress: ProgressCallback | None = None,
+    ) -> "ReplicationResult":
+        """Re-replicate ledgers now, as a replication worker would, even if autorecovery is disabled.
+
+        Each ledger is checked again under its replication lock, and is marked as under-replicated before
+        anything is copied, so that workers continue after an interruption.
+
+        Args:
+            plan: A result of `plan_replication`.
+            bytes_per_second: The limit for copying, or 0 for none.
+            grace_s: How long the writer of an unclosed ledger may be idle before the ledger is fenced.
+            on_ledger: Called with the id, the outcome and any error when a ledger is finished.
+            progress: Receives progress events.
+
+        Returns:
+            The outcome of each ledger. The failure of one ledger does not stop the others.
+
+        Raises:
+            BadInputError: A limit is negative.
+        """
+        from bkctl.operations.bookies.replicate import replicate_ledgers
+
+        require_non_negative(bytes_per_second=bytes_per_second, grace_s=grace_s)
+        return await replicate_ledgers(self._client, plan, bytes_per_second, grace_s, on_ledger, progress)
+
+    async def plan_loss_acceptance(
+        self,
+        ledger_id: int,
+        *,
+        lost_bookies: str | Iterable[str] = (),
+        progress: ProgressCallback | None = None,
+    ) -> "LossPlan":
+        """Read a whole ledger, and find its entries without an intact replica and whether its end is lost.
+
+        Args:
+            ledger_id: The ledger.
+            lost_bookies: Bookies that are down or whose directory is offline, and whose data will not return.
+            progress: Receives progress events.
+
+        Returns:
+            The plan for `accept_loss`. Its `loss` is false if there is nothing to give up.
+
+        Raises:
+            RefusedError: Another bookie that is down or an offline directory may have the entries, or a
+                normal recovery is possible.
+            BadInputError: The ledger has no replica on one of `lost_bookies`.
+            BookKeeperError: The ledger does not exist, or a registered bookie does not respond.
+        """
+        from bkctl.operations.bookies.accept_loss import plan_loss_acceptance
+
+        parsed = valid_ledger_id(ledger_id)
+        return await plan_loss_acceptance(
+            self._client, parsed, parse_bookie_ids(lost_bookies), progress, self._admin_access
+        )
+
+    @undoable
+    async def accept_loss(
+        self, plan: "LossPlan", *, progress: ProgressCallback | None = None
+    ) -> "LedgerLoss":
+        """Permanently give up the planned entries, close the ledger if necessary, and re-replicate the rest.
+
+        Args:
+            plan: A result of `plan_loss_acceptance`.
+            progress: Receives progress events, and a warning if the other entries stay under-replicated.
+
+        Returns:
+            The loss that was recorded, which is never larger than the planned one.
+
+        Raises:
+            ConflictError: The ledger has changed since the plan, or a worker holds its lock.
+            MetadataVersionError: The ledger changed during the call.
+            RefusedError: A bookie that is down may have the entries.
+        """
+        from bkctl.operations.bookies.accept_loss import accept_loss
+
+        return await accept_loss(self._client, plan, progress)
+
+    async def plan_rebalance(
+        self,
+        *,
+        max_skew: float = 0.1,
+        max_bytes: int | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> "RebalancePlan":
+        """Choose replicas of closed ledgers to move from full bookies to emptier ones.
+
+        Args:
+            max_skew: The acceptable difference between the fullest and the emptiest disk, from 0 to 1.
+            max_bytes: The most to move in total, or None for no limit.
+            progress: Receives progress events and warnings.
+
+        Returns:
+            The plan for `rebalance`.
+
+        Raises:
+            BadInputError: An argument is out of range.
+            BookieHandleNotAvailableError: No bookie reports its disk usage.
+            RefusedError: The placement settings cannot be honoured.
+        """
+        from bkctl.operations.bookies.rebalance import plan_rebalance
+
+        require_non_negative(max_bytes=max_bytes)
+        if max_skew < 0 or max_skew > 1:
+            raise BadInputError(f"max_skew is a fraction of a disk, from 0 to 1, not {max_skew}")
+        return await plan_rebalance(self._client, max_skew, max_bytes, progress)
+
+    @undoable
+    async def rebalance(
+        self,
+        plan: "RebalancePlan",
+        *,
+        bytes_per_second: float = 0,
+        on_ledger: "OnLedgerDone | None" = None,
+        result: "MoveResult | None" = None,
+        progress: ProgressCallback | None = None,
+    ) -> "MoveResult":
+        """Execute the moves of a rebalance plan.
+
+        A ledger is skipped if it has become under-replicated, or if the move no longer keeps its replicas in
+        as many racks and regions.
+
+        Args:
+            plan: A result of `plan_rebalance`.
+            bytes_per_second: The limit for copying, or 0 for none.
+            on_ledger: Called with the id, the outcome and any error when a ledger is finished.
+            result: A new result to fill, so that the caller also has it after an error or a cancellation.
+            progress: Receives progress events.
+
+        Returns:
+            The outcome of each ledger.
+
+        Raises:
+            RefusedError: The placement settings cannot be honoured.
+            NotRecordedError: The undo log cannot be written.
+        """
+        from bkctl.operations.bookies.rebalance import rebalance
+        from bkctl.operations.bookies.recover import MoveResult, RecoveryOptions
+
+        result = result or MoveResult()
+        await rebalance(self._client, plan, RecoveryOptions(bytes_per_second), result, on_ledger, progress)
+        return result
