@@ -27,7 +27,7 @@ _MODULES = {  # by help panel
         "demo": "bkctl.cli.commands.demo.app",
         "cluster": "bkctl.cli.commands.cluster.app",
         "health": "bkctl.cli.commands.health.app",
-        "top": "bkctl.cli.commands.top",
+        "top": "bkctl.cli.commands.top.app",
         "events": "bkctl.cli.commands.events",
         "bookie": "bkctl.cli.commands.bookie.app",
         "ledger": "bkctl.cli.commands.ledger.app",
@@ -46,9 +46,9 @@ _MODULES = {  # by help panel
     "On a bookie's machine": {
         "doctor": "bkctl.cli.commands.doctor",
         "journal": "bkctl.cli.commands.journal.app",
-        "entrylog": "bkctl.cli.commands.entrylog",
+        "entrylog": "bkctl.cli.commands.entrylog.app",
         "index": "bkctl.cli.commands.index.app",
-        "cookie": "bkctl.cli.commands.cookie",
+        "cookie": "bkctl.cli.commands.cookie.app",
     },
     "bkctl itself": {
         "context": "bkctl.cli.commands.contexts",
@@ -58,7 +58,7 @@ _MODULES = {  # by help panel
         "debug": "bkctl.cli.commands.debug.app",
         "shell": "bkctl.cli.commands.shell.app",
         "completion": "bkctl.cli.commands.completion.app",
-        "man": "bkctl.cli.commands.man",
+        "man": "bkctl.cli.commands.man.app",
         "version": "bkctl.cli.commands.version",
     },
 }

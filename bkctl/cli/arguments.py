@@ -1,4 +1,4 @@
-"""Parses ledger ids, entry ranges, quorum sizes, times, custom metadata and passwords."""
+"""Declares and parses common arguments, such as ledger ids, entry ranges, quorum sizes and passwords."""
 
 import os
 import re
@@ -14,6 +14,7 @@ import typer
 
 from bkctl.cli.quantities import parse_duration_ms
 from bkctl.errors import BadInputError
+from bkctl.operations.ledgers.framing import Framing
 from bkctl.types import DigestType, EntryId, LedgerId
 
 if TYPE_CHECKING:
@@ -28,6 +29,27 @@ _PASSWORD_BYTES_MAX = 4096
 LedgerArguments = Annotated[
     list[str], typer.Argument(metavar="LEDGER...", help="Ledger ids; - reads them from stdin.")
 ]
+Ignore = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--ignore",
+        metavar="REASON",
+        help="Continue despite this reason of the stop check, such as last_copy. Repeatable.",
+    ),
+]
+Raw = Annotated[
+    bool, typer.Option("--raw", help="Print only the payloads, as they were written; see --entry-per.")
+]
+EntryPer = Annotated[
+    Framing,
+    typer.Option(
+        "--entry-per",
+        metavar="line|len|none",
+        help="Framing for --raw. line: a newline after each entry, unless the input had none; len: a 4-byte "
+        "big-endian length before each; none: nothing between them.",
+    ),
+]
+Hex = Annotated[bool, typer.Option("--hex", help="Show payloads in hexadecimal, even if they are text.")]
 OnlyLedgers = Annotated[
     list[str] | None, typer.Option("--ledger", metavar="LEDGER", help="Select only this ledger. Repeatable.")
 ]

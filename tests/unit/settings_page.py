@@ -5,7 +5,7 @@ from dataclasses import Field, fields
 from textwrap import fill
 from typing import Any
 
-from bkctl.cli.setting_descriptions import setting_descriptions
+from bkctl.cli.commands.bookie.setting_descriptions import setting_descriptions
 from bkctl.client.settings import ClientSettings
 from bkctl.config import upstream_keys
 from bkctl.config.bookie import BookieSettings

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from bkctl import native
-from bkctl.cli import man_pages
+from bkctl.cli.commands.man import pages as man_pages
 from tests.unit.package_sources import SOURCES
 
 ROOT = Path(__file__).parents[2]

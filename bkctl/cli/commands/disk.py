@@ -5,13 +5,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.admin_calls import Bookies, for_each_bookie
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import confirm_change, note, preview
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.admin_calls import Bookies, for_each_bookie
 from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.app import single_command
-from bkctl.cli.bookie_options import (
-    BookieOptions,
-)
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.symbols import status_symbol
+from bkctl.cli.shared.bookie_options import (
+    BookieOptions,
+)
+from bkctl.cli.shared.symbols import status_symbol
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BadInputError, BkctlError, BookieStartError, NotFoundError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
@@ -208,7 +208,7 @@ async def _registered(uri: str, facts: "NetworkFacts") -> "NetworkFacts":
 
 
 def _cookie(settings: "BookieSettings", asked: _CachedResults) -> list[Check]:
-    from bkctl.cli.cookie_lookup import configured_cookie, fetch_cookie
+    from bkctl.cli.shared.cookie_lookup import configured_cookie, fetch_cookie
     from bkctl.doctor.cookies import check_cookies
     from bkctl.doctor.ledger_storage import check_states
     from bkctl.offline.cookies import compare_cookies, version_source

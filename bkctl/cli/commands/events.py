@@ -16,7 +16,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter
-from bkctl.cli.snapshots import Refresh
+from bkctl.cli.shared.snapshots import Refresh
 from bkctl.errors import BadInputError
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ async def _print_events(writer: RowWriter, since_ms: int | None, *, follow: bool
 async def _past(since_ms: int) -> "list[Event]":
     import asyncio
 
-    from bkctl.cli.snapshots import open_store
+    from bkctl.cli.shared.snapshots import open_store
     from bkctl.monitoring.past_events import ledger_creation_events, past_events
 
     store = await open_store()
@@ -137,7 +137,7 @@ async def _past(since_ms: int) -> "list[Event]":
 
 
 async def _follow(writer: RowWriter, refresh_s: float) -> None:
-    from bkctl.cli.snapshots import poll_snapshots
+    from bkctl.cli.shared.snapshots import poll_snapshots
     from bkctl.monitoring.snapshot import LedgerQuery
 
     writer.flush()

@@ -10,7 +10,7 @@ from bkctl.cli.app import single_command
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.snapshots import Refresh, create_poller, open_store
+from bkctl.cli.shared.snapshots import Refresh, create_poller, open_store
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataStoreError
 
@@ -99,16 +99,16 @@ class _LatestSnapshot:
             await collector.close()
 
     def lost(self, error: MetadataStoreError) -> None:
-        from bkctl.cli.health_report import unreachable_problem
+        from bkctl.cli.shared.health_report import unreachable_problem
 
         self._snapshot, self._problems = None, (unreachable_problem(error),)
 
     def text(self) -> str:
         """Return the metrics in Prometheus format, or nothing before the first snapshot."""
         from bkctl.admin.metrics.exposition import MetricsText
-        from bkctl.cli.health_formats import prometheus_text
-        from bkctl.cli.health_mutes import read_mutes
-        from bkctl.cli.health_report import build_report
+        from bkctl.cli.shared.health_formats import prometheus_text
+        from bkctl.cli.shared.health_mutes import read_mutes
+        from bkctl.cli.shared.health_report import build_report
 
         if self._snapshot is None and not self._problems:
             return ""

@@ -12,10 +12,10 @@ from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.ledger_rows import SkippedLedgers
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, NotFoundError
 from bkctl.operations.ledgers.scan import all_metadata

@@ -8,15 +8,21 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli import quantities
-from bkctl.cli.admin_calls import AllBookies, BookieResponses, Bookies, conf_for_target, for_each_bookie
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import ConfFile
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.render import Column, emit
+from bkctl.cli.shared.admin_calls import (
+    AllBookies,
+    BookieResponses,
+    Bookies,
+    conf_for_target,
+    for_each_bookie,
+)
+from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.formats.scrub import IDLE, ScrubStatus, UnrepairedEntries
 from bkctl.runtime.text import format_bytes

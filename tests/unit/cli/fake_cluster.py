@@ -88,7 +88,7 @@ def put_in_place(monkeypatch: pytest.MonkeyPatch) -> FakeMonitoredCluster:
     source = FakeSource()
     source.add_bookies(3)
     cluster = FakeMonitoredCluster(source, FakeClock(), FakeStore())
-    monkeypatch.setattr("bkctl.cli.snapshots.open_store", cluster.open)
-    monkeypatch.setattr("bkctl.cli.snapshots.create_poller", cluster.collector)
+    monkeypatch.setattr("bkctl.cli.shared.snapshots.open_store", cluster.open)
+    monkeypatch.setattr("bkctl.cli.shared.snapshots.create_poller", cluster.collector)
     monkeypatch.setenv("BKCTL_METADATA_URI", "memory:///ledgers")
     return cluster

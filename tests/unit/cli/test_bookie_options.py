@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli import bookie_options
 from bkctl.cli.options import GlobalOptions
+from bkctl.cli.shared import bookie_options
 from bkctl.client.factory import configure_process
 from bkctl.client.transport.handshake import NO_CREDENTIALS, process_credentials
 from bkctl.config.security import client_conf_of

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli import man_pages
 from bkctl.cli.command_tree import nodes
 from bkctl.cli.commands.completion.app import Shell, script
+from bkctl.cli.commands.man import pages as man_pages
 from bkctl.cli.exit_codes import BOOKIE_START_MEANINGS, MEANINGS, ExitCode
 from bkctl.errors import BookieExitCode
 from tests.unit.cli.conftest import Bkctl

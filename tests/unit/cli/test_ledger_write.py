@@ -8,7 +8,7 @@ import pytest
 
 from bkctl.cli import confirm
 from bkctl.cli.commands.ledger.write import _write
-from bkctl.cli.entry_source import EntrySource
+from bkctl.cli.shared.entry_source import EntrySource
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.formats.cookie import make_cookie
 from bkctl.metadata.drivers.memory import MemoryTree

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 import yaml
 
-from bkctl.cli.ledger_rows import LEDGER_COLUMNS, ledger_row
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.cli.render import Column, RowWriter, sort_for_output, use_color
+from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, ledger_row
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import format_bytes
 from bkctl.types import EntryId, LedgerId, LedgerMetadata, MetadataState

@@ -9,7 +9,7 @@ import pytest
 
 from bkctl.__main__ import main
 from bkctl.cli import operation_events
-from bkctl.cli.ledger_rows import LEDGER_COLUMNS, brief_ledger_row, ledger_row, with_stream
+from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, brief_ledger_row, ledger_row, with_stream
 from bkctl.streams.owners import StreamOwner
 from bkctl.types import LedgerId
 from tests.measurements.many_ledgers import shapes, write_ledgers

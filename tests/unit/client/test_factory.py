@@ -14,7 +14,7 @@ _ALLOWED = {  # a call, and the only modules that may make it; `BookKeeper.conne
     "BookKeeper.over": ("client/bookkeeper.py",),  # `client_over`, with the factory's settings
     "ClientSettings": (_FACTORY,),
     "UnplaceableSettings": (_FACTORY,),
-    "MetadataStore": ("cli/pulsar_stores.py",),  # wraps a tree of the factory that has no cluster
+    "MetadataStore": ("cli/shared/pulsar_stores.py",),  # wraps a tree of the factory that has no cluster
     "MetadataStore.open": (_FACTORY,),
     "make_tree": (_FACTORY, "metadata/store.py"),
     "ZooKeeperTree": (),

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli import top_processes
+from bkctl.cli.commands.top import processes as top_processes
 from bkctl.monitoring.snapshot import Snapshot
 from bkctl.tui.actions import CommandResult, ContextChoice, Danger, actions_on
 from bkctl.tui.app import TopApp

@@ -11,7 +11,6 @@ import typer
 
 from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.autorecovery.underreplicated import list_marked
 from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
@@ -20,6 +19,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
 from bkctl.runtime.timestamps import iso_time
@@ -219,7 +219,7 @@ async def _status(uri: str, *, scan: bool = True) -> list[Row]:
 
 async def _scan_ledgers(store: "MetadataStore") -> "LedgerCounts | None":
     """Scan the ledger metadata once, within a time limit and without contacting any bookie."""
-    from bkctl.cli.snapshots import create_poller, single_snapshot_settings
+    from bkctl.cli.shared.snapshots import create_poller, single_snapshot_settings
 
     passes = create_poller(store, **single_snapshot_settings()).scanner
     await passes.scan_once(unthrottled=True)

@@ -11,10 +11,10 @@ from bkctl.cli.confirm import confirm_change, preview
 from bkctl.cli.context import metadata_uri_to_change, open_admin
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.ledger_impact import assess_impact
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column
-from bkctl.cli.replica_moves import live_row_writer
+from bkctl.cli.shared.impact import assess_impact
+from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, MetadataUnreachableError
 

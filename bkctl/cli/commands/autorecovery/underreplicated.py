@@ -9,9 +9,9 @@ import typer
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
-from bkctl.cli.ledger_rows import owner_fields
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, row_filters
+from bkctl.cli.shared.ledger_rows import owner_fields
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
 from bkctl.runtime.timestamps import iso_time

@@ -6,7 +6,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.admin_calls import (
+from bkctl.cli.confirm import note
+from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.event_loop import run
+from bkctl.cli.render import Column, emit
+from bkctl.cli.shared.admin_calls import (
     AllBookies,
     BookieResponses,
     Bookies,
@@ -14,11 +18,7 @@ from bkctl.cli.admin_calls import (
     conf_for_target,
     for_each_bookie,
 )
-from bkctl.cli.bookie_options import ConfFile
-from bkctl.cli.confirm import note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
-from bkctl.cli.event_loop import run
-from bkctl.cli.render import Column, emit
+from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, NotFoundError, RefusedError
 from bkctl.operations.bookies import control

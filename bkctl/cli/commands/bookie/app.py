@@ -13,13 +13,13 @@ from typer.core import TyperCommand
 
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import (
-    BookieOptions,
-)
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, with_global_options
 from bkctl.cli.render import Column, Row, emit, sort_for_output
+from bkctl.cli.shared.bookie_options import (
+    BookieOptions,
+)
 from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
@@ -128,8 +128,8 @@ def start(
     another bookie's data.
     """
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # else numpy starts an unused thread for each core
+    from bkctl.cli.commands.bookie.replay_bar import replay_bar
     from bkctl.cli.commands.bookie.standalone import announce_standalone, choose_standalone
-    from bkctl.cli.replay_bar import replay_bar
     from bkctl.daemon import run_bookie
 
     settings = local.settings or []
@@ -210,7 +210,7 @@ def format_bookie(
     loaded = local.load()
 
     def confirm_format(plan: str, identity: str) -> None:
-        from bkctl.cli.bookie_impact import describe_ledgers
+        from bkctl.cli.shared.impact import describe_ledgers
         from bkctl.types import BookieId
 
         if confirmed is None:

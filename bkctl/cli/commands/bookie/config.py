@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.admin_calls import query_bookies
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import ConfFile
 from bkctl.cli.confirm import confirm_change, note, preview
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.admin_calls import query_bookies
+from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.config import file as config_file
 from bkctl.config import upstream_keys
@@ -81,7 +81,7 @@ def get(
 
     `-o wide` also says what a setting does. Without a file or a bookie the defaults are shown.
     """
-    from bkctl.cli.setting_descriptions import setting_descriptions
+    from bkctl.cli.commands.bookie.setting_descriptions import setting_descriptions
 
     found = _settings_of(bookie) if bookie is not None else _settings_in(conf)
     unknown = [key for key in keys or () if key not in found]

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import StorageOptions
 from bkctl.cli.confirm import note
-from bkctl.cli.known_ledgers import DELETED, UNKNOWN, KnownLedger, known_ledgers
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import StorageOptions
+from bkctl.cli.shared.known_ledgers import DELETED, UNKNOWN, KnownLedger, known_ledgers
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.pulsar.topic_names import namespace

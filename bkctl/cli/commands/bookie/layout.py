@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.confirm import confirm_change, confirm_destruction, preview
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import ConflictError, RefusedError
 
@@ -97,8 +97,8 @@ def rollback(
 
     What the bookie has stored since then is deleted, and its cookie, too.
     """
-    from bkctl.cli.bookie_impact import describe_ledgers
     from bkctl.cli.commands.bookie.app import forget_cookie
+    from bkctl.cli.shared.impact import describe_ledgers
     from bkctl.offline.repair import old_layout
     from bkctl.storage.fs import OsFs
 
@@ -161,7 +161,7 @@ def _stamp() -> str:
 
 async def _cookie(settings: "BookieSettings", identity: "BookieId") -> "Cookie":
     """Return the configuration's cookie. Raises ConflictError if the metadata store has another one."""
-    from bkctl.cli.cookie_lookup import configured_cookie
+    from bkctl.cli.shared.cookie_lookup import configured_cookie
     from bkctl.metadata.cluster import read_instance_id
 
     async with metadata_store(settings.metadata_uri) as store:

@@ -7,12 +7,12 @@ import typer
 
 from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
+from bkctl.cli.arguments import Ignore
 from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
-from bkctl.cli.stop_options import Ignore
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.operations.bookies.common import parse_bookie_ids

@@ -12,7 +12,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, RowWriter, emit
 from bkctl.cli.run_admin import run_admin
-from bkctl.cli.symbols import status_symbol
+from bkctl.cli.shared.symbols import status_symbol
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.runtime.connection_errors import describe_unresponsive
 

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli import quantities
-from bkctl.cli.admin_calls import AllBookies, Bookies
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit, sort_for_output
+from bkctl.cli.shared.admin_calls import AllBookies, Bookies
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.operations.bookies.common import require_registered_bookies

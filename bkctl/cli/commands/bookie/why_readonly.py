@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from bkctl.cli.admin_calls import Bookies, conf_for_target
-from bkctl.cli.bookie_options import ConfFile
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit, sort_for_output
+from bkctl.cli.shared.admin_calls import Bookies, conf_for_target
+from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BkctlError, MetadataStoreError, NotFoundError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.runtime.connection_errors import not_responding, strip_bookie_prefix

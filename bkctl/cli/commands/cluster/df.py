@@ -146,7 +146,7 @@ def _first(path: Path) -> "Snapshot":
 
 async def _poll_bookies(*, with_racks: bool) -> "tuple[Snapshot, Mapping[str, str | None]]":
     """Poll only the bookies, and return the snapshot and the rack of each bookie."""
-    from bkctl.cli.snapshots import create_poller, open_store, single_snapshot_settings
+    from bkctl.cli.shared.snapshots import create_poller, open_store, single_snapshot_settings
     from bkctl.metadata.rack_mapping import read_racks
 
     store = await open_store()

@@ -13,8 +13,8 @@ from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, Output, global_options, is_dry_run
 from bkctl.cli.render import Column, RowWriter
-from bkctl.cli.replica_moves import MoveRows, Rate
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.replica_moves import MoveRows, Rate
 from bkctl.cli.traits import Traits
 from bkctl.placement.balance import Disk, ReplicaMove
 from bkctl.runtime.text import count_of, format_bytes

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli import quantities
+from bkctl.cli.arguments import Ignore
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
-from bkctl.cli.stop_options import Ignore
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import count_of
 

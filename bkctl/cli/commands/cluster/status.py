@@ -11,7 +11,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter, colored, emit, use_color
-from bkctl.cli.snapshots import Refresh, poll_snapshots, take_snapshot
+from bkctl.cli.shared.snapshots import Refresh, poll_snapshots, take_snapshot
 from bkctl.errors import MetadataUnreachableError
 from bkctl.runtime.text import format_bytes, one_line
 

@@ -12,10 +12,10 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.health_report import note_unchecked_bookies
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter
-from bkctl.cli.snapshots import Refresh, poll_snapshots
+from bkctl.cli.shared.health_report import note_unchecked_bookies
+from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.errors import MetadataLostError, MetadataUnreachableError
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ class _Wait:
     def __init__(
         self, writer: RowWriter, codes: "Collection[str]", fail_on: "Collection[str]", allow_warnings: bool
     ) -> None:
-        from bkctl.cli.health_mutes import read_mutes
+        from bkctl.cli.shared.health_mutes import read_mutes
 
         self._writer = writer
         self._codes = codes

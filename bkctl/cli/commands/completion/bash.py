@@ -10,8 +10,8 @@ from collections.abc import Sequence
 import click
 
 from bkctl.cli.command_tree import CommandNode, nodes, root, spellings, takes_value
-from bkctl.cli.completion_values import positional_values, values_of
 from bkctl.cli.options import SHARED_OPTIONS
+from bkctl.cli.shared.completion_values import positional_values, values_of
 
 _HEAD = """\
 # Completions of bkctl for bash, made from its command tree by `make completions`.

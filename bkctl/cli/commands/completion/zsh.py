@@ -3,8 +3,8 @@
 import click
 
 from bkctl.cli.command_tree import CommandNode, help_of, metavar, nodes, root, spellings, takes_value
-from bkctl.cli.completion_values import ALSO_FILES, DIRECTORIES, FILES, values_of
 from bkctl.cli.options import SHARED_OPTIONS
+from bkctl.cli.shared.completion_values import ALSO_FILES, DIRECTORIES, FILES, values_of
 
 _HEAD = r"""#compdef bkctl
 # Completions of bkctl for zsh, made from its command tree by `make completions`.

@@ -22,13 +22,13 @@ import typer
 
 from bkctl import __version__
 from bkctl.cli.arguments import parse_since
-from bkctl.cli.bookie_options import ConfFile
 from bkctl.cli.commands.debug.redaction import redact, secrets_in
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, emit
+from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BadInputError, BkctlError, ConflictError, NotFoundError
 from bkctl.runtime import text as user_text
 from bkctl.runtime.text import format_bytes
@@ -187,7 +187,7 @@ def _said(found: "ConfigValues | None") -> dict[str, list[str]]:
 
 def _cluster(conf: Path | None, made: _Bundle) -> str:
     """Return the metadata URI, or "" if there is none or its store is unreachable."""
-    from bkctl.cli.cluster_identity import identity_row
+    from bkctl.cli.shared.cluster_identity import identity_row
 
     try:
         uri = metadata_uri(conf)

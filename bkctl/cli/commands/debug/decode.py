@@ -13,9 +13,9 @@ from typing import Annotated, Any
 import typer
 
 from bkctl.cli.commands.debug.input_bytes import read_input_bytes
-from bkctl.cli.offline_files import Payload, PayloadForm
 from bkctl.cli.options import Output
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.offline_files import Payload, PayloadForm
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError
 
@@ -128,7 +128,7 @@ def decoded(kind: Kind, data: bytes, payload: PayloadForm | None) -> Iterator[Ro
 
 def _stored(kind: Kind, data: bytes) -> Any:
     """Decode a value from the metadata store."""
-    from bkctl.cli.node_rows import decode_node as decoded_node
+    from bkctl.cli.shared.node_rows import decode_node as decoded_node
     from bkctl.operations.metadata.nodes import NodeSubject
 
     if kind is Kind.LAYOUT:

@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from bkctl.cli.offline_files import PayloadForm, entry_cells
 from bkctl.cli.render import Row
+from bkctl.cli.shared.offline_files import PayloadForm, entry_cells
 from bkctl.errors import CorruptDataError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.frame import LENGTH_BYTES, RESPONSE_BYTES_MAX, V3_FIRST_BYTE, FrameDecoder

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import Any
 
-from bkctl.cli.offline_files import PayloadForm, entry_cells
 from bkctl.cli.render import Row
+from bkctl.cli.shared.offline_files import PayloadForm, entry_cells
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log, journal
 from bkctl.formats.entry_log import ENTRY_BYTES_MIN, ENTRY_HEAD, SIZE_BYTES

@@ -8,11 +8,11 @@ import typer
 
 from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import StorageOptions
 from bkctl.cli.confirm import note
-from bkctl.cli.offline_files import find_file
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import StorageOptions
+from bkctl.cli.shared.offline_files import find_file
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import format_bytes
@@ -20,7 +20,7 @@ from bkctl.runtime.text import format_bytes
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from bkctl.cli.known_ledgers import KnownLedger
+    from bkctl.cli.shared.known_ledgers import KnownLedger
     from bkctl.offline.directories import BookieDirectories
     from bkctl.offline.gc_report import GcThresholds, LogUsageReport
 
@@ -97,7 +97,7 @@ def explain(log: _LogArgument = None, *, local: StorageOptions) -> None:
 
     The prediction assumes a complete index. The bookie also keeps the logs of ledgers that the index lost.
     """
-    from bkctl.cli.known_ledgers import known_ledgers
+    from bkctl.cli.shared.known_ledgers import known_ledgers
 
     if local.conf is None and not local.ledgers:
         bookie = f" {log}" if log is not None and ":" in log else ""

@@ -5,14 +5,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.admin_calls import AllBookies, Bookies, conf_for_target, query_bookies
-from bkctl.cli.bookie_options import ConfFile
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run as run_coroutine
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, emit
+from bkctl.cli.shared.admin_calls import AllBookies, Bookies, conf_for_target, query_bookies
+from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time

@@ -5,13 +5,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.admin_calls import AllBookies, Bookies, conf_for_target, query_bookies
-from bkctl.cli.bookie_options import ConfFile
 from bkctl.cli.confirm import confirm_change, confirm_destruction, note
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, emit
+from bkctl.cli.shared.admin_calls import AllBookies, Bookies, conf_for_target, query_bookies
+from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:

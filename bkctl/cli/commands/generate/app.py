@@ -10,7 +10,6 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import ConfFile
 from bkctl.cli.commands.generate.files import (
     File,
     To,
@@ -22,6 +21,7 @@ from bkctl.cli.commands.generate.files import (
 from bkctl.cli.commands.generate.unit_paths import ServicePaths, paths_of, quote_argument, quote_word
 from bkctl.cli.confirm import note
 from bkctl.cli.options import global_options
+from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieExitCode
 

@@ -11,9 +11,14 @@ from bkctl.cli.app import single_command
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
-from bkctl.cli.health_report import HealthReport, build_report, note_unchecked_bookies, unreachable_problem
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.health_report import (
+    HealthReport,
+    build_report,
+    note_unchecked_bookies,
+    unreachable_problem,
+)
 from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
@@ -121,7 +126,7 @@ def health(
         raise typer.Exit(_nagios(mute or [], unmute or [], no_ledgers=no_ledgers))
     report = _report(mute or [], unmute or [], no_ledgers=no_ledgers)
     if form is Format.PROM:
-        from bkctl.cli.health_formats import prometheus_text
+        from bkctl.cli.shared.health_formats import prometheus_text
 
         sys.stdout.write(prometheus_text(report))
     else:
@@ -152,7 +157,7 @@ def _emit_explanations(code: str | None) -> None:
 
 def _nagios(mute: list[str], unmute: list[str], *, no_ledgers: bool) -> int:
     """Print one status line for any outcome, and return one of the four plugin exit codes."""
-    from bkctl.cli.health_formats import NAGIOS_UNKNOWN, nagios_line
+    from bkctl.cli.shared.health_formats import NAGIOS_UNKNOWN, nagios_line
 
     try:
         line, code = nagios_line(_report(mute, unmute, no_ledgers=no_ledgers))
@@ -164,8 +169,8 @@ def _nagios(mute: list[str], unmute: list[str], *, no_ledgers: bool) -> int:
 
 
 def _report(mute: list[str], unmute: list[str], *, no_ledgers: bool) -> HealthReport:
-    from bkctl.cli.health_mutes import change_mutes, read_mutes
-    from bkctl.cli.snapshots import take_snapshot
+    from bkctl.cli.shared.health_mutes import change_mutes, read_mutes
+    from bkctl.cli.shared.snapshots import take_snapshot
 
     uri, now_ms = metadata_uri(), time.time_ns() // 1_000_000
     mutes = change_mutes(uri, mute, unmute, now_ms) if mute or unmute else read_mutes(uri, now_ms)

@@ -9,17 +9,17 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.arguments import LedgerArgument, parse_ledger_id, parse_ledger_range
-from bkctl.cli.bookie_options import (
-    LocalBookie,
-    StorageOptions,
-)
 from bkctl.cli.commands.index import rebuild
 from bkctl.cli.confirm import note
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.offline_files import LedgerOption
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import (
+    LocalBookie,
+    StorageOptions,
+)
+from bkctl.cli.shared.offline_files import LedgerOption
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, NotFoundError
 from bkctl.runtime.text import format_bytes

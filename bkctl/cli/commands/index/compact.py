@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
-from bkctl.cli.bookie_options import StorageOptions
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import StorageOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime.text import format_bytes

@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import (
-    DirectoryOptions,
-    LocalBookie,
-)
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import (
+    DirectoryOptions,
+    LocalBookie,
+)
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime.text import format_bytes

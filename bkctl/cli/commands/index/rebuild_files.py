@@ -9,15 +9,15 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.arguments import parse_ledger_id, read_password
-from bkctl.cli.bookie_options import (
-    LocalBookie,
-    StorageOptions,
-)
 from bkctl.cli.commands.index.convert import page_size
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import (
+    LocalBookie,
+    StorageOptions,
+)
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 

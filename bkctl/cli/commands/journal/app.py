@@ -8,13 +8,17 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import (
+from bkctl.cli.confirm import note
+from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.option_groups import OptionGroup
+from bkctl.cli.options import Output, global_options
+from bkctl.cli.progress import counting_progress
+from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.shared.bookie_options import (
     JournalOptions,
     LocalBookie,
 )
-from bkctl.cli.confirm import note
-from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.offline_files import (
+from bkctl.cli.shared.offline_files import (
     CORRUPTION_COLUMNS,
     ENTRY_COLUMNS,
     PAYLOAD_COLUMN,
@@ -33,10 +37,6 @@ from bkctl.cli.offline_files import (
     raise_corruption,
     verify_files,
 )
-from bkctl.cli.option_groups import OptionGroup
-from bkctl.cli.options import Output, global_options
-from bkctl.cli.progress import counting_progress
-from bkctl.cli.render import Column, Row, RowWriter, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError
 from bkctl.runtime.text import format_bytes

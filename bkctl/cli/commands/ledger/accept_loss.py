@@ -8,10 +8,10 @@ from bkctl.cli.arguments import LedgerArgument, parse_ledger_id
 from bkctl.cli.confirm import confirm_destruction, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
-from bkctl.cli.ledger_impact import assess_impact
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.traits import Traits
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.types import LedgerId

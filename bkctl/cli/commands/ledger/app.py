@@ -27,7 +27,13 @@ from bkctl.cli.arguments import (
 from bkctl.cli.context import client_to_change, metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.ledger_rows import (
+from bkctl.cli.next_steps import suggest_diagnosis
+from bkctl.cli.operation_events import listing_events, show_notice
+from bkctl.cli.options import Output, global_options
+from bkctl.cli.progress import progress
+from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, row_filters
+from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.ledger_rows import (
     LEDGER_COLUMNS,
     STREAM_COLUMNS,
     SkippedLedgers,
@@ -35,12 +41,6 @@ from bkctl.cli.ledger_rows import (
     ledger_row,
     with_stream,
 )
-from bkctl.cli.next_steps import suggest_diagnosis
-from bkctl.cli.operation_events import listing_events, show_notice
-from bkctl.cli.options import Output, global_options
-from bkctl.cli.progress import progress
-from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, row_filters
-from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BkctlError,
@@ -304,7 +304,7 @@ def _describe_contents(impact: "LedgerImpact") -> str:
 
 
 def _impact(uri: str, ledger_id: LedgerId) -> "LedgerImpact":
-    from bkctl.cli.ledger_impact import assess_impact
+    from bkctl.cli.shared.impact import assess_impact
 
     impact = run(assess_impact(uri, [ledger_id]))
     _require_any(impact, 1)

@@ -18,7 +18,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.symbols import status_symbol
+from bkctl.cli.shared.symbols import status_symbol
 from bkctl.runtime.connection_errors import not_responding
 from bkctl.runtime.text import one_line
 from bkctl.types import LedgerId

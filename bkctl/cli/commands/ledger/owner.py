@@ -12,9 +12,9 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.ledger_rows import STREAM_COLUMNS, owner_fields, with_stream
-from bkctl.cli.pulsar_stores import ExtraStores, open_catalogue
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS, owner_fields, with_stream
+from bkctl.cli.shared.pulsar_stores import ExtraStores, open_catalogue
 from bkctl.errors import BkctlError
 from bkctl.types import LedgerId, LedgerMetadata
 

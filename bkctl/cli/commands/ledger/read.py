@@ -7,9 +7,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.arguments import (
+    EntryPer,
+    Hex,
     LedgerArgument,
     LedgerRange,
     PasswordFile,
+    Raw,
     parse_ledger_id,
     parse_ledger_range,
     read_password,
@@ -17,7 +20,6 @@ from bkctl.cli.arguments import (
 from bkctl.cli.commands.ledger.sinks import RawSink, RowSink, Sink
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
-from bkctl.cli.entry_options import EntryPer, Hex, Raw
 from bkctl.cli.event_loop import run
 from bkctl.cli.next_steps import suggest_diagnosis
 from bkctl.cli.traits import Traits

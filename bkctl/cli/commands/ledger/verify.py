@@ -14,10 +14,10 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, open_admin
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.ledger_list_file import read_words
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
-from bkctl.cli.replica_moves import live_row_writer
+from bkctl.cli.shared.ledger_list_file import read_words
+from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.errors import BadInputError
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.operations.progress import Notice, Progress

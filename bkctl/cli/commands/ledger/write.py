@@ -25,10 +25,10 @@ from bkctl.cli.arguments import (
 )
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_uri_to_change
-from bkctl.cli.entry_source import EntrySource
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.entry_source import EntrySource
 from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,

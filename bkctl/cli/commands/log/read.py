@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Protocol
 
 import typer
 
-from bkctl.cli.arguments import parse_since
+from bkctl.cli.arguments import EntryPer, Hex, Raw, parse_since
 from bkctl.cli.commands.log.namespace import NamespaceOption, StreamArgument, namespace_to_read
-from bkctl.cli.entry_options import EntryPer, Hex, Raw
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options

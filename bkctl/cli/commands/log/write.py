@@ -14,9 +14,9 @@ from bkctl.cli.commands.log.namespace import (
     namespace_to_create_in,
     require_change_allowed,
 )
-from bkctl.cli.entry_source import EntrySource
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.entry_source import EntrySource
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.log_record import PAYLOAD_BYTES_MAX, codec_named

@@ -10,10 +10,10 @@ import typer
 from bkctl.cli.arguments import parse_ledger_id
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
-from bkctl.cli.node_rows import decode_node_or_error
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowWriter, emit, sort_for_output
+from bkctl.cli.shared.node_rows import decode_node_or_error
 from bkctl.cli.traits import Traits
 from bkctl.errors import NoNodeError, NotFoundError
 from bkctl.metadata.api import UNKNOWN

@@ -10,10 +10,10 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.node_rows import decode_node_or_error
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, RowWriter
+from bkctl.cli.shared.node_rows import decode_node_or_error
 from bkctl.operations.metadata.backup_file import open_backup
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from bkctl.cli.confirm import confirm_change
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, emit
-from bkctl.cli.restore_steps import describe_consequences, report_steps
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.restore_backup import describe_consequences, report_steps
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import format_bytes
 

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.restore_backup import restore_backup
+from bkctl.cli.shared.restore_backup import restore_backup
 from bkctl.cli.traits import Traits
 from bkctl.operations.metadata.nodes import RESTORABLE_KINDS
 

@@ -14,12 +14,12 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.ledger_rows import SkippedLedgers
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
-from bkctl.cli.pulsar_stores import ExtraStores, pulsar
 from bkctl.cli.quantities import parse_duration_ms
 from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.shared.ledger_rows import SkippedLedgers
+from bkctl.cli.shared.pulsar_stores import ExtraStores, pulsar
 from bkctl.errors import BadInputError, CorruptDataError, RefusedError
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time

@@ -7,11 +7,11 @@ import typer
 
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
-from bkctl.cli.ledger_rows import SkippedLedgers
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
-from bkctl.cli.pulsar_stores import ExtraStores, pulsar
 from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.shared.ledger_rows import SkippedLedgers
+from bkctl.cli.shared.pulsar_stores import ExtraStores, pulsar
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import format_bytes

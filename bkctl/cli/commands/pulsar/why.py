@@ -14,8 +14,8 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.pulsar_stores import ExtraStores, pulsar
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.pulsar_stores import ExtraStores, pulsar
 from bkctl.errors import NoSuchLedgerOnMetadataServerError
 from bkctl.runtime.text import format_bytes
 from bkctl.types import BookieId, LedgerId

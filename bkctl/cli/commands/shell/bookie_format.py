@@ -8,7 +8,6 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.bookie.app import check_new, erase_bookie
 from bkctl.cli.commands.shell.file_lookup import configured_conf
 from bkctl.cli.commands.shell.prompt import confirm_prompt
@@ -16,6 +15,7 @@ from bkctl.cli.commands.shell.settings import exit_one_on_failure, uses_bkctl_ou
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import ConflictError, RefusedError
 from bkctl.types import BookieId
@@ -47,7 +47,7 @@ def bookieformat(
     """
 
     def confirm(plan: str, bookie_id: str) -> None:
-        from bkctl.cli.bookie_impact import describe_ledgers
+        from bkctl.cli.shared.impact import describe_ledgers
 
         if not not_interactive:
             note(f"this {plan}{run(describe_ledgers(loaded.metadata_uri, BookieId(bookie_id)))}")

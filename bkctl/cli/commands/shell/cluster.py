@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import click
 import typer
 
-from bkctl.cli.cluster_identity import identity_row
 from bkctl.cli.commands.bookie.app import bookie_rows, list_bookies
 from bkctl.cli.commands.cluster.app import info
 from bkctl.cli.commands.shell.log_layout import PlainLine
@@ -17,6 +16,7 @@ from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.errors import BkctlError, NotFoundError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.formats.bookie_id import spelled_address
@@ -175,7 +175,7 @@ def cookie_get(bookie: Annotated[str, typer.Argument(metavar="BOOKIE", help="Boo
 
     `bkctl shell cookie_get b1:3181`
     """
-    from bkctl.cli.commands.cookie import show
+    from bkctl.cli.commands.cookie.app import show
     from bkctl.formats.cookie import encode
 
     bookie_id, uri = parse_bookie_id(bookie), cluster_uri()

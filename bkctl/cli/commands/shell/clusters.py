@@ -10,7 +10,6 @@ from typing import Annotated, Any
 
 import typer
 
-from bkctl.cli.cluster_identity import identity_row
 from bkctl.cli.commands.bookie.app import bookie_rows, show
 from bkctl.cli.commands.cluster.app import init, initialize_cluster
 from bkctl.cli.commands.metadata.removal import remove_cluster
@@ -28,6 +27,7 @@ from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,

@@ -10,10 +10,9 @@ from typing import Annotated
 import click
 import typer
 
-from bkctl.cli.bookie_options import LocalBookie
-from bkctl.cli.commands import cookie_changes
 from bkctl.cli.commands.bookie.expand import expand
-from bkctl.cli.commands.cookie_rename import rename_bookie
+from bkctl.cli.commands.cookie import changes as cookie_changes
+from bkctl.cli.commands.cookie.rename import rename_bookie
 from bkctl.cli.commands.shell.file_lookup import configured_conf
 from bkctl.cli.commands.shell.log_layout import PlainLine
 from bkctl.cli.commands.shell.prompt import confirm_prompt
@@ -24,6 +23,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.types import BookieId
@@ -138,7 +138,7 @@ def updatecookie(
         return
     force = delete == "force"
     if not force:
-        from bkctl.cli.bookie_impact import describe_ledgers
+        from bkctl.cli.shared.impact import describe_ledgers
 
         note(
             f"without its cookies, bookie {identity} cannot start with its data"

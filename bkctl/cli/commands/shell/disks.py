@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.arguments import parse_ledger_id
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.bookie.files import files
 from bkctl.cli.commands.index.app import show
 from bkctl.cli.commands.shell.file_lookup import configured_conf, configured_directories
 from bkctl.cli.commands.shell.log_layout import PlainLine
 from bkctl.cli.commands.shell.settings import shell_settings, uses_bkctl_output
 from bkctl.cli.commands.shell.text import print_lines
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.errors import NotFoundError
 from bkctl.types import LedgerId
 

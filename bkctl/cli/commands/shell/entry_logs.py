@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import click
 import typer
 
-from bkctl.cli.bookie_options import LocalBookie
-from bkctl.cli.commands import entrylog
+from bkctl.cli.commands.entrylog import app as entrylog
 from bkctl.cli.commands.shell.file_lookup import (
     Body,
     configured_conf,
@@ -21,6 +20,7 @@ from bkctl.cli.commands.shell.settings import cluster_uri, configuration, shell_
 from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.formats.entry_log import SIZE_BYTES
 
 if TYPE_CHECKING:
@@ -153,7 +153,7 @@ def activeledgers(
 
     `bkctl shell -conf bk_server.conf activeledgers -l 26`
     """
-    from bkctl.cli.commands.entrylog_live import filter_existing_ledgers, live
+    from bkctl.cli.commands.entrylog.live import filter_existing_ledgers, live
 
     conf = configured_conf()
     if timeout_ms is not None:

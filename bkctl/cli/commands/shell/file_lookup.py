@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.shell.settings import configuration, shell_settings
-from bkctl.cli.offline_files import PayloadForm, find_file
+from bkctl.cli.shared.bookie_options import LocalBookie
+from bkctl.cli.shared.offline_files import PayloadForm, find_file
 from bkctl.errors import BadInputError
 
 if TYPE_CHECKING:

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.index import app as index_app
 from bkctl.cli.commands.index import convert, rebuild, rebuild_files
 from bkctl.cli.commands.shell.file_lookup import configured_conf, configured_directories
@@ -22,6 +21,7 @@ from bkctl.cli.commands.shell.settings import exit_one_on_failure, shell_setting
 from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError
 

@@ -5,7 +5,6 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.journal.app import dump, mark
 from bkctl.cli.commands.shell.file_lookup import (
     Body,
@@ -17,6 +16,7 @@ from bkctl.cli.commands.shell.file_lookup import (
 )
 from bkctl.cli.commands.shell.settings import configuration, shell_settings, uses_bkctl_output
 from bkctl.cli.commands.shell.text import print_lines
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.errors import BadInputError
 
 

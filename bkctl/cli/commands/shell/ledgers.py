@@ -21,10 +21,10 @@ from bkctl.cli.commands.shell.settings import (
 from bkctl.cli.commands.shell.text import metadata_text, payload_lines, print_lines, print_log_line
 from bkctl.cli.context import client_to_change, metadata_store
 from bkctl.cli.event_loop import run
-from bkctl.cli.ledger_rows import SkippedLedgers
 from bkctl.cli.operation_events import listing_events
-from bkctl.cli.restore_steps import exit_if_blocked, note_under_replicated
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.ledger_rows import SkippedLedgers
+from bkctl.cli.shared.restore_backup import exit_if_blocked, note_under_replicated
 from bkctl.cli.traits import Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.ledgers.create import open_reader
@@ -190,7 +190,7 @@ def readledger(
     -b reads raw entries from one bookie without verifying them. Exit code 9: that bookie lacks some.
     """
     from bkctl.cli.commands.shell.stored_entries import read_stored
-    from bkctl.cli.ledger_impact import assess_impact
+    from bkctl.cli.shared.impact import assess_impact
 
     ledger_id = shell_settings().parse_ledger_id(ledger)
     bookie_id = None if bookie is None else parse_bookie_id(bookie)

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.commands.cookie_rename import configured_id
+from bkctl.cli.commands.cookie.rename import configured_id
 from bkctl.cli.commands.metadata import replace_bookie as new
 from bkctl.cli.commands.shell.file_lookup import configured_conf
 from bkctl.cli.commands.shell.settings import cluster_uri_to_change, uses_bkctl_output

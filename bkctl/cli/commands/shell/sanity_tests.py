@@ -8,13 +8,13 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.arguments import parse_new_ledger
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.commands.shell.file_lookup import configured_conf
 from bkctl.cli.commands.shell.settings import cluster_uri_to_change, shell_settings, uses_bkctl_output
 from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.context import metadata_store, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
 from bkctl.types import BookieId, LedgerId

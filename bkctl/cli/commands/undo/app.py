@@ -13,9 +13,8 @@ from bkctl.cli.context_file import read_contexts
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.restore_backup import restore_backup
-from bkctl.cli.restore_steps import describe_consequences, report_steps
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.restore_backup import describe_consequences, report_steps, restore_backup
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NoClusterError
 from bkctl.operations.metadata.undo_records import (
@@ -193,7 +192,7 @@ def _run_row(found: UndoRecord, context_names: dict[str, str]) -> Row:
 
 
 def _node_rows(record: UndoRecord) -> list[Row]:
-    from bkctl.cli.node_rows import decode_node_or_error
+    from bkctl.cli.shared.node_rows import decode_node_or_error
 
     steps = run_admin(metadata_uri(), lambda admin, _: admin.inspect_undo_record(record))
     return [

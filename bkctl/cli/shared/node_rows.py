@@ -3,7 +3,7 @@
 import base64
 from typing import Any
 
-from bkctl.cli.ledger_rows import ledger_row, text_or_base64
+from bkctl.cli.shared.ledger_rows import ledger_row, text_or_base64
 from bkctl.errors import CorruptDataError
 from bkctl.operations.metadata.nodes import NodeSubject, parse_node
 from bkctl.runtime.timestamps import iso_time

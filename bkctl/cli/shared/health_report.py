@@ -8,7 +8,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.errors import MetadataMigrationError
 
 if TYPE_CHECKING:
-    from bkctl.cli.health_mutes import Mutes
+    from bkctl.cli.shared.health_mutes import Mutes
     from bkctl.monitoring.snapshot import Problem, Snapshot
 
 UNREACHABLE = "METADATA_UNREACHABLE"

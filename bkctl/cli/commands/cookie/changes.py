@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import (
-    BookieOptions,
-)
 from bkctl.cli.confirm import confirm_change, preview
 from bkctl.cli.context import metadata_store, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
+from bkctl.cli.shared.bookie_options import (
+    BookieOptions,
+)
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, ConflictError, CorruptDataError, NotFoundError, RefusedError
 
@@ -56,7 +56,7 @@ def delete(bookie: Bookie) -> None:
     `bkctl bookie decommission` does this automatically when no ledger needs the bookie. Exit code 4: the
     bookie is running.
     """
-    from bkctl.cli.bookie_impact import describe_ledgers
+    from bkctl.cli.shared.impact import describe_ledgers
     from bkctl.formats import bookie_id as bookie_id_format
 
     identity = bookie_id_format.parse(bookie)
@@ -88,7 +88,7 @@ def generate(
 
     The command accepts the configuration options of `bookie start`.
     """
-    from bkctl.cli.cookie_lookup import configured_cookie
+    from bkctl.cli.shared.cookie_lookup import configured_cookie
     from bkctl.operations.bookies.control import resolve_own_bookie_id
 
     loaded = local.load(without_metadata=instance_id is not None)

@@ -25,7 +25,8 @@ def man(
     ] = None,
 ) -> None:
     """Show the man page of a command: `bkctl man ledger write`."""
-    from bkctl.cli import command_tree, man_pages
+    from bkctl.cli import command_tree
+    from bkctl.cli.commands.man import pages as man_pages
 
     if to is not None:
         to.mkdir(parents=True, exist_ok=True)

@@ -6,13 +6,13 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import EntryLogOptions, LocalBookie
-from bkctl.cli.commands.entrylog import ledger_sizes
+from bkctl.cli.commands.entrylog.app import ledger_sizes
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
-from bkctl.cli.offline_files import directories_from_options, find_file
 from bkctl.cli.render import Column, emit
+from bkctl.cli.shared.bookie_options import EntryLogOptions, LocalBookie
+from bkctl.cli.shared.offline_files import directories_from_options, find_file
 from bkctl.errors import NoSuchLedgerOnMetadataServerError
 from bkctl.runtime.text import format_bytes
 from bkctl.types import LedgerId

@@ -9,7 +9,7 @@ import typer
 from bkctl.cli import quantities
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.options import global_options
-from bkctl.cli.scan_positions import read_position, save_position
+from bkctl.cli.shared.scan_positions import read_position, save_position
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.confirm import confirm_change
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
@@ -13,6 +12,7 @@ from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import RefusedError
 from bkctl.operations.bookies.control import resolve_own_bookie_id

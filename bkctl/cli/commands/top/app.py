@@ -122,7 +122,7 @@ def _last(path: Path) -> "Snapshot":
 
 async def _collector(refresh_ms: int, timeout_ms: int = _TIMEOUT_MS) -> "ClusterPoller":
     """Create the cluster poller. Raises MetadataStoreError if the store is unavailable."""
-    from bkctl.cli.snapshots import create_poller, open_store
+    from bkctl.cli.shared.snapshots import create_poller, open_store
 
     return create_poller(
         await open_store(),
@@ -135,7 +135,7 @@ async def _collector(refresh_ms: int, timeout_ms: int = _TIMEOUT_MS) -> "Cluster
 
 async def _take_snapshot(record: Path | None) -> "Snapshot":
     from bkctl.cli.progress import open_ended_progress
-    from bkctl.cli.snapshots import response_timeout_ms
+    from bkctl.cli.shared.snapshots import response_timeout_ms
     from bkctl.monitoring.recording import Recorder
 
     collector = await _collector(_ONCE_INTERVAL_MS, max(response_timeout_ms(), _TIMEOUT_MS))
@@ -221,7 +221,7 @@ def _shown(refresh_ms: int, screen: str, record: Path | None, replay: Path | Non
     import threading
     import time
 
-    from bkctl.cli.top_processes import restart_with
+    from bkctl.cli.commands.top.processes import restart_with
 
     logging.basicConfig(handlers=[logging.NullHandler()])  # log lines would garble the screen
     if not _in_browser():  # in a browser, COLUMNS has the size
@@ -268,7 +268,7 @@ async def _show(refresh_ms: int, screen: str, record: Path | None, replay: Path 
 
 def _view(feed: "Feed", screen: str) -> "TopApp":
     """Create the application. A browser runs no commands, because its user is not authenticated."""
-    from bkctl.cli.top_processes import ContextSwitch, run_action, run_check
+    from bkctl.cli.commands.top.processes import ContextSwitch, run_action, run_check
     from bkctl.metadata import store
     from bkctl.tui.app import TopApp
 

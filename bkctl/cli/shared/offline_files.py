@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.arguments import parse_ledger_id, parse_ledger_range, read_password
-from bkctl.cli.bookie_options import LocalBookie, warn_directory_users
 from bkctl.cli.render import Column, Row
+from bkctl.cli.shared.bookie_options import LocalBookie, warn_directory_users
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 
 if TYPE_CHECKING:

@@ -9,11 +9,14 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.arguments import parse_digest
-from bkctl.cli.bookie_options import EntryLogOptions, LocalBookie
+from bkctl.cli.commands.entrylog.extraction import uses_file_per_entry, write_files, write_stream
 from bkctl.cli.confirm import note
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.extraction import uses_file_per_entry, write_files, write_stream
-from bkctl.cli.offline_files import (
+from bkctl.cli.options import Output, global_options
+from bkctl.cli.progress import counting_progress
+from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.shared.bookie_options import EntryLogOptions, LocalBookie
+from bkctl.cli.shared.offline_files import (
     CORRUPTION_COLUMNS,
     ENTRY_COLUMNS,
     PAYLOAD_COLUMN,
@@ -31,9 +34,6 @@ from bkctl.cli.offline_files import (
     raise_corruption,
     verify_files,
 )
-from bkctl.cli.options import Output, global_options
-from bkctl.cli.progress import counting_progress
-from bkctl.cli.render import Column, Row, RowWriter, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.operations.ledgers.framing import Framing
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from bkctl.offline.entry_logs import EntryFilter, LogFile
 
 app = CommandGroup("Inspect, verify and extract local entry logs.")
-app.commands_of("bkctl.cli.commands.entrylog_live", "live")
+app.commands_of("bkctl.cli.commands.entrylog.live", "live")
 
 _LOG_HELP = "A path, or with -l or -c an id: 26 (decimal), 0x1a, 1a.log."
 _PROGRESS_EVERY = 10_000  # entries between progress updates

@@ -1,10 +1,18 @@
-"""Describes what depends on one bookie's data, for the prompts of commands that destroy or disown it."""
+"""Describes what depends on ledgers or on one bookie's data, for prompts and warnings."""
+
+from collections.abc import Sequence
 
 from bkctl.cli.context import metadata_store
-from bkctl.cli.ledger_impact import assess_impact
 from bkctl.cli.operation_events import show_events
+from bkctl.operations.ledgers.impact import LedgerImpact, measure_impact
 from bkctl.runtime.text import count_of
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
+
+
+async def assess_impact(uri: str, ledger_ids: Sequence[LedgerId]) -> LedgerImpact:
+    """Summarize the ledgers in a metadata session of its own."""
+    async with metadata_store(uri) as store:
+        return await measure_impact(store, ledger_ids)
 
 
 async def describe_ledgers(uri: str, bookie_id: BookieId) -> str:

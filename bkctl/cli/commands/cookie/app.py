@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.bookie_options import (
-    BookieOptions,
-)
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
-from bkctl.cli.cookie_lookup import configured_cookie, fetch_cookie
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.bookie_options import (
+    BookieOptions,
+)
+from bkctl.cli.shared.cookie_lookup import configured_cookie, fetch_cookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 app = CommandGroup(
     "Manage the cookies that bind a bookie to its directories.", first=("list", "show", "diff")
 )
-app.commands_of("bkctl.cli.commands.cookie_changes", "create", "update", "delete", "generate")
-app.commands_of("bkctl.cli.commands.cookie_rename", "rename")
+app.commands_of("bkctl.cli.commands.cookie.changes", "create", "update", "delete", "generate")
+app.commands_of("bkctl.cli.commands.cookie.rename", "rename")
 
 
 def _directories_text(stored: str) -> str:

@@ -12,7 +12,7 @@ from bkctl.monitoring.health_checks import DISK_ERROR_RATIO, DISK_WARNING_RATIO
 from bkctl.monitoring.under_replication import under_replicated
 
 if TYPE_CHECKING:
-    from bkctl.cli.health_report import HealthReport
+    from bkctl.cli.shared.health_report import HealthReport
     from bkctl.monitoring.snapshot import Problem, Snapshot
 
 NAGIOS_UNKNOWN = 3

@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from bkctl.cli.bookie_options import LocalBookie
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.progress import progress
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.errors import MetadataSerializationError, MetadataStoreError
 from bkctl.pulsar.owners import describe_owner, owner_of
 from bkctl.types import LedgerId, LedgerMetadata

@@ -10,9 +10,9 @@ import typer
 from bkctl.cli import quantities
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
-from bkctl.cli.ledger_impact import assess_impact
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.shared.impact import assess_impact
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import LedgerId

@@ -1,0 +1,1 @@
+"""The `bkctl cookie` commands."""
