@@ -36,8 +36,10 @@ def test_each_page_names_each_option_of_its_command() -> None:
         text = man_pages.page(node).replace("\\-", "-")
         names = [name for option in node.options for name in (*option.opts, *option.secondary_opts)]
         assert [name for name in names if f"\\fB{name}\\fR" not in text] == [], node.line
-        for title in ("NAME", "SYNOPSIS", "DESCRIPTION", "OPTIONS", "ENVIRONMENT", "FILES", "SEE ALSO"):
+        for title in ("NAME", "SYNOPSIS", "DESCRIPTION", "OPTIONS", "ENVIRONMENT", "SEE ALSO"):
             assert f"\n.SH {title}\n" in text, node.line
+        assert (".SH FILES" in text) == (node.line == "bkctl")
+        assert (".SH EXIT STATUS" in text) == (node.line in ("bkctl", "bkctl bookie start"))
 
 
 def test_every_exit_code_has_its_meaning() -> None:

@@ -1,8 +1,8 @@
 """Generates man pages from the command tree: one for `bkctl`, and one for each group and command.
 
 The pages use the macros of man(7) and only ASCII. The output must be identical on every machine, so it
-contains no version, and the date is set by hand for each release. Only bkctl(1) describes the global options
-and all environment variables.
+contains no version, and the date is set by hand for each release. Only bkctl(1) describes the global
+options, the common exit codes, the files and all environment variables.
 """
 
 import re
@@ -19,6 +19,7 @@ DATE = "2026-11-23"
 SECTION = "1"
 
 _WIDTH = 76
+_BOOKIE_START = ("bookie", "start")  # the only command with exit codes of its own
 _MARKS = re.compile(r"`([^`]+)`|\*\*([^*]+)\*\*")
 
 _ENVIRONMENT = {
@@ -66,11 +67,15 @@ def page(node: CommandNode) -> str:
     lines += _options(node)
     if node.help.examples:
         lines += [".SH EXAMPLES", ".EX", *(_line(_escaped(example)) for example in node.help.examples), ".EE"]
-    if not isinstance(node.command, click.Group) or not node.path:
+    if node.path in ((), _BOOKIE_START):
         lines += _exit_status(node)
     lines += _environment(node)
-    lines += _section("FILES", [(f"\\fI{_escaped(k)}\\fR", text) for k, text in _FILES.items()])
+    if not node.path:
+        lines += _section("FILES", [(f"\\fI{_escaped(k)}\\fR", text) for k, text in _FILES.items()])
     lines += [".SH SEE ALSO", _see_also(node)]
+    if node.path:
+        common = "files" if node.path == _BOOKIE_START else "exit codes and the files"
+        lines += [".PP", *_text(f"**bkctl**(1) describes the {common}.")]
     return "\n".join(lines) + "\n"
 
 
@@ -110,8 +115,7 @@ def _parameter(node: CommandNode, parameter: click.Parameter) -> tuple[str, str]
 
 
 def _exit_status(node: CommandNode) -> list[str]:
-    is_bookie = node.path == ("bookie", "start")
-    meanings = BOOKIE_START_MEANINGS if is_bookie else MEANINGS
+    meanings = BOOKIE_START_MEANINGS if node.path else MEANINGS
     lines = _section("EXIT STATUS", [(f"\\fB{code}\\fR", text) for code, text in meanings.items()])
     if not node.path:
         lines += [
