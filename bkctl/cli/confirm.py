@@ -54,6 +54,13 @@ def preview(plan: str, changes: Iterable[str] = ()) -> None:
     raise click.exceptions.Exit
 
 
+def require_changes_allowed() -> None:
+    """Raise RefusedError with --read-only. For changes to a cluster, `metadata_uri_to_change` checks that."""
+    assert_declared("--read-only")
+    if global_options().read_only:
+        raise RefusedError("--read-only: nothing was changed")
+
+
 def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
     """Confirm a change of class D3. Raises RefusedError unless the user agrees to `plan`."""
     assert_declared("--yes")

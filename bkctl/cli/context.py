@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.cli.confirm import note
 from bkctl.cli.context_file import Context, select_context
-from bkctl.cli.options import GlobalOptions, global_options
+from bkctl.cli.options import GlobalOptions, command_line, global_options
 from bkctl.cli.traits import assert_declared
 from bkctl.errors import RefusedError
 
@@ -117,13 +117,6 @@ def metadata_uri_to_change(conf: Path | None = None, *, stored: bool = True) -> 
 
         require_writable(Path(service_uri.parse(context.metadata_uri).path))
     return context.metadata_uri
-
-
-def command_line() -> str:
-    """Return the current command line, which labels its undo records."""
-    import shlex
-
-    return shlex.join(["bkctl", *global_options().arguments])
 
 
 @contextlib.asynccontextmanager

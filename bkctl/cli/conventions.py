@@ -2,15 +2,26 @@
 
 import functools
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 import click
 from typer.core import TyperOption
 
-from bkctl.cli.options import NO_HEADERS, QUERY, WATCH, add_shared_options, dry_run_option, global_options
+from bkctl.cli.options import (
+    NO_HEADERS,
+    QUERY,
+    WATCH,
+    add_shared_options,
+    command_line,
+    dry_run_option,
+    global_options,
+    is_dry_run,
+)
 from bkctl.cli.quantities import WholeNumber
 from bkctl.cli.traits import traits_of
 from bkctl.errors import BadInputError
+from bkctl.runtime.change_scope import change_scope
 
 _RELEASED_SPELLINGS = {
     "--dry-run": "--plan",
@@ -25,6 +36,9 @@ _LAST = ("--dry-run", "--confirm")
 
 def apply_conventions(command: click.Command, path: tuple[str, ...]) -> click.Command:
     """Complete the options of `command`, whose words after `bkctl` are `path`."""
+    for each in command.commands.values() if isinstance(command, click.Group) else [command]:
+        if each.callback and traits_of(each).is_operation:  # only `shell` has loaded its commands by now
+            each.callback = _in_change_scope(each.callback)
     if isinstance(command, click.Group) or path[0] == "shell":
         return add_shared_options(command)
     traits = traits_of(command)
@@ -44,6 +58,16 @@ def apply_conventions(command: click.Command, path: tuple[str, ...]) -> click.Co
         assert command.callback is not None
         command.callback = _with_query_and_watch(command.callback)
     return command
+
+
+def _in_change_scope(callback: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(callback)
+    def invoke(**arguments: Any) -> Any:
+        dry_run = is_dry_run() or arguments.get("dry_run")  # `shell` commands have flags of their own
+        with nullcontext() if dry_run else change_scope(command_line()):
+            return callback(**arguments)
+
+    return invoke
 
 
 def _with_query_and_watch(callback: Callable[..., Any]) -> Callable[..., Any]:

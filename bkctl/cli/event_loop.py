@@ -8,6 +8,7 @@ import logging
 import signal
 import sys
 from collections.abc import Callable, Coroutine, Iterator
+from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
@@ -47,7 +48,7 @@ class _InterruptionError(Exception):
 
 def _result(runner: "asyncio.Runner", coroutine: Coroutine[Any, Any, T]) -> T:
     try:
-        return runner.run(coroutine)
+        return runner.run(coroutine, context=copy_context())  # a shared runner would keep its first context
     except _InterruptionError:
         raise KeyboardInterrupt from None
 

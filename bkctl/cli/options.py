@@ -73,6 +73,13 @@ def global_options() -> GlobalOptions:
     return options
 
 
+def command_line() -> str:
+    """Return the current command line, which labels its undo records."""
+    import shlex
+
+    return shlex.join(["bkctl", *global_options().arguments])
+
+
 def is_dry_run() -> bool:
     return global_options().dry_run
 

@@ -1,13 +1,14 @@
-"""Runs one operation of `BookKeeperAdmin` for a command."""
+"""Runs a method of `BookKeeperAdmin`, or a function of `bkctl.operations`, for a command."""
 
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from bkctl.cli.context import open_admin
+from bkctl.cli.context import metadata_store, open_admin
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
 
 if TYPE_CHECKING:
+    from bkctl.metadata.store import MetadataStore
     from bkctl.operations import BookKeeperAdmin, ProgressCallback
 
 T = TypeVar("T")
@@ -24,3 +25,13 @@ def run_admin(
                 return await operation(admin, progress)
 
     return run(in_session(), busy=busy)
+
+
+def run_on_store(uri: str, operation: "Callable[[MetadataStore], Awaitable[T]]") -> T:
+    """Run an operation that has no public method in a metadata session of its own."""
+
+    async def in_session() -> T:
+        async with metadata_store(uri) as store:
+            return await operation(store)
+
+    return run(in_session())

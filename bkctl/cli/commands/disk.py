@@ -8,15 +8,13 @@ import typer
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import confirm_change, note, preview
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
-from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.admin_calls import Bookies, for_each_bookie
 from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:
-    from bkctl.metadata.store import MetadataStore
-    from bkctl.operations import LedgerDirectory
+    from bkctl.operations import BookKeeperAdmin, LedgerDirectory
     from bkctl.types import BookieId
 
 app = CommandGroup("Show ledger directories and replace disks online.")
@@ -49,12 +47,11 @@ def list_directories(bookies: Bookies = None) -> None:
     A directory is online, offline, or restoring while the bookie copies its entries from other bookies.
     Without an argument, this asks all registered bookies.
     """
-    from bkctl.operations import BookKeeperAdmin
 
-    async def call(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any]:
-        return {"directories": await BookKeeperAdmin.from_store(store).list_directories(bookie_id)}
+    async def call(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
+        return {"directories": await admin.list_directories(bookie_id)}
 
-    responses = run(for_each_bookie(metadata_uri(), bookies, None, call, everyone=True))
+    responses = for_each_bookie(metadata_uri(), bookies, None, call, everyone=True)
     rows: list[dict[str, Any]] = []
     for row in responses.rows:
         rows += [_row(row["bookie_id"], each) for each in row.get("directories", ())] or [dict(row)]

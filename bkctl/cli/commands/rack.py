@@ -12,6 +12,7 @@ from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowWriter, emit
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from bkctl.client.ensemble.topology import Topology
-    from bkctl.formats.rack_map import Groups
     from bkctl.metadata.store import MetadataStore
     from bkctl.placement.policy import Cluster, PlacementPolicy
     from bkctl.types import BookieId, LedgerId, LedgerMetadata
@@ -91,7 +91,7 @@ def set_rack(
     if not group.strip():
         raise BadInputError("--group needs a name")
     location, uri = _location(rack), metadata_uri_to_change()
-    emit("RackList", run(_set(uri, location, _ids(bookies), group)), _COLUMNS)
+    emit("RackList", run(_change(uri, _ids(bookies), location, group)), _COLUMNS)
 
 
 @app.command("delete")
@@ -103,7 +103,7 @@ def delete(bookies: Bookies) -> None:
 
     They then belong to /default-rack.
     """
-    emit("RackList", run(_delete(metadata_uri_to_change(), _ids(bookies))), _COLUMNS)
+    emit("RackList", run(_change(metadata_uri_to_change(), _ids(bookies))), _COLUMNS)
 
 
 @app.command("check")
@@ -209,61 +209,24 @@ async def _states(store: "MetadataStore") -> "dict[BookieId, str]":
     return {bookie_id: sets.state_of(bookie_id) for bookie_id in sorted(sets.registered.union(known))}
 
 
-async def _set(uri: str, rack: str, bookie_ids: "list[BookieId]", group: str) -> list[Row]:
-    from bkctl.formats.bookie_id import spelled_address
-    from bkctl.formats.rack_map import rack_in, with_rack
-    from bkctl.metadata.rack_mapping import change_racks, read_groups
-
-    def change(groups: "Groups") -> "Groups":
-        for bookie_id in bookie_ids:
-            address = spelled_address(bookie_id)
-            groups = with_rack(groups, bookie_id, rack, group, address.host if address else None)
-        return groups
+async def _change(
+    uri: str, bookie_ids: "list[BookieId]", rack: str | None = None, group: str = ""
+) -> list[Row]:
+    from bkctl.operations.metadata.racks import execute_rack_change, plan_rack_change
 
     async with metadata_store(uri) as store:
-        groups, states = await read_groups(store.tree, store.root), await _states(store)
-        others = {
-            rack_in(fields) or "/default-rack"
-            for bookies in groups.values()
-            for bookie_id, fields in bookies.items()
-            if bookie_id not in bookie_ids
-        }
-        for bookie_id in bookie_ids:
-            if bookie_id not in states:
-                note(f"no bookie {bookie_id} has ever started here: is that its id? See 'bkctl bookie list'")
-        if any(other.count("/") != rack.count("/") for other in others):
-            note("other racks have more or fewer parts: Java clients ignore the bookies at one of the depths")
-        confirm_change(
-            f"puts {', '.join(bookie_ids)} in {rack}, which affects where new entries are placed",
-            _moves(groups, bookie_ids, rack),
+        plan, names = (
+            await plan_rack_change(store, bookie_ids, rack, group, show_notice),
+            ", ".join(bookie_ids),
         )
-        await change_racks(store.tree, change, store.root)
-        return await _rows(store, bookie_ids)
-
-
-async def _delete(uri: str, bookie_ids: "list[BookieId]") -> list[Row]:
-    from bkctl.formats.rack_map import without
-    from bkctl.metadata.rack_mapping import change_racks, read_groups
-
-    async with metadata_store(uri) as store:
-        groups = await read_groups(store.tree, store.root)
-        mapped = {bookie_id for bookies in groups.values() for bookie_id in bookies}
-        missing = [bookie_id for bookie_id in bookie_ids if bookie_id not in mapped]
-        if missing:
-            raise NotFoundError(f"the mapping has no {', '.join(missing)}; see 'bkctl rack show'")
         confirm_change(
-            f"removes {', '.join(bookie_ids)} from the rack mapping", _moves(groups, bookie_ids, None)
+            f"puts {names} in {rack}, which affects where new entries are placed"
+            if rack
+            else f"removes {names} from the rack mapping",
+            (f"{b}: from {old or 'no rack'} to {rack or 'no rack'}" for b, old in plan.old_racks.items()),
         )
-        await change_racks(store.tree, lambda current: without(current, bookie_ids), store.root)
+        await execute_rack_change(store, plan)
         return await _rows(store, bookie_ids)
-
-
-def _moves(groups: "Groups", bookie_ids: "list[BookieId]", rack: str | None) -> list[str]:
-    """Describe each bookie's old and new rack in the mapping, for a dry run."""
-    from bkctl.formats.rack_map import rack_in
-
-    old = {bookie_id: rack_in(fields) for bookies in groups.values() for bookie_id, fields in bookies.items()}
-    return [f"{each}: from {old.get(each) or 'no rack'} to {rack or 'no rack'}" for each in bookie_ids]
 
 
 async def _check(uri: str, min_racks: int | None, policy_text: str | None) -> None:

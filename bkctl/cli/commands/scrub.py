@@ -11,7 +11,6 @@ from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
-from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.render import Column, emit
@@ -29,13 +28,12 @@ from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
-    from bkctl.metadata.store import MetadataStore
-    from bkctl.operations.bookies.scrub import ScrubControl
+    from bkctl.operations import BookKeeperAdmin
     from bkctl.types import BookieId
 
 app = CommandGroup("Verify the entries on bookies' disks, and repair corrupt ones.")
 
-_Call = Callable[["ScrubControl"], Awaitable[ScrubStatus]]
+_Call = Callable[["BookKeeperAdmin", str], Awaitable[ScrubStatus]]
 _NOTES_MAX = 10
 
 
@@ -74,7 +72,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     not scrub.
     """
     uri = metadata_uri(conf_for_target(bookies, conf))
-    _show(_call_each(uri, bookies, conf, lambda control: control.status(), everyone=True))
+    _show(_call_each(uri, bookies, conf, lambda admin, b: admin.scrub_status(b), everyone=True))
 
 
 @app.command("start")
@@ -107,7 +105,12 @@ def start(
     uri, bytes_per_s = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False), ceil(rate)
     change = "starts a scrub pass on"
     responses = _call_each(
-        uri, bookies, conf, lambda c: c.start(bytes_per_s), everyone=all_bookies, change=change
+        uri,
+        bookies,
+        conf,
+        lambda admin, b: admin.start_scrub(b, bytes_per_s=bytes_per_s),
+        everyone=all_bookies,
+        change=change,
     )
     if not wait:
         note("to follow it: bkctl scrub status")
@@ -115,7 +118,13 @@ def start(
         return
     if started := [str(row["bookie_id"]) for row in responses.rows if "state" in row]:
         with show_events() as progress:
-            ended = _call_each(uri, started, None, lambda control: control.wait(progress), everyone=False)
+            ended = _call_each(
+                uri,
+                started,
+                None,
+                lambda admin, b: admin.wait_for_scrub(b, progress=progress),
+                everyone=False,
+            )
         by_id = {row["bookie_id"]: row for row in ended.rows}
         responses.rows = [by_id.get(row["bookie_id"], row) for row in responses.rows]
     responses.failed = sum(bool(row["error"]) or row["state"] != IDLE for row in responses.rows)
@@ -133,7 +142,9 @@ def pause(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
     """
     uri, change = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False), "pauses scrubbing on"
     _show(
-        _call_each(uri, bookies, conf, lambda control: control.pause(), everyone=all_bookies, change=change)
+        _call_each(
+            uri, bookies, conf, lambda admin, b: admin.pause_scrub(b), everyone=all_bookies, change=change
+        )
     )
 
 
@@ -146,19 +157,20 @@ def resume(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBooki
     """
     uri, change = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False), "resumes scrubbing on"
     _show(
-        _call_each(uri, bookies, conf, lambda control: control.resume(), everyone=all_bookies, change=change)
+        _call_each(
+            uri, bookies, conf, lambda admin, b: admin.resume_scrub(b), everyone=all_bookies, change=change
+        )
     )
 
 
 def _call_each(
     uri: str, bookies: Bookies, conf: ConfFile, call: _Call, *, everyone: bool, change: str = ""
 ) -> BookieResponses:
-    from bkctl.operations.bookies.scrub import ScrubControl
 
-    async def row_of(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any]:
-        return _row(await call(ScrubControl(store, bookie_id)))
+    async def row_of(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
+        return _row(await call(admin, bookie_id))
 
-    return run(for_each_bookie(uri, bookies, conf, row_of, everyone=everyone, change=change))
+    return for_each_bookie(uri, bookies, conf, row_of, everyone=everyone, change=change)
 
 
 def _row(found: ScrubStatus) -> dict[str, Any]:

@@ -9,6 +9,7 @@ import typer
 
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_store
+from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Row, sort_for_output
 from bkctl.errors import BadInputError, BkctlError
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.rpc.client import AdminClient
     from bkctl.metadata.store import MetadataStore
+    from bkctl.operations import BookKeeperAdmin
     from bkctl.types import BookieId
 
 Bookies = Annotated[
@@ -26,7 +28,7 @@ Bookies = Annotated[
 ]
 AllBookies = Annotated[bool, typer.Option("--all", help="All registered bookies.")]
 
-RowCall = Callable[["MetadataStore", "BookieId"], Awaitable[dict[str, Any]]]
+RowCall = Callable[["BookKeeperAdmin", "BookieId"], Awaitable[dict[str, Any]]]
 BookieCall = Callable[["AdminClient"], Awaitable[dict[str, Any]]]
 JavaBookieCall = Callable[["HttpAdminClient"], Awaitable[dict[str, Any]]]
 
@@ -59,8 +61,8 @@ async def query_bookies(
     everyone: bool,
     change: str = "",
 ) -> BookieResponses:
-    """Query bookies through bkctl's admin service or the Java HTTP API; see `for_each_bookie`."""
-    return await for_each_bookie(
+    """Query bookies through bkctl's admin service or the Java HTTP API; see `_collect_rows`."""
+    return await _collect_rows(
         uri,
         bookies,
         conf,
@@ -70,11 +72,29 @@ async def query_bookies(
     )
 
 
-async def for_each_bookie(
+def for_each_bookie(
     uri: str,
     bookies: Sequence[str] | None,
     conf: Path | None,
     call: RowCall,
+    *,
+    everyone: bool,
+    change: str = "",
+) -> BookieResponses:
+    """Call a method of the admin for each bookie; see `_collect_rows`."""
+    from bkctl.operations import BookKeeperAdmin
+
+    async def call_admin(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any]:
+        return await call(BookKeeperAdmin.from_store(store), bookie_id)
+
+    return run(_collect_rows(uri, bookies, conf, call_admin, everyone=everyone, change=change))
+
+
+async def _collect_rows(
+    uri: str,
+    bookies: Sequence[str] | None,
+    conf: Path | None,
+    call: Callable[["MetadataStore", "BookieId"], Awaitable[dict[str, Any]]],
     *,
     everyone: bool,
     change: str = "",

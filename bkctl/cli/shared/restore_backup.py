@@ -9,7 +9,7 @@ import typer
 
 from bkctl.cli.arguments import parse_ledger_id
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.context import command_line, metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
@@ -80,14 +80,14 @@ def restore_backup(
 
 
 def _restore_all(file: Path, streams_under: str | None) -> None:
-    from bkctl.operations.metadata.restore_plans import execute_restore, plan_restore
+    from bkctl.operations import BookKeeperAdmin
 
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     with show_events() as progress:
-        plan = run(plan_restore(uri, file, streams_under, progress=progress))
+        plan = run(BookKeeperAdmin.plan_restore(uri, file, streams_under=streams_under, progress=progress))
         if plan.missing_nodes and not is_dry_run():
             confirm_change(_describe(plan))
-            run(execute_restore(plan, progress, command=command_line()))
+            run(BookKeeperAdmin.restore(plan, progress=progress))
             note(
                 "next, start all bookies and autorecovery: the auditor checks the replicas of all ledgers. "
                 "Bookies keep ledgers that are younger than the backup until 'bkctl gc release --all'"

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Unpack
 
-from bkctl.operations.api.base import AdminBase, undoable
+from bkctl.operations.api.base import AdminBase, changing, undoable
 from bkctl.operations.arguments import ledger_id_list, string_list, valid_ledger_id
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 class BackupOperations(AdminBase):
     """Operations that save, verify and restore metadata."""
 
+    @changing
     async def backup_metadata(
         self, destination: FilePath | BinaryIO, *, progress: ProgressCallback | None = None
     ) -> "BackupResult":
@@ -47,6 +48,7 @@ class BackupOperations(AdminBase):
         store = self._store
         return await save_backup(store.tree, store.uri, store.layout.manager, destination, progress)
 
+    @changing
     async def rotate_backups(
         self, directory: FilePath, *, keep: int | None = None, progress: ProgressCallback | None = None
     ) -> "BackupResult":
@@ -224,6 +226,7 @@ class BackupOperations(AdminBase):
         )
 
     @staticmethod
+    @changing
     async def restore(
         plan: "RestorePlan", *, progress: ProgressCallback | None = None
     ) -> "FullRestoreResult":

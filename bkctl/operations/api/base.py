@@ -2,7 +2,10 @@
 
 import functools
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
+
+from bkctl.runtime.change_scope import change_scope
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
@@ -52,10 +55,21 @@ class AdminBase:
         return admin_access(self._settings)
 
 
+def changing(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Run each call of a method that changes the cluster in a `change_scope`, unless it is a dry run."""
+
+    @functools.wraps(method)
+    async def run(*args: P.args, **kwargs: P.kwargs) -> T:
+        with nullcontext() if kwargs.get("dry_run") else change_scope(f"BookKeeperAdmin.{method.__name__}"):
+            return await method(*args, **kwargs)
+
+    return run
+
+
 def undoable(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[A, P], Coroutine[Any, Any, T]]:
-    """Give each call of a method that changes metadata its own record in the undo log."""
+    """Declare a method as `changing`, and give each call its own record in the undo log."""
 
     @functools.wraps(method)
     async def run(self: A, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -65,4 +79,4 @@ def undoable(
         with undo_scope(self._store, method.__name__, progress=progress):
             return await method(self, *args, **kwargs)
 
-    return run
+    return changing(run)

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bkctl.operations.api.base import AdminBase, undoable
+from bkctl.operations.api.base import AdminBase, changing, undoable
 from bkctl.operations.bookies.common import (
     parse_bookie_id,
     require_non_negative,
@@ -48,6 +48,7 @@ class BookieIdOperations(AdminBase):
         rename.require_configured_id(path, resolve_own_bookie_id(empty), new_id)
         return await rename.plan_rename(self._store, settings, old_id, new_id, progress)
 
+    @changing
     async def rename_bookie(
         self, plan: "RenamePlan", *, progress: ProgressCallback | None = None
     ) -> "RenameResult":

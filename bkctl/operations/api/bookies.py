@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from bkctl.operations.api.base import AdminBase
+from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.bookies.common import (
     parse_bookie_id,
 )
@@ -34,6 +34,7 @@ class BookieOperations(AdminBase):
 
         return await read_mode(self._store, parse_bookie_id(bookie_id), self._admin_access)
 
+    @changing
     async def set_read_only(self, bookie_id: str, read_only: bool = True) -> "BookieMode":
         """Make a running bookie read-only until its next restart, or revert that.
 
@@ -52,6 +53,7 @@ class BookieOperations(AdminBase):
 
         return await set_read_only(self._store, parse_bookie_id(bookie_id), read_only, self._admin_access)
 
+    @changing
     async def flush_bookie(self, bookie_id: str) -> float:
         """Flush a bookie's write cache to its entry logs and indexes, which shortens its next start.
 
@@ -84,6 +86,7 @@ class BookieOperations(AdminBase):
         """
         return await self._scrub_control(bookie_id).status()
 
+    @changing
     async def start_scrub(self, bookie_id: str, *, bytes_per_s: int = 0) -> "ScrubStatus":
         """Start a new scrub pass on a bookie, also if one is running or paused. `wait_for_scrub` awaits it.
 
@@ -119,6 +122,7 @@ class BookieOperations(AdminBase):
         """
         return await self._scrub_control(bookie_id).wait(progress)
 
+    @changing
     async def pause_scrub(self, bookie_id: str) -> "ScrubStatus":
         """Pause a bookie's scrubbing, also across restarts. It still repairs the corruption that reads meet.
 
@@ -134,6 +138,7 @@ class BookieOperations(AdminBase):
         """
         return await self._scrub_control(bookie_id).pause()
 
+    @changing
     async def resume_scrub(self, bookie_id: str) -> "ScrubStatus":
         """Resume a bookie's scrubbing where `pause_scrub` stopped it.
 
@@ -154,6 +159,7 @@ class BookieOperations(AdminBase):
 
         return ScrubControl(self._store, parse_bookie_id(bookie_id), self._admin_access)
 
+    @changing
     async def set_log_level(self, bookie_id: str, level: str) -> str:
         """Change the log level of a running bookie until its next restart.
 

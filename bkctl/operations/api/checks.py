@@ -127,6 +127,7 @@ class CheckOperations(AdminBase):
         ledgers: Iterable[int] | None = None,
         *,
         clear_markers: bool = False,
+        on_batch: "Callable[[list[ReplicationCheck]], None] | None" = None,
         progress: ProgressCallback | None = None,
     ) -> "list[ReplicationCheck]":
         """Ask the bookies of ledgers which entries they have, and report what is missing.
@@ -134,6 +135,7 @@ class CheckOperations(AdminBase):
         Args:
             ledgers: The ledger ids, or None for all ledgers that are marked as under-replicated.
             clear_markers: Whether to remove the markers of ledgers that are fully replicated or deleted.
+            on_batch: Receives the results as soon as they are known, instead of the returned list.
             progress: Receives progress events.
 
         Returns:
@@ -144,12 +146,14 @@ class CheckOperations(AdminBase):
         """
         from bkctl.operations.bookies.verify import check_replication
 
-        ledger_ids, checks = None if ledgers is None else ledger_id_list(ledgers), []
+        ledger_ids, done = None if ledgers is None else ledger_id_list(ledgers), 0
+        checks: list[ReplicationCheck] = []
         with report_step(progress, "ledgers", None if ledger_ids is None else len(ledger_ids)) as update:
             async with aclosing(check_replication(self._client, ledger_ids, clear=clear_markers)) as batches:
                 async for batch in batches:
-                    checks += batch
-                    update(len(checks), "")
+                    (on_batch or checks.extend)(batch)
+                    done += len(batch)
+                    update(done, "")
         return checks
 
     async def probe(
@@ -239,12 +243,15 @@ class CheckOperations(AdminBase):
             )
         return result
 
-    async def self_test(self, *, progress: ProgressCallback | None = None) -> "SelfTestResult":
+    async def self_test(
+        self, *, result: "SelfTestResult | None" = None, progress: ProgressCallback | None = None
+    ) -> "SelfTestResult":
         """Write, read, recover and delete a small ledger on each writable bookie, and one on all together.
 
         The timeouts are those of `connect`.
 
         Args:
+            result: A new result to fill, so that the caller also has it after a cancellation.
             progress: Receives progress events.
 
         Returns:
@@ -256,7 +263,7 @@ class CheckOperations(AdminBase):
         from bkctl.operations.bookies.self_test import SelfTestResult, self_test
         from bkctl.operations.metadata.recording import without_undo
 
-        result = SelfTestResult()
+        result = result or SelfTestResult()
         with without_undo(self._store):
             await self_test(self._client, result, progress)
         return result

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Unpack
 
-from bkctl.operations.api.base import AdminBase
+from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.progress import ProgressCallback
 
 if TYPE_CHECKING:
@@ -43,6 +43,7 @@ class ClusterOperations(AdminBase):
         return await check_migration(metadata_uri, target, client_settings(**settings), progress)
 
     @staticmethod
+    @changing
     async def repair_migration(
         metadata_uri: str,
         target: str = "",
@@ -82,12 +83,13 @@ class ClusterOperations(AdminBase):
 
     @staticmethod
     async def plan_cluster_removal(
-        metadata_uri: str, **settings: "Unpack[ClientOptions]"
+        metadata_uri: str, *, progress: ProgressCallback | None = None, **settings: "Unpack[ClientOptions]"
     ) -> "ClusterRemovalPlan":
         """Check that the metadata of a cluster can be deleted, and count what it contains.
 
         Args:
             metadata_uri: The metadata service URI of the cluster, which may be partly removed already.
+            progress: Receives progress events.
             **settings: The credential and timeout options of `connect`.
 
         Returns:
@@ -100,9 +102,10 @@ class ClusterOperations(AdminBase):
         from bkctl.client.factory import client_settings
         from bkctl.operations.metadata.format import plan_removal
 
-        return await plan_removal(metadata_uri, client_settings(**settings))
+        return await plan_removal(metadata_uri, client_settings(**settings), progress)
 
     @staticmethod
+    @changing
     async def nuke(
         plan: "ClusterRemovalPlan", *, progress: ProgressCallback | None = None
     ) -> "ClusterRemovalResult":
@@ -122,9 +125,10 @@ class ClusterOperations(AdminBase):
         """
         from bkctl.operations.metadata.format import execute_removal
 
-        return await execute_removal(plan, progress, initialise=False, command="BookKeeperAdmin.nuke")
+        return await execute_removal(plan, progress, initialise=False)
 
     @staticmethod
+    @changing
     async def format(
         plan: "ClusterRemovalPlan", *, progress: ProgressCallback | None = None
     ) -> "ClusterRemovalResult":
@@ -145,4 +149,4 @@ class ClusterOperations(AdminBase):
         """
         from bkctl.operations.metadata.format import execute_removal
 
-        return await execute_removal(plan, progress, initialise=True, command="BookKeeperAdmin.format")
+        return await execute_removal(plan, progress, initialise=True)

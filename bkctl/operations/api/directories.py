@@ -4,7 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from bkctl.errors import CorruptDataError, MetadataAccessError
-from bkctl.operations.api.base import AdminBase
+from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.operations.bookies.control import call_own_bookie
 from bkctl.operations.bookies.directories import (
@@ -95,6 +95,7 @@ class DirectoryOperations(AdminBase):
         )
         return OfflinePlan(directory, check)
 
+    @changing
     async def take_directory_offline(
         self,
         bookie_id: str,
@@ -159,6 +160,7 @@ class DirectoryOperations(AdminBase):
         )
         return decode_directory(found)
 
+    @changing
     async def bring_directory_online(
         self,
         bookie_id: str,

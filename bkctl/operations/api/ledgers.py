@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from bkctl.operations.api.base import AdminBase
+from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.arguments import ledger_id_list
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
@@ -94,6 +94,7 @@ class LedgerOperations(AdminBase):
 
         return await plan_deletion(self._store, targets, progress)
 
+    @changing
     async def delete_ledgers(
         self,
         plan: "LedgerDeletionPlan",
@@ -178,6 +179,7 @@ class LedgerOperations(AdminBase):
 
         return await asyncio.to_thread(check_archive, source)
 
+    @changing
     async def import_ledgers(
         self,
         source: FilePath | BinaryIO,

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING
 
-from bkctl.operations.api.base import AdminBase
+from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.bookies.common import (
     parse_bookie_ids,
     parse_bookie_list,
@@ -27,6 +27,7 @@ DEFAULT_PAUSE_S = 10.0
 class MaintenanceOperations(AdminBase):
     """Operations for maintenance mode and rolling restarts."""
 
+    @changing
     async def start_maintenance(
         self,
         bookies: str | Iterable[str],
@@ -89,6 +90,7 @@ class MaintenanceOperations(AdminBase):
         request = MaintenanceRequest(parse_bookie_ids(bookies), DEFAULT_MAINTENANCE_S, extend=extend)
         return await check_request(self._store, self._credentials, request, progress)
 
+    @changing
     async def stop_maintenance(
         self, bookies: str | Iterable[str] | None, *, progress: ProgressCallback | None = None
     ) -> "list[Reservation]":
@@ -181,6 +183,7 @@ class MaintenanceOperations(AdminBase):
         options = RestartOptions(DEFAULT_BOOKIE_TIMEOUT_S, 0, frozenset())
         return await preview_rolling_restart(self._store, self._credentials, plan, options, progress)
 
+    @changing
     async def rolling_restart(
         self,
         plan: "RollingRestartPlan",

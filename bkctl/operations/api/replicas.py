@@ -1,6 +1,7 @@
 """The methods of `BookKeeperAdmin` that move, re-replicate or give up replicas."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from bkctl.errors import BadInputError
@@ -27,13 +28,22 @@ class ReplicaOperations(AdminBase):
     """Operations that move, re-replicate or give up replicas."""
 
     async def plan_decommission(
-        self, bookie_id: str, *, only_if_down: bool = False, progress: ProgressCallback | None = None
+        self,
+        bookie_id: str,
+        *,
+        only_if_down: bool = False,
+        on_move: "Callable[[FragmentMove], None] | None" = None,
+        listed: Container[int] | None = None,
+        progress: ProgressCallback | None = None,
     ) -> "DecommissionPlan":
         """Find the ledgers of a bookie, and check that the other bookies can take their replicas.
 
         Args:
             bookie_id: A bookie that is running or that is gone.
             only_if_down: Refuse a running bookie, and stop the decommission if the bookie returns.
+            on_move: Called during the scan with each move that `preview_recovery` would list.
+            listed: With `on_move`, the only ledgers that the plan lists, which bounds its memory. Its totals
+                and `decommission` still cover all ledgers, but `plan_decommission_loss` does not.
             progress: Receives progress events and warnings.
 
         Returns:
@@ -45,10 +55,16 @@ class ReplicaOperations(AdminBase):
             RefusedError: The placement settings cannot be honoured.
         """
         from bkctl.operations.bookies.decommission import plan_decommission
+        from bkctl.operations.bookies.recover import StreamedScan, open_preview
 
-        return await plan_decommission(
-            self._client, parse_bookie_id(bookie_id), progress, only_if_down=only_if_down
-        )
+        client, parsed = self._client, parse_bookie_id(bookie_id)
+        async with (
+            open_preview(client, frozenset([parsed]), on_move) if on_move else nullcontext() as preview
+        ):
+            streamed = StreamedScan(preview, listed) if preview else None
+            return await plan_decommission(
+                client, parsed, progress, only_if_down=only_if_down, streamed=streamed
+            )
 
     async def plan_decommission_loss(
         self,
@@ -147,12 +163,17 @@ class ReplicaOperations(AdminBase):
         return await plan_recovery(self._store, parse_bookie_ids(bookies), only, skip_open, progress)
 
     async def preview_recovery(
-        self, plan: "RecoveryPlan | DecommissionPlan", *, progress: ProgressCallback | None = None
+        self,
+        plan: "RecoveryPlan | DecommissionPlan",
+        *,
+        on_move: "Callable[[FragmentMove], None] | None" = None,
+        progress: ProgressCallback | None = None,
     ) -> "list[FragmentMove]":
         """List each ensemble position that a plan would change, with a possible replacement bookie.
 
         Args:
             plan: A result of `plan_recovery` or `plan_decommission`.
+            on_move: Receives each move as soon as it is chosen, instead of the returned list.
             progress: Receives progress events.
 
         Returns:
@@ -164,9 +185,8 @@ class ReplicaOperations(AdminBase):
         from bkctl.operations.bookies.recover import RecoveryPlan, preview_moves
 
         moves: list[FragmentMove] = []
-        await preview_moves(
-            self._client, plan if isinstance(plan, RecoveryPlan) else plan.recovery, moves.append, progress
-        )
+        recovery = plan if isinstance(plan, RecoveryPlan) else plan.recovery
+        await preview_moves(self._client, recovery, on_move or moves.append, progress)
         return moves
 
     @undoable

@@ -88,7 +88,7 @@ class StreamedScan(NamedTuple):
     """
 
     on_ledger: Callable[[LedgerId, LedgerMetadata], Awaitable[None]]
-    listed: Container[int] = ()
+    listed: Container[int] | None  # None lists all
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,7 +202,7 @@ async def find_affected_ledgers(
                 if isinstance(metadata, LedgerMetadata):
                     if evacuating.isdisjoint(ledger_bookies(metadata)):
                         continue
-                    is_listed = streamed is None or ledger_id in streamed.listed
+                    is_listed = streamed is None or streamed.listed is None or ledger_id in streamed.listed
                     _add_affected(found, ledger_id, metadata, evacuating, others, hosts, is_listed=is_listed)
                     if streamed is not None:
                         await streamed.on_ledger(ledger_id, metadata)

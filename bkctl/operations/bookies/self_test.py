@@ -5,7 +5,7 @@ Each ledger is written, read from every replica, recovered, checked for fencing,
 
 import asyncio
 import statistics
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -78,17 +78,12 @@ class _Ledger:
     read_replicas: Callable[[EntryId], Awaitable[list[bytes]]]
 
 
-async def self_test(
-    client: BookKeeper,
-    result: SelfTestResult,
-    progress: ProgressCallback | None,
-    order: Callable[[Iterable[BookieId]], list[BookieId]] = sorted,
-) -> None:
+async def self_test(client: BookKeeper, result: SelfTestResult, progress: ProgressCallback | None) -> None:
     """Run the tests with the client's timeouts. Each finished test is added to `result` at once."""
     cases = result.cases
     listed = await client.metadata.registration.sets()
-    writable, readonly = order(listed.writable), order(listed.readonly - listed.writable)
-    lost = order({*await client.metadata.cookies.list()}.difference(writable, readonly))
+    writable, readonly = sorted(listed.writable), sorted(listed.readonly - listed.writable)
+    lost = sorted({*await client.metadata.cookies.list()}.difference(writable, readonly))
     cases += [SelfTestCase(b, "ro", error="it is read-only", bookies=[b]) for b in readonly]
     cases += [SelfTestCase(b, "lost", error="it is not registered", bookies=[b]) for b in lost]
     limit = asyncio.Semaphore(_BOOKIES_AT_ONCE)

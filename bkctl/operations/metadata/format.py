@@ -32,6 +32,7 @@ from bkctl.operations.metadata.recording import tree_session
 from bkctl.operations.metadata.undo_log import UndoLogWriter, create_undo_directory, record_name
 from bkctl.operations.metadata.undo_records import list_undo_records
 from bkctl.operations.progress import ProgressCallback, report_step
+from bkctl.runtime.change_scope import current_change
 from bkctl.streams.owners import StreamOwner, stream_owners
 
 if TYPE_CHECKING:
@@ -98,14 +99,14 @@ async def plan_removal(
 
 
 async def execute_removal(
-    plan: ClusterRemovalPlan, progress: ProgressCallback | None, *, initialise: bool, command: str
+    plan: ClusterRemovalPlan, progress: ProgressCallback | None, *, initialise: bool
 ) -> ClusterRemovalResult:
-    """Save a backup and delete the cluster. `initialise` creates a new one; `command` labels the record."""
+    """Save a backup and delete the cluster. `initialise` creates a new one."""
     uri, file = service_uri.parse(plan.metadata_uri), _backup_file()
     # The backup covers every node, and recording each of them as well would cost one sync per node.
     async with tree_session(new_tree(uri, plan._settings)) as tree:
         require_same_instance(plan.instance_id, await _instance_id(tree, uri))
-        record = UndoLogWriter(uri.text, tree, uri.root, command=command)
+        record = UndoLogWriter(uri.text, tree, uri.root, command=current_change())
         try:
             layout = await _layout(tree, uri)
             saved = await save_backup(tree, uri, layout.manager, file, progress)

@@ -1,9 +1,24 @@
-"""Prepares a new cluster at a root where an earlier cluster has left streams behind."""
+"""Creates a cluster, also at a root where an earlier cluster has left streams behind."""
 
+from bkctl.client.factory import new_tree
+from bkctl.formats import service_uri
+from bkctl.formats.layout import DEFAULT_LAYOUT, layout_of
 from bkctl.formats.ledger_path import ManagerType
 from bkctl.metadata.api import MetadataTree
+from bkctl.metadata.cluster import init_cluster
 from bkctl.metadata.generations import Generations
+from bkctl.operations.metadata.recording import tree_session
 from bkctl.streams.owners import stream_owners
+
+
+async def create_cluster(metadata_uri: str) -> bool:
+    """Create the metadata of a cluster unless it exists, and return whether it was created."""
+    uri = service_uri.parse(metadata_uri)
+    layout = DEFAULT_LAYOUT if uri.manager is None else layout_of(uri.manager)
+    async with tree_session(new_tree(uri, create=True)) as tree:
+        if created := (await init_cluster(tree, uri.root, layout)).created:
+            await skip_ledger_ids_of_streams(tree, uri.root, layout.manager)
+    return created
 
 
 async def skip_ledger_ids_of_streams(tree: MetadataTree, root: str, manager: ManagerType) -> None:

@@ -32,6 +32,7 @@ from bkctl.operations.metadata.restore import (
 )
 from bkctl.operations.metadata.steps import RestoreStep
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.change_scope import current_change
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
@@ -143,10 +144,8 @@ async def plan_restore(
     )
 
 
-async def execute_restore(
-    plan: RestorePlan, progress: ProgressCallback | None = None, *, command: str = "BookKeeperAdmin.restore"
-) -> FullRestoreResult:
-    """Repeat the checks of the plan, and write the backup. `command` labels the undo record."""
+async def execute_restore(plan: RestorePlan, progress: ProgressCallback | None = None) -> FullRestoreResult:
+    """Repeat the checks of the plan, and write the backup."""
     uri, settings = plan.metadata_uri, plan._settings
     backup, contents, missing = await _check(
         uri, _reopen(plan.file, plan._head), plan.streams_under, settings, progress
@@ -157,7 +156,7 @@ async def execute_restore(
             f"{plan.replaced_streams:,}; nothing was changed, so plan it again"
         )
     if missing:
-        tree = new_undo_log_tree(uri, settings, create=True, command=command, progress=progress)
+        tree = new_undo_log_tree(uri, settings, create=True, command=current_change(), progress=progress)
         async with tree_session(tree):
             await restore_all(tree, service_uri.parse(uri), backup, contents, progress)
     return FullRestoreResult(plan.instance_id, missing)

@@ -11,7 +11,7 @@ import typer
 from typer.testing import CliRunner
 
 from bkctl.cli import progress
-from bkctl.cli import replay_bar as module
+from bkctl.cli.commands.bookie import replay_bar as module
 from bkctl.cli.options import GlobalOptions
 from bkctl.server.replay import ReplayState
 

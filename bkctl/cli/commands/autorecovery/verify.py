@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import aclosing
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 
@@ -10,7 +9,7 @@ import typer
 
 from bkctl.cli.arguments import expand_stdin_arguments, parse_ledger_id
 from bkctl.cli.confirm import note
-from bkctl.cli.context import client_to_change, metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import metadata_uri, metadata_uri_to_change, open_admin
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
@@ -20,6 +19,7 @@ from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:
+    from bkctl.operations import ReplicationCheck
     from bkctl.types import LedgerId
 
 _STATES = ("whole", "incomplete", "gone", "unknown")
@@ -93,19 +93,17 @@ def verify(
 
 
 async def _verify(uri: str, wanted: "list[LedgerId] | None", clear: bool) -> Counter[str]:
-    from bkctl.operations.bookies.verify import check_replication
-
     states = Counter[str]()
-    async with (
-        client_to_change(uri) as client,
-        aclosing(check_replication(client, wanted, clear=clear)) as batches,
-    ):
+    async with open_admin(uri) as admin:
         with open_ended_progress("checking ledgers") as update:
             writer = live_row_writer("MarkedLedgerVerificationList", _COLUMNS)
-            async for checks in batches:
+
+            def write(checks: "list[ReplicationCheck]") -> None:
                 states.update(check.state for check in checks)
                 writer.write([asdict(check) for check in checks])
                 writer.flush()
                 update(states.total(), f"checked, {states['incomplete']:,} incomplete")
+
+            await admin.check_replication(wanted, clear_markers=clear, on_batch=write)
             writer.end()
     return states

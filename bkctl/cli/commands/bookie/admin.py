@@ -8,7 +8,6 @@ import typer
 
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
-from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.shared.admin_calls import (
     AllBookies,
@@ -26,6 +25,7 @@ from bkctl.operations.bookies import control
 if TYPE_CHECKING:
     from bkctl.admin.v1 import admin_pb2 as pb
     from bkctl.metadata.store import MetadataStore
+    from bkctl.operations import BookKeeperAdmin
     from bkctl.types import BookieId
 
 
@@ -72,14 +72,14 @@ def readonly(
     """
     read_only = mode is Mode.ON
 
-    async def call(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any]:
+    async def call(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
         if mode is Mode.STATUS:
-            return asdict(await control.read_mode(store, bookie_id))
-        return asdict(await control.set_read_only(store, bookie_id, read_only))
+            return asdict(await admin.bookie_mode(bookie_id))
+        return asdict(await admin.set_read_only(bookie_id, read_only))
 
     if mode is Mode.STATUS:
         uri = metadata_uri(conf_for_target(bookies, conf))
-        answers = run(for_each_bookie(uri, bookies, conf, call, everyone=True))
+        answers = for_each_bookie(uri, bookies, conf, call, everyone=True)
         emit("BookieModeList", answers.rows, _MODE_COLUMNS)
         answers.finish()
         return
@@ -107,8 +107,8 @@ def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
     next start.
     """
 
-    async def call(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any]:
-        return {"state": "ok", "took_ms": await control.flush(store, bookie_id)}
+    async def call(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
+        return {"state": "ok", "took_ms": await admin.flush_bookie(bookie_id)}
 
     answers = _change_each(bookies, conf, call, everyone=all_bookies, change="flushes the ledger storage of")
     columns = [Column("bookie_id"), Column("state"), Column("took_ms", text=_ms), Column("error")]
@@ -125,8 +125,8 @@ def log_level(
 ) -> None:
     """Change how much running bookies log, until they restart: `bkctl bookie log-level debug b1:3181`."""
 
-    async def call(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any]:
-        return {"log_level": await control.set_log_level(store, bookie_id, level.value)}
+    async def call(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
+        return {"log_level": await admin.set_log_level(bookie_id, level.value)}
 
     answers = _change_each(
         bookies, conf, call, everyone=all_bookies, change=f"sets the log level {level.value} on"
@@ -201,7 +201,7 @@ def _change_each(
     bookies: Bookies, conf: ConfFile, call: RowCall, *, everyone: bool, change: str
 ) -> BookieResponses:
     uri = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False)
-    return run(for_each_bookie(uri, bookies, conf, call, everyone=everyone, change=change))
+    return for_each_bookie(uri, bookies, conf, call, everyone=everyone, change=change)
 
 
 def _ms(value: float) -> str:

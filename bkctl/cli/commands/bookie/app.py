@@ -13,10 +13,12 @@ from typer.core import TyperCommand
 
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
+from bkctl.cli.confirm import require_changes_allowed
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, with_global_options
 from bkctl.cli.render import Column, Row, emit, sort_for_output
+from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import (
     BookieOptions,
 )
@@ -228,24 +230,21 @@ def erase_bookie(
 
     `confirm_format` receives the plan and the bookie id, and raises RefusedError unless the user agrees.
     """
-    from bkctl.offline.erase import check_erasable, erase
-    from bkctl.offline.repair.preconditions import locked
     from bkctl.operations.bookies.control import resolve_own_bookie_id
+    from bkctl.operations.bookies.cookies import forget_cookie
+    from bkctl.operations.bookies.stopped import erase_directories
 
     identity = resolve_own_bookie_id(loaded)
-    directories = [directory for directory in _directories(loaded) if Path(directory).exists()]
-    if global_options().read_only:
-        raise RefusedError("--read-only: nothing was changed")
+    require_changes_allowed()
     run(check_stopped(loaded.metadata_uri, identity, loaded.zk_timeout_ms))
-    paths = [*map(Path, directories)]
-    check_erasable(paths)
-    currents = [current for directory in directories if (current := Path(directory, "current")).is_dir()]
-    with locked(currents, databases=currents):
+
+    def confirm_erasure(directories: list[str]) -> None:
         where = ", ".join(directories) or "no directory"
         confirm_format(f"deletes all entries of bookie {identity} in {where}", identity)
-        erase(paths)
+
+    directories = erase_directories(_directories(loaded), confirm_erasure)
     if delete_cookie:
-        run(forget_cookie(loaded.metadata_uri, identity))
+        run_on_store(loaded.metadata_uri, lambda store: forget_cookie(store, identity))
     else:
         confirm.note(f"the cookie of {identity} is kept: start the bookie with --accept-empty")
     return {"bookie_id": identity, "emptied": directories, "cookie_deleted": delete_cookie}
@@ -358,13 +357,6 @@ async def check_stopped(uri: str, bookie_id: "BookieId", session_timeout_ms: int
     async with metadata_store(uri) as store:
         if await is_running(store, bookie_id, session_timeout_ms, show_notice):
             raise RefusedError(f"bookie {bookie_id} is registered and running; stop it first")
-
-
-async def forget_cookie(uri: str, bookie_id: "BookieId") -> None:
-    async with metadata_store(uri) as store:
-        cookie = await store.cookies.read(bookie_id)
-        if cookie is not None:
-            await store.cookies.delete(bookie_id, cookie.version)
 
 
 async def _state(store: "MetadataStore", bookie_id: "BookieId") -> str:

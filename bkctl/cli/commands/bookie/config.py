@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.confirm import confirm_change, note, preview
+from bkctl.cli.confirm import confirm_change, note, preview, require_changes_allowed
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.admin_calls import query_bookies
 from bkctl.cli.shared.bookie_options import ConfFile
@@ -27,7 +26,7 @@ from bkctl.config import upstream_keys
 from bkctl.config.bookie import SECRETS, BookieSettings, load_bookie_settings, settings_as_text
 from bkctl.config.fields import HIDDEN
 from bkctl.doctor.check import Check, CheckState
-from bkctl.errors import BadInputError, NotFoundError, RefusedError
+from bkctl.errors import BadInputError, NotFoundError
 from bkctl.formats import properties
 from bkctl.runtime import text as user_text
 
@@ -189,8 +188,7 @@ def set_(
     """
     if conf is None:
         raise BadInputError("which configuration? give -c FILE")
-    if global_options().read_only:
-        raise RefusedError("--read-only: nothing was changed")
+    require_changes_allowed()
     file = conf.resolve()
     wanted = dict(_pair(text) for text in pairs)
     said = config_file.read(conf)

@@ -4,18 +4,18 @@ import math
 import sys
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from bkctl.cli.arguments import parse_ledger_range
-from bkctl.cli.commands.bookie.recover import end_plan, plan_row, plan_writer
+from bkctl.cli.commands.bookie.recover import end_plan, plan_writer, write_move
 from bkctl.cli.confirm import confirm_change, confirm_loss, note
-from bkctl.cli.context import client_to_change, metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import GlobalOptions, Output, global_options, is_dry_run
 from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, RowWriter
@@ -97,7 +97,7 @@ def decommission(
     bytes_per_s, grace_s = math.ceil(rate or 0), parse_duration_s(grace)
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     if is_dry_run():
-        planned = run(_preview(uri, bookie_id, if_down, given_up))
+        planned = _plan(uri, bookie_id, given_up, if_down)
         if loss := _plan_loss(uri, planned, given_up)[1]:
             note(f"without --dry-run, this {loss}")
         planned.require_possible()
@@ -123,7 +123,7 @@ def confirm_decommission(
     """Plan the decommission, and ask for confirmation. Raises RefusedError."""
     from bkctl.operations.bookies.decommission import parse_entry_ranges
 
-    plan = _plan(uri, bookie_id, if_down)
+    plan = _plan(uri, bookie_id, given_up, if_down)
     plan.require_possible()
     plan, loss = _plan_loss(uri, plan, given_up)
     closes = describe_fencing(uri, plan.ledgers)
@@ -146,31 +146,18 @@ def require_removed(result: "DecommissionResult") -> None:
         raise typer.Exit(ExitCode.INTEGRITY if lost else ExitCode.PARTIAL)
 
 
-def _plan(uri: str, bookie_id: BookieId, if_down: bool) -> "DecommissionPlan":
-    return run_admin(
+def _plan(uri: str, bookie_id: BookieId, given_up: "_EntryRanges", if_down: bool) -> "DecommissionPlan":
+    """Make the plan. A dry run prints its moves during the scan, and keeps only the ledgers of `given_up`."""
+    writer = plan_writer() if is_dry_run() else None
+    on_move = partial(write_move, writer) if writer else None
+    plan = run_admin(
         uri,
-        lambda admin, progress: admin.plan_decommission(bookie_id, only_if_down=if_down, progress=progress),
+        lambda admin, progress: admin.plan_decommission(
+            bookie_id, only_if_down=if_down, on_move=on_move, listed=given_up, progress=progress
+        ),
     )
-
-
-async def _preview(
-    uri: str, bookie_id: BookieId, if_down: bool, given_up: "_EntryRanges"
-) -> "DecommissionPlan":
-    """Print the moves during the scan. The plan has the totals, and lists only the ledgers of `given_up`."""
-    from bkctl.operations.bookies.decommission import plan_decommission
-    from bkctl.operations.bookies.recover import StreamedScan, open_preview
-
-    writer = plan_writer()
-    async with (
-        client_to_change(uri) as client,
-        open_preview(client, frozenset([bookie_id]), lambda move: writer.write([plan_row(move)])) as preview,
-    ):
-        with show_events() as progress:
-            streamed = StreamedScan(preview, listed=given_up)
-            plan = await plan_decommission(
-                client, bookie_id, progress, only_if_down=if_down, streamed=streamed
-            )
-    end_plan(writer, plan.ledgers)
+    if writer:
+        end_plan(writer, plan.ledgers)
     return plan
 
 

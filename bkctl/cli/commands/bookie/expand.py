@@ -3,7 +3,7 @@
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from bkctl.cli.confirm import confirm_change, note
+from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, is_dry_run
@@ -67,8 +67,7 @@ def expand(local: BookieOptions) -> None:
         if is_dry_run():
             emit("BookieExpansion", [columns | {"state": "planned", "backups": []}], _COLUMNS)
             return
-        if global_options().read_only:
-            raise RefusedError("--read-only: nothing was changed")
+        require_changes_allowed()
         confirm_change(f"changes the cookie of bookie {identity}, for {', '.join(wanted.added)}")
         backups = expansion.apply(wanted, loaded, f"{datetime.now():%Y-%m-%dT%H:%M:%S}")
         run(_update(loaded.metadata_uri, identity, wanted.new, stored.version))

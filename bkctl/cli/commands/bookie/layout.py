@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.confirm import confirm_change, confirm_destruction, preview
+from bkctl.cli.confirm import confirm_change, confirm_destruction, preview, require_changes_allowed
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
-from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
-from bkctl.errors import ConflictError, RefusedError
+from bkctl.errors import ConflictError
 
 if TYPE_CHECKING:
     from bkctl.config.bookie import BookieSettings
@@ -97,9 +97,9 @@ def rollback(
 
     What the bookie has stored since then is deleted, and its cookie, too.
     """
-    from bkctl.cli.commands.bookie.app import forget_cookie
     from bkctl.cli.shared.impact import describe_ledgers
     from bkctl.offline.repair import old_layout
+    from bkctl.operations.bookies.cookies import forget_cookie
     from bkctl.storage.fs import OsFs
 
     with _stopped(conf) as (loaded, identity):
@@ -118,7 +118,7 @@ def rollback(
             old_layout.roll_back(directory, stamp, OsFs())
             return "rolled back", len(old_layout.old_files(directory))
 
-        run(forget_cookie(loaded.metadata_uri, identity))
+        run_on_store(loaded.metadata_uri, lambda store: forget_cookie(store, identity))
         emit("BookieLayout", _rows(loaded, work), _COLUMNS)
 
 
@@ -132,8 +132,7 @@ def _stopped(conf: Path) -> "Iterator[tuple[BookieSettings, BookieId]]":
 
     loaded = LocalBookie(conf).load()
     identity = resolve_own_bookie_id(loaded)
-    if global_options().read_only:
-        raise RefusedError("--read-only: nothing was changed")
+    require_changes_allowed()
     run(check_stopped(loaded.metadata_uri, identity))
     currents = [path / CURRENT for path in _directories(loaded) if (path / CURRENT).is_dir()]
     with locked(currents, databases=currents):

@@ -98,7 +98,7 @@ async def _ping(
     interval_s: float,
     write: bool,
 ) -> None:
-    from bkctl.operations.admin import BookKeeperAdmin
+    from bkctl.operations import BookKeeperAdmin
 
     async with metadata_store(uri) as store, BookKeeperAdmin.from_store(store) as admin:
         if not bookies and not everyone:

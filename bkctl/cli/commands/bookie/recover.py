@@ -1,19 +1,19 @@
 """`bkctl bookie recover`: moves the replicas of running or lost bookies to other bookies."""
 
 import math
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from bkctl.cli.arguments import OnlyLedgers, parse_ledger_id
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.context import client_to_change, metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.quantities import parse_duration_s
-from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.shared.replica_moves import Grace, MoveRows, Rate, describe_fencing, live_row_writer
@@ -72,7 +72,12 @@ def recover(
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     planned = plan_recovery(uri, evacuating, only, skip_open=skip_open)
     if is_dry_run():
-        run(show_plan(uri, planned))
+        writer = plan_writer()
+        on_move = partial(write_move, writer)
+        run_admin(
+            uri, lambda admin, progress: admin.preview_recovery(planned, on_move=on_move, progress=progress)
+        )
+        end_plan(writer, planned.ledgers)
         return
     if planned.ledgers.sizes:
         confirm_recovery(uri, planned)
@@ -118,17 +123,6 @@ def confirm_recovery(uri: str, plan: "RecoveryPlan") -> None:
     confirm_change(change if plan.skip_open else change + describe_fencing(uri, plan.ledgers))
 
 
-async def show_plan(uri: str, plan: "RecoveryPlan") -> None:
-    """Print a row for each ensemble position that another bookie would take."""
-    from bkctl.operations.bookies.recover import preview_moves
-
-    writer = plan_writer()
-    async with client_to_change(uri) as client:
-        with show_events() as progress:
-            await preview_moves(client, plan, lambda move: writer.write([plan_row(move)]), progress)
-    end_plan(writer, plan.ledgers)
-
-
 def plan_writer() -> RowWriter:
     return live_row_writer("BookieRecoveryPlan", _PLAN_COLUMNS)
 
@@ -138,8 +132,8 @@ def end_plan(writer: RowWriter, ledgers: "AffectedLedgers") -> None:
     note(f"{ledgers}; nothing was changed")
 
 
-def plan_row(move: "FragmentMove") -> Row:
-    return {
+def write_move(writer: RowWriter, move: "FragmentMove") -> None:
+    row = {
         "ledger_id": move.ledger_id,
         "state": move.state.name,
         "what": "close" if move.needs_close else "copy",
@@ -150,3 +144,4 @@ def plan_row(move: "FragmentMove") -> Row:
         "size_bytes": move.size_bytes,
         "error": move.error,
     }
+    writer.write([row])

@@ -156,22 +156,8 @@ def info() -> None:
     emit("Cluster", [row], [Column("instance_id"), Column("layout"), Column("metadata_uri")])
 
 
-async def initialize_cluster(text: str) -> dict[str, Any]:
-    from bkctl.client.factory import new_tree
-    from bkctl.formats import service_uri
-    from bkctl.formats.layout import DEFAULT_LAYOUT, layout_of
-    from bkctl.metadata.cluster import init_cluster
+async def initialize_cluster(uri: str) -> dict[str, Any]:
+    from bkctl.operations.metadata.new_cluster import create_cluster
 
-    uri = service_uri.parse(text)
-    tree = new_tree(uri, create=True)
-    try:
-        await tree.open()
-        layout = DEFAULT_LAYOUT if uri.manager is None else layout_of(uri.manager)
-        result = await init_cluster(tree, uri.root, layout)
-        if result.created:
-            from bkctl.operations.metadata.new_cluster import skip_ledger_ids_of_streams
-
-            await skip_ledger_ids_of_streams(tree, uri.root, layout.manager)
-    finally:
-        await tree.close()
-    return {**await identity_row(text), "created": result.created}
+    created = await create_cluster(uri)
+    return {**await identity_row(uri), "created": created}

@@ -66,6 +66,10 @@ def self_test(
         run(_test(uri, int(within * 1000), result))
     except KeyboardInterrupt:
         interrupted = True
+    names = sort_for_output(case.name for case in result.cases)
+    result.cases.sort(
+        key=lambda c: (c.name == "ensemble", c.state == "lost", c.state == "ro", names.index(c.name))
+    )
     emit("ClusterSelfTest", [asdict(case) for case in result.cases], _COLUMNS)
     if interrupted:
         raise typer.Exit(ExitCode.INTERRUPTED)
@@ -77,10 +81,10 @@ def self_test(
 
 async def _test(uri: str, within_ms: int, result: "SelfTestResult") -> None:
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.operations.bookies.self_test import self_test as run_self_test
+    from bkctl.operations import BookKeeperAdmin
 
     async with await BookKeeper.connect(
         uri, connect_timeout_ms=within_ms, read_timeout_ms=within_ms, add_timeout_ms=within_ms
     ) as client:
         with show_events() as progress:
-            await run_self_test(client, result, progress, sort_for_output)
+            await BookKeeperAdmin.from_client(client).self_test(result=result, progress=progress)

@@ -9,13 +9,15 @@ import typer
 from bkctl.cli.confirm import confirm_change, preview
 from bkctl.cli.context import metadata_store, metadata_uri_to_change
 from bkctl.cli.event_loop import run
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, emit
+from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import (
     BookieOptions,
 )
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError, ConflictError, CorruptDataError, NotFoundError, RefusedError
+from bkctl.errors import BadInputError, ConflictError, CorruptDataError
+from bkctl.operations.bookies.cookies import create_cookie, delete_cookie, update_cookie
 
 if TYPE_CHECKING:
     from bkctl.formats.cookie import Cookie
@@ -32,7 +34,9 @@ _COLUMNS = [Column("bookie_id"), Column("state")]
 def create(bookie: Bookie, file: CookieFile) -> None:
     """Store a cookie for a bookie that has none: `bkctl cookie create b1:3181 --file cookie`."""
     identity, cookie = parse_cookie(bookie, file)
-    run(create_cookie(metadata_uri_to_change(), identity, cookie))
+    uri = metadata_uri_to_change()
+    run_on_store(uri, lambda store: create_cookie(store, identity, cookie, dry_run=is_dry_run()))
+    preview(f"stores a cookie for bookie {identity}")
     emit("CookieChange", [{"bookie_id": identity, "state": "created"}], _COLUMNS)
 
 
@@ -45,7 +49,7 @@ def update(bookie: Bookie, file: CookieFile) -> None:
     identity, cookie = parse_cookie(bookie, file)
     uri = metadata_uri_to_change()
     confirm_change(f"replaces the cookie of bookie {identity}")
-    run(update_cookie(uri, identity, cookie))
+    run_on_store(uri, lambda store: update_cookie(store, identity, cookie))
     emit("CookieChange", [{"bookie_id": identity, "state": "updated"}], _COLUMNS)
 
 
@@ -63,7 +67,7 @@ def delete(bookie: Bookie) -> None:
     uri = metadata_uri_to_change()
     stake = "" if global_options().yes else run(describe_ledgers(uri, identity))
     confirm_change(f"deletes the cookie of bookie {identity}, which then cannot start with its data{stake}")
-    run(delete_cookie(uri, identity))
+    run_on_store(uri, lambda store: delete_cookie(store, identity))
     emit("CookieChange", [{"bookie_id": identity, "state": "deleted"}], _COLUMNS)
 
 
@@ -137,32 +141,3 @@ def parse_cookie(bookie: str, file: Path) -> "tuple[BookieId, Cookie]":
     if cookie.bookie_id != identity:
         raise BadInputError(f"{file} is the cookie of bookie {cookie.bookie_id}, not of {identity}")
     return identity, cookie
-
-
-async def create_cookie(uri: str, identity: "BookieId", cookie: "Cookie") -> None:
-    """Store a new cookie. Raises ConflictError if the bookie has one."""
-    async with metadata_store(uri) as store:
-        if await store.cookies.read_bytes(identity) is not None:
-            raise ConflictError(f"bookie {identity} has a cookie already; 'bkctl cookie update' replaces it")
-        preview(f"stores a cookie for bookie {identity}")
-        await store.cookies.create(identity, cookie)
-
-
-async def update_cookie(uri: str, identity: "BookieId", cookie: "Cookie") -> None:
-    """Replace a stored cookie. Raises NotFoundError if the bookie has none."""
-    async with metadata_store(uri) as store:
-        stored = await store.cookies.read_bytes(identity)
-        if stored is None:
-            raise NotFoundError(f"bookie {identity} has no cookie; create one with 'bkctl cookie create'")
-        await store.cookies.update(identity, cookie, stored.version)
-
-
-async def delete_cookie(uri: str, identity: "BookieId") -> None:
-    """Delete a cookie. Raises NotFoundError, or RefusedError if the bookie is running."""
-    async with metadata_store(uri) as store:
-        stored = await store.cookies.read_bytes(identity)
-        if stored is None:
-            raise NotFoundError(f"bookie {identity} has no cookie; see 'bkctl cookie list'")
-        if identity in (await store.registration.sets()).registered:
-            raise RefusedError(f"bookie {identity} is registered and running; stop it first")
-        await store.cookies.delete(identity, stored.version)

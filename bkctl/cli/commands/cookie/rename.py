@@ -5,21 +5,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.confirm import confirm_change
-from bkctl.cli.context import metadata_store
-from bkctl.cli.event_loop import run
-from bkctl.cli.operation_events import show_events
+from bkctl.cli.confirm import confirm_change, require_changes_allowed
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
-from bkctl.errors import RefusedError
-from bkctl.operations.bookies.control import resolve_own_bookie_id
 
 if TYPE_CHECKING:
-    from bkctl.config.bookie import BookieSettings
-    from bkctl.operations.bookies.rename import RenamePlan
     from bkctl.types import BookieId
 
 _COLUMNS = [
@@ -51,27 +44,23 @@ def rename(
     """
     from bkctl.formats.bookie_id import parse
 
-    emit("CookieRename", [rename_bookie(parse(old), parse(new), conf, dry_run=is_dry_run())], _COLUMNS)
+    emit("CookieRename", [rename_bookie(parse(old), parse(new), conf)], _COLUMNS)
 
 
-def rename_bookie(old: "BookieId", new: "BookieId", conf: Path, *, dry_run: bool = False) -> Row:
+def rename_bookie(old: "BookieId", new: "BookieId", conf: Path) -> Row:
     """Rename the bookie. Raises RefusedError if it runs, ConflictError if the cookies are not as expected."""
-    from bkctl.operations.bookies.rename import (
-        require_configured_id,
-        require_new_id,
-        require_unused_directories,
-    )
+    from bkctl.operations.bookies.rename import require_new_id, require_unused_directories
 
     require_new_id(old, new)
     loaded = LocalBookie(conf).load()
-    require_configured_id(conf, configured_id(conf), new)
-    global_options().changes_metadata = not dry_run
-    plan = run(_plan(loaded, old, new))
+    global_options().changes_metadata = not is_dry_run()
+    plan = run_admin(
+        loaded.metadata_uri, lambda admin, progress: admin.plan_rename(old, new, conf, progress=progress)
+    )
     row: Row = {"bookie_id": new, "old_id": old, "state": "would be renamed", "backups": []}
-    if dry_run:
+    if is_dry_run():
         return {**row, "ledgers": len(plan.ledgers)}
-    if global_options().read_only:
-        raise RefusedError("--read-only: nothing was changed")
+    require_changes_allowed()
     require_unused_directories(plan)
     confirm_change(f"gives bookie {old} the id {new}, in {len(plan.ledgers):,} ledgers, too")
     result = run_admin(
@@ -79,18 +68,3 @@ def rename_bookie(old: "BookieId", new: "BookieId", conf: Path, *, dry_run: bool
     )
     backups = [str(path) for path in result.backups]
     return {**row, "state": "renamed", "backups": backups, "ledgers": result.ledgers}
-
-
-def configured_id(conf: Path, *settings: str) -> "BookieId":
-    """Return the id that a new bookie would have with this configuration and with `settings` (KEY=VALUE)."""
-    from bkctl.operations.bookies.rename import NO_JOURNAL
-
-    return resolve_own_bookie_id(LocalBookie(conf, journals=[NO_JOURNAL], settings=list(settings)).load())
-
-
-async def _plan(settings: "BookieSettings", old: "BookieId", new: "BookieId") -> "RenamePlan":
-    from bkctl.operations.bookies.rename import plan_rename
-
-    async with metadata_store(settings.metadata_uri) as store:
-        with show_events() as progress:
-            return await plan_rename(store, settings, old, new, progress)

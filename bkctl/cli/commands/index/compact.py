@@ -2,12 +2,13 @@
 
 from pathlib import Path
 
-from bkctl.cli.options import global_options, is_dry_run
+from bkctl.cli.confirm import require_changes_allowed
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import StorageOptions
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError, RefusedError
+from bkctl.errors import BadInputError
 from bkctl.runtime.text import format_bytes
 
 _BLOCK_CACHE_BYTES = 8 << 20
@@ -36,8 +37,7 @@ def compact(local: StorageOptions) -> None:
         raise BadInputError("no index in RocksDB here; name the bookie's directories with -c FILE or -l DIR")
     sizes = [*map(_data_bytes, found)]
     if not is_dry_run():
-        if global_options().read_only:
-            raise RefusedError("--read-only: nothing was changed")
+        require_changes_allowed()
         with (
             exclusive_access(directories, databases=False),
             counting_progress("compacting", "indexes", len(found)) as counted,

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.options import global_options, is_dry_run
+from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import (
@@ -86,8 +86,7 @@ def run_conversion(to: str, local: LocalBookie, *, dry_run: bool = False) -> lis
         with counting_progress("counting", "entries") as counted:
             planned = plan(directories, OsFs(), lambda count: counted(count, count))
         return _rows(directories, planned, to, "not changed", [])
-    if global_options().read_only:
-        raise RefusedError("--read-only: nothing was changed")
+    require_changes_allowed()
     with exclusive_access(directories, databases=True):
         backups = finish_interrupted(directories, OsFs())
         for backup in backups:

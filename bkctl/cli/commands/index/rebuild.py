@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.confirm import confirm_change, note
+from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -312,8 +312,7 @@ def _rebuilt(
     if dry_run:
         work()
         return rows
-    if global_options().read_only:
-        raise RefusedError("--read-only: nothing was changed")
+    require_changes_allowed()
     with exclusive_access(directories, databases=True, allow_offline=True):
         confirm_change(plan)
         for number in chosen:

@@ -10,8 +10,8 @@ import typer
 
 from bkctl.cli.arguments import parse_ledger_id, read_password
 from bkctl.cli.commands.index.convert import page_size
-from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.options import global_options, is_dry_run
+from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import (
@@ -88,8 +88,7 @@ def run_files_rebuild(
         with counting_progress("reading", "entries") as counted:
             found = index_files_rebuild.find(directories, ledger_ids, lambda count: counted(count, count))
         if not dry_run and any(each.entry_ids for each in found):
-            if global_options().read_only:
-                raise RefusedError("--read-only: nothing was changed")
+            require_changes_allowed()
             confirm_change(
                 f"rebuilds the index files of {len(found)} ledgers, and fences them here,"
                 " which stops their writers"

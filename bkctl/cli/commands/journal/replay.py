@@ -5,15 +5,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.options import global_options, is_dry_run
+from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import (
     DirectoryOptions,
 )
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError, BookieStartError, CorruptDataError, RefusedError
+from bkctl.errors import BadInputError, BookieStartError, CorruptDataError
 from bkctl.runtime.text import format_bytes
 
 if TYPE_CHECKING:
@@ -83,8 +83,7 @@ def replay(
         emit("JournalReplay", [_row(found, "not replayed") for found in plans], _COLUMNS)
         _raise_damage(plans)
         return
-    if global_options().read_only:
-        raise RefusedError("--read-only: nothing was changed")
+    require_changes_allowed()
     with exclusive_access(directories, databases=False):
         with counting_progress("reading", "records", total_bytes) as counted:
             plans = journal_replay.plan(directories, fs, counted)

@@ -43,10 +43,10 @@ def check_migration(target: _Target = "") -> None:
 
     Exit code 10: a finding is an error.
     """
-    from bkctl.operations.metadata import migration
+    from bkctl.operations import BookKeeperAdmin
 
     with show_events() as progress:
-        checked = run(migration.check_migration(metadata_uri(), target, None, progress))
+        checked = run(BookKeeperAdmin.check_migration(metadata_uri(), target, progress=progress))
     known = {"phase": checked.phase or None, "target": checked.target or None}
     emit("MigrationFindingList", [asdict(each) | known for each in checked.findings], _FINDING_COLUMNS)
     if not checked.ok:
@@ -74,13 +74,13 @@ def repair_migration(
     also confirms that the copy is complete, so that bkctl accepts the Oxia URI. bkctl's bookies do both if
     they take part. If none does, run this command with the target before the migration.
     """
-    from bkctl.operations.metadata import migration
+    from bkctl.operations import BookKeeperAdmin
 
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     with show_events() as progress:
         repair = run(
-            migration.repair_migration(
-                uri, target, None, progress, assume_completed=assume_completed, dry_run=is_dry_run()
+            BookKeeperAdmin.repair_migration(
+                uri, target, progress=progress, assume_completed=assume_completed, dry_run=is_dry_run()
             )
         )
     emit("MigrationRepair", [asdict(repair)], _REPAIR_COLUMNS)

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.confirm import confirm_destruction, note
-from bkctl.cli.context import command_line, metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import is_dry_run
@@ -63,13 +63,12 @@ def format(confirmed: Confirm = None) -> None:
 
 def remove_cluster(confirmed: str | None, *, initialise: bool) -> Row:
     """Confirm and run the removal, and return its row. `initialise` creates a new cluster afterwards."""
-    from bkctl.operations.metadata.format import execute_removal, plan_removal
+    from bkctl.operations import BookKeeperAdmin
     from bkctl.streams.owners import describe_streams
 
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     with show_events() as progress:
-        planned = run(
-            plan_removal(metadata_uri() if is_dry_run() else metadata_uri_to_change(), progress=progress)
-        )
+        planned = run(BookKeeperAdmin.plan_cluster_removal(uri, progress=progress))
     row = {
         "state": "would be deleted",
         "ledgers": planned.ledgers,
@@ -90,7 +89,8 @@ def remove_cluster(confirmed: str | None, *, initialise: bool) -> Row:
         given=confirmed,
     )
     with show_events() as progress:
-        result = run(execute_removal(planned, progress, initialise=initialise, command=command_line()))
+        remove = BookKeeperAdmin.format if initialise else BookKeeperAdmin.nuke
+        result = run(remove(planned, progress=progress))
     if streams:
         note("the streams' nodes stay; in a new cluster, first remove them with 'bkctl log delete'")
     note("to restore it: bkctl undo apply last")

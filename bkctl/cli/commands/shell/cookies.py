@@ -23,9 +23,11 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
+from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
+from bkctl.operations.bookies.cookies import create_cookie, delete_cookie, update_cookie
 from bkctl.types import BookieId
 
 Bookie = Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie id.")]
@@ -39,7 +41,8 @@ def cookie_create(bookie: Bookie, file: CookieFile) -> None:
     if uses_bkctl_output():
         cookie_changes.create(bookie, file)
     else:
-        run(cookie_changes.create_cookie(uri, *cookie_changes.parse_cookie(bookie, file)))
+        identity, cookie = cookie_changes.parse_cookie(bookie, file)
+        run_on_store(uri, lambda store: create_cookie(store, identity, cookie))
 
 
 @Traits(changes=True, prompts=True)
@@ -50,7 +53,8 @@ def cookie_update(bookie: Bookie, file: CookieFile) -> None:
     if uses_bkctl_output():
         cookie_changes.update(bookie, file)
     else:
-        run(cookie_changes.update_cookie(uri, *cookie_changes.parse_cookie(bookie, file)))
+        identity, cookie = cookie_changes.parse_cookie(bookie, file)
+        run_on_store(uri, lambda store: update_cookie(store, identity, cookie))
 
 
 @Traits(changes=True, prompts=True)
@@ -61,7 +65,8 @@ def cookie_delete(bookie: Bookie) -> None:
     if uses_bkctl_output():
         cookie_changes.delete(bookie)
     else:
-        run(cookie_changes.delete_cookie(uri, parse_bookie_id(bookie)))
+        identity = parse_bookie_id(bookie)
+        run_on_store(uri, lambda store: delete_cookie(store, identity))
 
 
 def cookie_generate(
@@ -147,7 +152,7 @@ def updatecookie(
     if files and (force or confirm_prompt("Are you sure you want to delete Cookies locally?")):
         _delete_files(uri, identity, files)
     if force or confirm_prompt("Are you sure you want to delete Cookies from metadata store?"):
-        run(cookie_changes.delete_cookie(uri, identity))
+        run_on_store(uri, lambda store: delete_cookie(store, identity))
         print_lines([f"Deleted Cookie from metadata store for Bookie: {identity}"])
 
 
@@ -163,12 +168,10 @@ def _of_bookie(conf: Path) -> tuple[BookieId, list[Path]]:
 
 def _delete_files(uri: str, identity: BookieId, files: list[Path]) -> None:
     from bkctl.cli.commands.bookie.app import check_stopped
-    from bkctl.offline.repair.preconditions import locked
+    from bkctl.operations.bookies.stopped import delete_cookie_files
 
     run(check_stopped(uri, identity))
-    with locked([file.parent for file in files]):
-        for file in files:
-            file.unlink()
+    delete_cookie_files(files)
     print_lines([f"Deleted Local Cookies of Bookie: {identity}"])
 
 

@@ -4,20 +4,22 @@ Source: upstream FlipBookieIdCommand, UpdateBookieInLedgerCommand, UpdateLedgerO
 bookie must have the entries.
 """
 
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from bkctl.cli.commands.cookie.rename import configured_id
 from bkctl.cli.commands.metadata import replace_bookie as new
 from bkctl.cli.commands.shell.file_lookup import configured_conf
 from bkctl.cli.commands.shell.settings import cluster_uri_to_change, uses_bkctl_output
 from bkctl.cli.confirm import note
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
+from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
+from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.types import BookieId
 
 Rate = Annotated[
@@ -53,8 +55,8 @@ def flip_bookie_id(to: str) -> tuple[BookieId, BookieId]:
     if to not in ("hostname", "ip"):
         raise BadInputError(f"Invalid option value {to} for bookieId, expected hostname/ip")
     conf, by_name = configured_conf(), to == "hostname"
-    ids = [configured_id(conf, f"useHostNameAsBookieID={value}") for value in ("false", "true")]
-    if configured_id(conf) != ids[by_name]:
+    ids = [_configured_id(conf, f"useHostNameAsBookieID={value}") for value in ("false", "true")]
+    if _configured_id(conf) != ids[by_name]:
         raise BadInputError(
             f"Expects configuration useHostNameAsBookieID={str(by_name).lower()} as the option value"
         )
@@ -93,6 +95,13 @@ def _replace(old: BookieId, successor: BookieId, rate: int, limit: int | None) -
     note(f"{len(result.replaced)} ledgers name {successor} now")
     if result.unchanged:
         raise typer.Exit(ExitCode.PARTIAL)
+
+
+def _configured_id(conf: Path, *settings: str) -> BookieId:
+    """Return the id that a new bookie would have with this configuration and with `settings` (KEY=VALUE)."""
+    from bkctl.operations.bookies.rename import NO_JOURNAL
+
+    return resolve_own_bookie_id(LocalBookie(conf, journals=[NO_JOURNAL], settings=list(settings)).load())
 
 
 COMMANDS = {command.__name__: command for command in (updateledgers, updateBookieInLedger)}
