@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import AsyncIterator, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
-from bkctl.operations.ledgers.create import NewLedger
+from bkctl.operations.ledgers.create import NewLedger, create_or_undo
 from bkctl.operations.progress import ProgressCallback
 from bkctl.runtime.batches import batched
 
@@ -55,13 +55,5 @@ async def _delete(client: "BookKeeper", writers: "list[LedgerWriter]") -> None:
 async def _create(
     client: "BookKeeper", wanted: NewLedger, made: "list[LedgerWriter]", progress: ProgressCallback | None
 ) -> None:
-    """Create a ledger and add it to `made`. A cancelled create may still succeed, so it is undone."""
-    import asyncio
-
-    creating = asyncio.create_task(wanted.create(client, progress=progress))
-    try:
-        made.append(await asyncio.shield(creating))
-    except asyncio.CancelledError:
-        with contextlib.suppress(Exception):
-            await client.delete_ledger((await creating).ledger_id)
-        raise
+    create = wanted.create(client, progress=progress)
+    made.append(await create_or_undo(create, lambda writer: client.delete_ledger(writer.ledger_id)))

@@ -19,6 +19,7 @@ import sys
 from collections.abc import Iterable
 
 import click
+import typer
 
 from bkctl.cli.options import GlobalOptions, Output, global_options
 from bkctl.cli.traits import assert_declared
@@ -73,6 +74,12 @@ def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
     sys.stderr.write(f"This {plan}.\nContinue? [y/N] ")
     if _read_answer().lower() not in ("y", "yes"):
         raise RefusedError("not confirmed; nothing was changed")
+
+
+def confirm_option(metavar: str, what: str) -> object:
+    """Declare --confirm, whose value a command passes to `confirm_destruction`."""
+    help_text = f"Skip the confirmation prompt. The value must be {what}."
+    return typer.Option("--confirm", metavar=metavar, help=help_text)
 
 
 def confirm_destruction(

@@ -161,6 +161,7 @@ def _refresh(path: Path, kind: str, context: "Context") -> None:
     import fcntl
 
     from bkctl.cli.context import configure_client_security
+    from bkctl.runtime.files import replace_file
 
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with path.with_suffix(".lock").open("w") as lock:
@@ -170,9 +171,12 @@ def _refresh(path: Path, kind: str, context: "Context") -> None:
             values = _asked(kind, context.metadata_uri)
         except Exception:
             values = _cached(path)  # keep the old values, and do not query the store again for a while
-        new = path.with_suffix(".new")
-        new.write_text("".join(f"{value}\t{what}\n" for value, what in values if _VALUE.fullmatch(value)))
-        os.replace(new, path)
+        replace_file(
+            path,
+            "".join(f"{value}\t{what}\n" for value, what in values if _VALUE.fullmatch(value)),
+            0o666,
+            sync=False,
+        )
 
 
 def _asked(kind: str, uri: str) -> list[Value]:

@@ -2,10 +2,9 @@
 
 import functools
 from collections.abc import Callable, Coroutine
-from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Concatenate, ParamSpec, TypeVar, Unpack
 
-from bkctl.client.blocking import LoopThread
+from bkctl.client.blocking import Closeable, LoopThread
 from bkctl.client.options import ClientOptions
 from bkctl.operations.admin import BookKeeperAdmin
 
@@ -39,7 +38,7 @@ def _blocking_static(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[
     return wait
 
 
-class BlockingBookKeeperAdmin:
+class BlockingBookKeeperAdmin(Closeable):
     """Offers every operation of `BookKeeperAdmin` as a method that waits for its result.
 
     A background thread runs the event loop and the progress callbacks, which therefore must not call this
@@ -62,14 +61,6 @@ class BlockingBookKeeperAdmin:
     def close(self) -> None:
         """Close the admin and stop its thread. Repeated calls have no effect."""
         self._loop.close(self._admin.close())
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
 
     plan_decommission = _blocking(BookKeeperAdmin.plan_decommission)
     plan_decommission_loss = _blocking(BookKeeperAdmin.plan_decommission_loss)

@@ -24,7 +24,7 @@ from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BadInputError, BkctlError, BookieStartError, NotFoundError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.runtime.connection_errors import strip_bookie_prefix
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import count_of, one_line
 
 if TYPE_CHECKING:
     from bkctl.client.transport.channel import BookieChannel
@@ -182,7 +182,7 @@ def _net(settings: "BookieSettings", asked: _CachedResults) -> list[Check]:
 
 async def _registered(uri: str, facts: "NetworkFacts") -> "NetworkFacts":
     """Add the bookie's registration to the facts, and whether the bookie responds at that address."""
-    from bkctl.client.transport.pool import BookiePool
+    from bkctl.client.factory import temporary_pool
     from bkctl.operations.bookies.probe import require_response
     from bkctl.types import BookieId
 
@@ -195,13 +195,11 @@ async def _registered(uri: str, facts: "NetworkFacts") -> "NetworkFacts":
                 return dataclasses.replace(facts, registered="")
             address = await store.registration.resolve(bookie_id)
             facts = dataclasses.replace(facts, registered=str(address), answer_error="")
-            pool = BookiePool(store.registration.resolve, connect_timeout_ms=3_000, read_timeout_ms=3_000)
-            try:
-                await require_response(pool.channel(bookie_id))
-            except BkctlError as error:
-                return dataclasses.replace(facts, answer_error=strip_bookie_prefix(str(error), bookie_id))
-            finally:
-                await pool.close()
+            async with temporary_pool(store.registration.resolve, 3_000) as pool:
+                try:
+                    await require_response(pool.channel(bookie_id))
+                except BkctlError as error:
+                    return dataclasses.replace(facts, answer_error=strip_bookie_prefix(str(error), bookie_id))
     except BkctlError as error:
         return dataclasses.replace(facts, metadata_error=str(error))
     return facts
@@ -296,23 +294,19 @@ async def _check_bookies(
     """Run a check on each registered bookie."""
     import asyncio
 
-    from bkctl.client.transport.pool import BookiePool
+    from bkctl.client.factory import temporary_pool
     from bkctl.types import BookieId
 
     few = asyncio.Semaphore(_AT_ONCE)
     try:
-        async with metadata_store(uri) as store:
-            pool = BookiePool(store.registration.resolve, connect_timeout_ms=3_000, read_timeout_ms=3_000)
+        async with metadata_store(uri) as store, temporary_pool(store.registration.resolve, 3_000) as pool:
 
             async def one(bookie_id: BookieId) -> list[Check]:
                 async with few:
                     return await check_bookie(pool.channel(bookie_id), store.registration)
 
             bookies = (await store.registration.sets()).registered
-            try:
-                checks = await asyncio.gather(*map(one, sorted(bookies)))
-            finally:
-                await pool.close()
+            checks = await asyncio.gather(*map(one, sorted(bookies)))
     except BkctlError as error:
         return [Check(CheckArea.TLS, "offer", CheckState.UNKNOWN, "bookies", str(error))]
     return [check for found in checks for check in found]
@@ -353,7 +347,7 @@ def _show(found: list[Check]) -> None:
             print(one_line(f"    {check.fix}"))
     counts = Counter(check.state for check in found)
     said = [f"{counts[state]} {state}" for state in CheckState if counts[state]]
-    print(f"{len(found)} {'check' if len(found) == 1 else 'checks'}: {', '.join(said)}")
+    print(f"{count_of(len(found), 'check')}: {', '.join(said)}")
 
 
 def _row(check: Check) -> Row:

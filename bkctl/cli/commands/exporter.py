@@ -1,6 +1,5 @@
 """`bkctl exporter`: exports the state of a bkctl or Apache BookKeeper cluster as Prometheus metrics."""
 
-import time
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,6 +12,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.shared.snapshots import Refresh, create_poller, open_store
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataStoreError
+from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
     from bkctl.admin.metrics.exposition import MetricsText
@@ -112,7 +112,7 @@ class _LatestSnapshot:
 
         if self._snapshot is None and not self._problems:
             return ""
-        mutes = read_mutes(self._uri, time.time_ns() // 1_000_000)
+        mutes = read_mutes(self._uri, now_ms())
         out = MetricsText()
         if self._snapshot is not None:
             _write_bookies(out, self._snapshot)

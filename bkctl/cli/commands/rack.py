@@ -20,6 +20,7 @@ from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, NotFoundError
 from bkctl.operations.ledgers.scan import all_metadata
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -276,7 +277,7 @@ async def _check(uri: str, min_racks: int | None, policy_text: str | None) -> No
     left_out.end()
     if found:
         raise typer.Exit(ExitCode.UNHEALTHY)
-    note(f"checked {looked:,} ledger{'s' * (looked != 1)}: no segment violates the placement policy")
+    note(f"checked {count_of(looked, 'ledger')}: no segment violates the placement policy")
 
 
 def _violations(

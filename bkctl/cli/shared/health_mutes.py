@@ -6,7 +6,6 @@ in milliseconds since 1970, or null.
 
 import fcntl
 import json
-import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from typing import Any
 from bkctl.cli.quantities import parse_duration_ms
 from bkctl.errors import CorruptDataError
 from bkctl.formats.bounded_json import parse_json
+from bkctl.runtime.files import replace_file
 
 Mutes = Mapping[str, int | None]
 """Maps a code to the expiry of its mute in milliseconds since 1970, or to None if it never expires."""
@@ -47,10 +47,8 @@ def change_mutes(uri: str, mute: Sequence[str], unmute: Sequence[str], now_ms: i
         everywhere = _read(path)
         kept = {code: until for code, until in everywhere.get(uri, {}).items() if code not in unmute}
         everywhere[uri] = dict(_current({**kept, **wished}, now_ms))
-        new = path.with_suffix(".new")
         content = {"mutes": {each: mutes for each, mutes in everywhere.items() if mutes}}
-        new.write_text(json.dumps(content, indent=2) + "\n")
-        os.replace(new, path)
+        replace_file(path, json.dumps(content, indent=2) + "\n", 0o666, sync=False)
     return everywhere[uri]
 
 

@@ -5,10 +5,11 @@ Without the file, a scan starts at the first ledger.
 """
 
 import json
-import os
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+from bkctl.runtime.files import replace_file
 
 if TYPE_CHECKING:
     from bkctl.monitoring.ledger_scan import ScanPosition
@@ -34,11 +35,9 @@ def save_position(uri: str, position: "ScanPosition") -> None:
     elif positions.pop(uri, None) is None:
         return
     path = _path()
-    new = path.with_name(f"{path.name}.{os.getpid()}")
     with suppress(OSError):
         path.parent.mkdir(parents=True, exist_ok=True)
-        new.write_text(json.dumps(positions))
-        new.replace(path)
+        replace_file(path, json.dumps(positions), 0o666, sync=False)
 
 
 def _path() -> Path:

@@ -46,6 +46,7 @@ from bkctl.operations.bookies.stop_check import check_stop
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import Hosts
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX
+from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId
 
@@ -353,9 +354,7 @@ class Decommission:
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel(tasks)
         for task in done:
             task.result()
         return tasks[1] not in done

@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from bkctl.client.factory import temporary_pool
 from bkctl.client.reader import FIRST_ENTRY_ID
 from bkctl.client.transport.handshake import Credentials
 from bkctl.client.transport.pool import BookiePool
@@ -115,21 +116,12 @@ async def ping(
 ) -> None:
     """Run `count` rounds, or endless ones if it is 0. `result` is also filled after a cancellation."""
     targets = [_Target(bookie_id) for bookie_id in bookies]
-    pool = BookiePool(
-        store.registration.resolve,
-        connect_timeout_ms=_TIMEOUT_MS,
-        read_timeout_ms=_TIMEOUT_MS,
-        credentials=credentials,
-    )
-    steps = [
-        "connect",
-        *(["tls"] if pool.credentials.keys else []),
-        "info",
-        *(["add", "read"] if write else []),
-    ]
-    async with AsyncExitStack() as cleanup:
+    async with (
+        temporary_pool(store.registration.resolve, _TIMEOUT_MS, credentials) as pool,
+        AsyncExitStack() as cleanup,
+    ):
+        steps = ["connect", *["tls"] * bool(pool.credentials.keys), "info", *["add", "read"] * write]
         cleanup.callback(lambda: result.latencies.extend(t.summarize(s) for t in targets for s in steps))
-        cleanup.push_async_callback(pool.close)
         if write:
             for target in targets:
                 ledger = scratch_ledger(store, pool, target.bookie_id, timeout_ms=_TIMEOUT_MS)

@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from bkctl.client.factory import temporary_pool
 from bkctl.errors import (
     BkctlError,
     BookieHandleNotAvailableError,
@@ -132,8 +133,6 @@ async def run_probe(
 async def _run_checks(
     probe: Probe, result: ProbeResult, store: "MetadataStore | None", deadline: "asyncio.Timeout"
 ) -> None:
-    from bkctl.client.transport.handshake import NO_CREDENTIALS
-    from bkctl.client.transport.pool import BookiePool
 
     timeout_ms = max(1, int(probe.within_s * 1000))
 
@@ -147,13 +146,7 @@ async def _run_checks(
         assert probe.bookie_id is not None
         address = await store.registration.resolve(probe.bookie_id)
         result.address = str(address)
-    pool = BookiePool(
-        resolve,
-        connect_timeout_ms=timeout_ms,
-        read_timeout_ms=timeout_ms,
-        credentials=probe.credentials or NO_CREDENTIALS,
-    )
-    try:
+    async with temporary_pool(resolve, timeout_ms, probe.credentials) as pool:
         if probe.live:
             channel = pool.channel(probe.bookie_id or BookieId(str(probe.address)))
             result.live_ms = await measure_ms(lambda: require_response(channel))
@@ -164,8 +157,6 @@ async def _run_checks(
             await _check_ready(store, bookie_id, probe, result, deadline)
         if probe.write:
             result.write_ms = await _check_write(store, pool, bookie_id, timeout_ms)
-    finally:
-        await pool.close()
 
 
 async def _find_by_address(store: "MetadataStore", address: Address | None) -> BookieId:

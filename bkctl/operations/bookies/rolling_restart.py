@@ -26,6 +26,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
+from bkctl.client.factory import temporary_pool
 from bkctl.client.transport.handshake import Credentials
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import (
@@ -572,17 +573,13 @@ class RollingRestart:
     async def _fault(self, bookie_id: BookieId, *, entries: bool = False) -> str:
         """Return why a registered bookie does not serve, or "". `entries` also checks for lost entries."""
         resolve = self._store.registration.resolve  # not cached, because a restart may change the address
-        pool = BookiePool(
-            resolve, connect_timeout_ms=_PROBE_MS, read_timeout_ms=_PROBE_MS, credentials=self._credentials
-        )
-        try:
-            await require_response(pool.channel(bookie_id))
-            if entries and await self._lacks_entries(pool, bookie_id):
-                return "is still restoring entries that it lost; see 'bkctl health'"
-        except BookKeeperError as error:
-            return f"does not respond: {strip_bookie_prefix(str(error), bookie_id)}"
-        finally:
-            await pool.close()
+        async with temporary_pool(resolve, _PROBE_MS, self._credentials) as pool:
+            try:
+                await require_response(pool.channel(bookie_id))
+                if entries and await self._lacks_entries(pool, bookie_id):
+                    return "is still restoring entries that it lost; see 'bkctl health'"
+            except BookKeeperError as error:
+                return f"does not respond: {strip_bookie_prefix(str(error), bookie_id)}"
         return ""
 
     async def _lacks_entries(self, pool: BookiePool, bookie_id: BookieId) -> bool:

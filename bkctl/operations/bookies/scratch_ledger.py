@@ -18,6 +18,7 @@ from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError, MetadataUnreachableError, RequestTimeoutError
 from bkctl.formats.entry import Digester
 from bkctl.metadata.store import MetadataStore
+from bkctl.operations.ledgers.create import create_or_undo
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Segment
 
 _TOKENS = (1 << 63) - 2
@@ -111,27 +112,15 @@ async def scratch_ledger_id(
         ctime_ms=time.time_ns() // 1_000_000,
         custom_metadata={"application": b"bkctl", "component": component.encode()},
     )
-    ledger_id = await _created(store, metadata)
+    create = store.ledgers.create(metadata, creator_token=secrets.randbelow(_TOKENS) + 1)
+    ledger_id, _ = await create_or_undo(create, lambda created: _delete(store, created[0]))
     try:
         yield ledger_id
     finally:
-        await _deleted(store, ledger_id)
+        await _delete(store, ledger_id)
 
 
-async def _created(store: MetadataStore, metadata: LedgerMetadata) -> LedgerId:
-    """Create it. A cancelled create may have happened, so wait for its end and undo it."""
-    token = secrets.randbelow(_TOKENS) + 1
-    creating = asyncio.create_task(store.ledgers.create(metadata, creator_token=token))
-    try:
-        ledger_id, _ = await asyncio.shield(creating)
-    except asyncio.CancelledError:
-        with contextlib.suppress(Exception):
-            await _deleted(store, (await creating)[0])
-        raise
-    return ledger_id
-
-
-async def _deleted(store: MetadataStore, ledger_id: LedgerId) -> None:
+async def _delete(store: MetadataStore, ledger_id: LedgerId) -> None:
     try:
         async with asyncio.timeout(_DELETE_S_MAX):
             await store.ledgers.delete(ledger_id)

@@ -6,7 +6,7 @@ Each ledger is written, read from every replica, recovered, checked for fencing,
 import asyncio
 import statistics
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -15,7 +15,7 @@ from bkctl.errors import BkctlError, CorruptDataError, LedgerFencedError
 from bkctl.formats.entry import Digester
 from bkctl.operations.bookies.common import measure_ms
 from bkctl.operations.bookies.scratch_ledger import scratch_ledger
-from bkctl.operations.ledgers.create import NewLedger
+from bkctl.operations.ledgers.create import NewLedger, create_or_undo
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.placement.selection import hosts_suffice
 from bkctl.quorum.schedule import RoundRobinSchedule
@@ -127,13 +127,7 @@ async def _on_ensemble(client: BookKeeper, passed: Sequence[str]) -> AsyncIterat
         quorum -= 1  # the ensemble includes every bookie, however unevenly the hosts share them
     custom_metadata = {"application": b"bkctl", "component": b"self-test"}
     wanted = NewLedger(size, quorum, quorum, DigestType.CRC32C, custom_metadata, None, None)
-    creating = asyncio.create_task(wanted.create(client))
-    try:
-        writer = await asyncio.shield(creating)
-    except asyncio.CancelledError:  # the ledger may be created all the same, so wait for it and delete it
-        with suppress(BkctlError):
-            await client.delete_ledger((await creating).ledger_id)
-        raise
+    writer = await create_or_undo(wanted.create(client), lambda new: client.delete_ledger(new.ledger_id))
     try:
         ledger_id, ensemble = writer.ledger_id, writer.metadata.last_segment.ensemble
         schedule, digester = RoundRobinSchedule.of(writer.metadata), Digester.of(writer.metadata, None)

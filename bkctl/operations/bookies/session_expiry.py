@@ -54,19 +54,13 @@ async def _registration_owners(store: "MetadataStore", bookie_id: BookieId) -> s
 
 
 async def _responds(store: "MetadataStore", bookie_id: BookieId) -> bool:
-    from bkctl.client.transport.pool import BookiePool
+    from bkctl.client.factory import temporary_pool
 
-    pool = BookiePool(
-        store.registration.resolve,
-        connect_timeout_ms=_RESPONSE_TIMEOUT_MS,
-        read_timeout_ms=_RESPONSE_TIMEOUT_MS,
-    )
-    try:
-        await pool.channel(bookie_id).bookie_info()
-    except MetadataStoreError:
-        raise
-    except BkctlError:
-        return False
-    finally:
-        await pool.close()
+    async with temporary_pool(store.registration.resolve, _RESPONSE_TIMEOUT_MS) as pool:
+        try:
+            await pool.channel(bookie_id).bookie_info()
+        except MetadataStoreError:
+            raise
+        except BkctlError:
+            return False
     return True

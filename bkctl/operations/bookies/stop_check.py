@@ -14,6 +14,7 @@ from functools import partial
 from itertools import starmap
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
+from bkctl.client.factory import temporary_pool
 from bkctl.client.transport.handshake import Credentials
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import (
@@ -263,19 +264,8 @@ async def check_stop(
             await _warn_of_rereplication(store, stopping, progress)
     reserved -= stopping
     for_restart = for_restart and not reserved
-    pool = BookiePool(
-        store.addresses.resolve,
-        connect_timeout_ms=_TIMEOUT_MS,
-        read_timeout_ms=_TIMEOUT_MS,
-        credentials=credentials,
-    )
-    lists = BookiePool(
-        store.addresses.resolve,
-        connect_timeout_ms=_TIMEOUT_MS,
-        read_timeout_ms=LIST_TIMEOUT_MS,
-        credentials=credentials,
-    )
-    try:
+    connect = partial(temporary_pool, store.addresses.resolve, _TIMEOUT_MS, credentials)
+    async with connect() as pool, connect(read_timeout_ms=LIST_TIMEOUT_MS) as lists:
         try:
             scenario = await _read_scenario(store, stopping, reserved)
         except CorruptDataError as error:
@@ -302,9 +292,6 @@ async def check_stop(
             return _summarize(scan, ensemble_size, complete=False, problem=str(error))
         except MetadataStoreError as error:
             raise MetadataUnreachableError(f"not every ledger could be checked: {error}") from error
-    finally:
-        await pool.close()
-        await lists.close()
     if left_meanwhile:
         scan.reasons["changed", True] = 1
         return _summarize(scan, ensemble_size, problem=f"left: {', '.join(sorted(left_meanwhile))}")

@@ -1,7 +1,9 @@
 """Creates ledgers with default quorum sizes, and opens writers and readers for existing ledgers."""
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from bkctl.errors import (
     BadInputError,
@@ -18,6 +20,8 @@ if TYPE_CHECKING:
     from bkctl.client.reader import LedgerReader
     from bkctl.client.writer import LedgerWriter
     from bkctl.metadata.ledgers import LedgerManager
+
+T = TypeVar("T")
 
 
 ENSEMBLE_SIZE = 3  # the default, if enough bookies are writable
@@ -177,3 +181,16 @@ async def open_reader(client: "BookKeeper", ledger_id: LedgerId, password: bytes
     if password is None:
         password = (await client.metadata.ledgers.read(ledger_id)).value.password or b""
     return await client.open_ledger_no_recovery(ledger_id, password)
+
+
+async def create_or_undo(create: Awaitable[T], delete: Callable[[T], Awaitable[object]]) -> T:
+    """Create a temporary ledger. A cancelled creation may still succeed, so it is awaited and undone."""
+    import asyncio
+
+    creating = asyncio.ensure_future(create)
+    try:
+        return await asyncio.shield(creating)
+    except asyncio.CancelledError:
+        with suppress(Exception):
+            await delete(await creating)
+        raise

@@ -185,7 +185,7 @@ def test_a_mute_ends_by_itself(
     lose(cluster, 0)
     rows(bkctl, 0, "--mute", "BOOKIE_LOST=30m")
     late_ns = time.time_ns() + 31 * 60 * 10**9
-    monkeypatch.setattr("bkctl.cli.commands.health.app.time.time_ns", lambda: late_ns)
+    monkeypatch.setattr("time.time_ns", lambda: late_ns)
     rows(bkctl, 10)
 
 

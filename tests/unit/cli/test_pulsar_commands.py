@@ -220,9 +220,9 @@ def later(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         assert wait_ms == 3_600_000
         said.append(found)
 
-    now_ms = orphans._now_ms
+    now_ms = orphans.now_ms
     monkeypatch.setattr(orphans, "_pause", pause)
-    monkeypatch.setattr(orphans, "_now_ms", lambda: now_ms() + 7_200_000)
+    monkeypatch.setattr(orphans, "now_ms", lambda: now_ms() + 7_200_000)
     return said
 
 

@@ -45,9 +45,9 @@ def server(bkctl: Bkctl, monkeypatch: pytest.MonkeyPatch) -> Iterator[OxiaServer
     async def pause(wait_ms: int, found: str) -> None:
         pass
 
-    now_ms = orphans._now_ms
+    now_ms = orphans.now_ms
     monkeypatch.setattr(orphans, "_pause", pause)
-    monkeypatch.setattr(orphans, "_now_ms", lambda: now_ms() + 7_200_000)
+    monkeypatch.setattr(orphans, "now_ms", lambda: now_ms() + 7_200_000)
     with OxiaServer(["broker", "bookkeeper"]) as server:
         monkeypatch.setenv("BKCTL_METADATA_URI", server.uri("bookkeeper"))
         assert bkctl("cluster", "init").code == 0

@@ -3,7 +3,6 @@
 import enum
 import logging
 import os
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
@@ -22,7 +21,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
-from bkctl.runtime.timestamps import iso_time
+from bkctl.runtime.timestamps import iso_time, now_ms
 
 if TYPE_CHECKING:
     from bkctl.config.bookie import BookieSettings
@@ -280,7 +279,7 @@ def audit(
     uri = metadata_uri_to_change()
     if checks:
         preview(f"makes these checks due now: {', '.join(check.value for check in checks)}")
-        run(reset_checks(uri, [Check[check.name] for check in checks], int(time.time() * 1000) - LONG_AGO_MS))
+        run(reset_checks(uri, [Check[check.name] for check in checks], now_ms() - LONG_AGO_MS))
         (row,) = run(_status(uri, scan=False))
         emit("AutoRecovery", [row], _CHECK_COLUMNS)
         note("takes effect within a minute; an Apache auditor must be restarted")

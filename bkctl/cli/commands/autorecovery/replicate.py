@@ -17,6 +17,7 @@ from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, MetadataUnreachableError
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.types import LedgerId
@@ -71,7 +72,7 @@ async def _replicate(uri: str, wanted: "list[LedgerId]", bytes_per_s: float) -> 
         closing = f", and fences and closes {len(plan.closing):,} open ones" if plan.closing else ""
         fenced = set(plan.closing)
         preview(
-            f"copies any missing replicas of {len(wanted):,} ledger{'s' * (len(wanted) != 1)}{closing}",
+            f"copies any missing replicas of {count_of(len(wanted), 'ledger')}{closing}",
             (f"ledger {each}{', which is open and may be fenced' * (each in fenced)}" for each in wanted),
         )
         await _confirm_closing(uri, plan.closing)

@@ -17,6 +17,7 @@ from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.operations import ReplicationCheck
@@ -31,7 +32,7 @@ def missing_text(missing: Sequence[Row]) -> str:
 
 
 def _of_bookie(lacks: Row) -> str:
-    entries = f"{lacks['entries']:,} entr{'y' if lacks['entries'] == 1 else 'ies'}"
+    entries = count_of(lacks["entries"], "entry")
     return (
         f"{lacks['bookie_id']} is lost ({entries})"
         if lacks["lost"]
@@ -83,7 +84,7 @@ def verify(
         note("dry run: --clear-healthy removes the markers of the ledgers that lack no replica")
     summary = ", ".join(f"{states[state]:,} {state}" for state in _STATES if states[state])
     count = states.total()
-    note(f"{count:,} ledger{'s' * (count != 1)}: {summary}" if summary else "no ledger is marked")
+    note(f"{count_of(count, 'ledger')}: {summary}" if summary else "no ledger is marked")
     if states["incomplete"]:
         raise typer.Exit(ExitCode.INTEGRITY)
     if states["unknown"]:

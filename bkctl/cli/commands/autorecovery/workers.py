@@ -14,7 +14,7 @@ from bkctl.cli.quantities import parse_duration_ms
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
-from bkctl.runtime.timestamps import iso_time
+from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.tui.numbers import span
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ async def _found(uri: str, stuck_ms: int) -> tuple[list[Row], bool, int | None]:
         processes, locks = await marks.processes(), await marks.locks()
         waiting_ms = await _waiting_since_ms(store, {lock.ledger_id for lock in locks})
         since_ms = waiting_ms if is_on else None
-        rows = classify_workers(processes, locks, since_ms, int(time.time() * 1000), stuck_ms)
+        rows = classify_workers(processes, locks, since_ms, now_ms(), stuck_ms)
         return rows, is_on, waiting_ms
 
 

@@ -14,6 +14,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime import text as user_text
+from bkctl.runtime.text import count_of
 
 _FILE_BYTES_MAX = 256 * 1024 * 1024
 _RUNS_MAX = 100_000  # in one file
@@ -172,7 +173,7 @@ def _pairs(
     if len(left) == len(right) == 1:
         [(load, runs)], [(other_load, other_runs)] = left.items(), right.items()
         return [(f"{load} / {other_load}", runs, other_runs)]
-    note(f"skipped: {len(single)} load{'s' * (len(single) > 1)} that only one of {a} and {b} has")
+    note(f"skipped: {count_of(len(single), 'load')} that only one of {a} and {b} has")
     return [(load, runs, right[load]) for load, runs in left.items() if load in right]
 
 

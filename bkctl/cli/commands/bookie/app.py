@@ -13,7 +13,7 @@ from typer.core import TyperCommand
 
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.confirm import require_changes_allowed
+from bkctl.cli.confirm import confirm_option, require_changes_allowed
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, with_global_options
@@ -60,12 +60,7 @@ app.commands_of("bkctl.cli.commands.bookie.identity", "id")
 app.group_of("bkctl.cli.commands.bookie.config", "config")
 app.commands_of("bkctl.cli.commands.bookie.admin", "readonly", "flush", "log-level")
 
-Confirm = Annotated[
-    str | None,
-    typer.Option(
-        "--confirm", metavar="ID", help="Skip the confirmation prompt. The value must be the bookie id."
-    ),
-]
+Confirm = Annotated[str | None, confirm_option("ID", "the bookie id")]
 
 
 class _StartCommand(TyperCommand):

@@ -4,7 +4,6 @@ import contextlib
 import difflib
 import os
 import shutil
-import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import fields
 from pathlib import Path
@@ -29,6 +28,7 @@ from bkctl.doctor.check import Check, CheckState
 from bkctl.errors import BadInputError, NotFoundError
 from bkctl.formats import properties
 from bkctl.runtime import text as user_text
+from bkctl.runtime.files import replace_file
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
@@ -221,16 +221,13 @@ def set_(
 
 def _replace(file: Path, new: bytes, conf: Path, plan: str, dangers: Sequence[str]) -> None:
     """Replace `file` if a bookie can read the result and the user agrees; otherwise leave it unchanged."""
-    descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}.")
-    try:
-        with open(descriptor, "wb") as out:
-            out.write(new)
-            out.flush()
-            os.fsync(out.fileno())
+
+    def check(name: Path) -> None:
         try:
-            settings = load_bookie_settings(Path(name), {})
+            settings = load_bookie_settings(name, {})
         except BadInputError as error:
-            raise BadInputError(f"{conf} stays as it is: {str(error).replace(name, str(conf))}") from error
+            reason = str(error).replace(str(name), str(conf))
+            raise BadInputError(f"{conf} stays as it is: {reason}") from error
         found = [*dangers, *_new_findings(file, settings)]
         preview("; ".join([plan, *found]))
         if found:
@@ -243,9 +240,8 @@ def _replace(file: Path, new: bytes, conf: Path, plan: str, dangers: Sequence[st
             raise BadInputError(
                 f"{conf} belongs to another user: run the command as that user, or as root"
             ) from error
-        os.replace(name, file)
-    finally:
-        Path(name).unlink(missing_ok=True)
+
+    replace_file(file, new, check=check)
 
 
 def _dangers(wanted: dict[str, str], before: Stated) -> Iterator[str]:

@@ -178,7 +178,7 @@ def _plan_loss(
 def _describe_losses(losses: "Mapping[LedgerId, PlannedLoss]") -> str:
     counts = [loss.entries.count for loss in losses.values() if loss.entries]
     ends = sum(loss.end is not None for loss in losses.values())
-    entries = f"{sum(counts):,} {'entry' if sum(counts) == 1 else 'entries'}"
+    entries = count_of(sum(counts), "entry")
     parts = [f"{entries} of {count_of(len(counts), 'ledger')}"] if counts else []
     if ends:
         parts.append(f"the unknown end of {count_of(ends, 'ledger')}")

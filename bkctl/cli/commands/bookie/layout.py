@@ -9,7 +9,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.confirm import confirm_change, confirm_destruction, preview, require_changes_allowed
+from bkctl.cli.confirm import (
+    confirm_change,
+    confirm_destruction,
+    confirm_option,
+    preview,
+    require_changes_allowed,
+)
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit
@@ -84,12 +90,7 @@ def finalize(conf: Conf) -> None:
 @Traits(changes=True, prompts=True)
 def rollback(
     conf: Conf,
-    confirmed: Annotated[
-        str | None,
-        typer.Option(
-            "--confirm", metavar="ID", help="Skip the confirmation prompt. The value must be the bookie id."
-        ),
-    ] = None,
+    confirmed: Annotated[str | None, confirm_option("ID", "the bookie id")] = None,
 ) -> None:
     """Return to the files as they were before the upgrade.
 

@@ -15,6 +15,7 @@ from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.symbols import status_symbol
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.runtime.connection_errors import describe_unresponsive
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.operations.bookies.stop_check import StopCheck
@@ -167,7 +168,7 @@ def _show(row: Mapping[str, Any], explain: bool) -> None:
         emit("BookieStopCheck", [row], _COLUMNS)
         return
     act = "restart" if row["for_restart"] else "stop"
-    looked = f"{row['ledgers']:,} ledger{'s' * (row['ledgers'] != 1)} checked"
+    looked = f"{count_of(row['ledgers'], 'ledger')} checked"
     print(
         f"{row['verdict']}: {act} {', '.join(row['bookies'])}: {looked},"
         f" {row['affected']:,} of them there, {row['blocking']:,} block"
@@ -201,4 +202,4 @@ def _words(row: Mapping[str, Any], reason: Mapping[str, Any]) -> str:
         return f"{reason['text']}: {row['writable_left']} left, {row['ensemble_size']} needed"
     if reason["reason"] in ("changed", "incomplete"):
         return f"{reason['text']}: {row['problem']}"
-    return f"{reason['text']}: {reason['ledgers']:,} ledger{'s' * (reason['ledgers'] != 1)}"
+    return f"{reason['text']}: {count_of(reason['ledgers'], 'ledger')}"

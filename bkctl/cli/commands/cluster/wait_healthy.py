@@ -1,7 +1,6 @@
 """`bkctl cluster wait-healthy`: waits until a cluster is healthy, for instance in a rolling restart."""
 
 import sys
-import time
 from collections.abc import Mapping
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
@@ -17,6 +16,7 @@ from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.health_report import note_unchecked_bookies
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.errors import MetadataLostError, MetadataUnreachableError
+from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -102,7 +102,7 @@ class _Wait:
         self._codes = codes
         self._fail_on = fail_on
         self._allow_warnings = allow_warnings
-        self._muted = read_mutes(metadata_uri(), time.time_ns() // 1_000_000)
+        self._muted = read_mutes(metadata_uri(), now_ms())
         self._known: _Problems = {}
         self._snapshot: Snapshot | None = None
 
@@ -117,7 +117,7 @@ class _Wait:
             try:
                 return await self._look(refresh_s)
             except (MetadataUnreachableError, MetadataLostError) as error:
-                self._tell({(_UNREACHABLE, ""): _unreachable(error)}, time.time_ns() // 1_000_000)
+                self._tell({(_UNREACHABLE, ""): _unreachable(error)}, now_ms())
                 if _UNREACHABLE in self._fail_on:
                     return _UNREACHABLE
             await asyncio.sleep(refresh_s)

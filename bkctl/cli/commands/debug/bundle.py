@@ -32,6 +32,7 @@ from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BadInputError, BkctlError, ConflictError, NotFoundError
 from bkctl.runtime import text as user_text
 from bkctl.runtime.text import format_bytes
+from bkctl.runtime.timestamps import now_ms
 from bkctl.security.credentials import subprocess_environment
 
 if TYPE_CHECKING:
@@ -137,7 +138,7 @@ def bundle(
         raise NotFoundError(f"there is no directory {file.parent}")
     if file.exists():
         raise ConflictError(f"{file} exists already; choose another name with --to")
-    since_ms = parse_since(since, time.time_ns() // 1_000_000)
+    since_ms = parse_since(since, now_ms())
     for path in logs or ():
         if not (path.is_file() and os.access(path, os.R_OK)):
             raise BadInputError(f"the log {path} cannot be read; correct --log")

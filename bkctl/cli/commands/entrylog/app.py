@@ -37,7 +37,7 @@ from bkctl.cli.shared.offline_files import (
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.operations.ledgers.framing import Framing
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.formats.entry_log import ScannedEntry
@@ -279,7 +279,7 @@ def verify(
 
         emit("EntryLogVerification", verify_files(list(sizes), check, failures), _VERIFY_COLUMNS)
     raise_corruption(failures, len(sizes))
-    note(f"checked {count:,} {'entry' if count == 1 else 'entries'} in the entry logs: no corruption")
+    note(f"checked {count_of(count, 'entry')} in the entry logs: no corruption")
 
 
 _VERIFY_COLUMNS = [

@@ -3,9 +3,7 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
-from bkctl.cli.confirm import confirm_change, confirm_destruction, note
+from bkctl.cli.confirm import confirm_change, confirm_destruction, confirm_option, note
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
@@ -13,6 +11,7 @@ from bkctl.cli.render import Column, emit
 from bkctl.cli.shared.admin_calls import AllBookies, Bookies, conf_for_target, query_bookies
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
@@ -87,14 +86,7 @@ def release(
     bookies: Bookies = None,
     conf: ConfFile = None,
     all_bookies: AllBookies = False,
-    confirmed: Annotated[
-        str | None,
-        typer.Option(
-            "--confirm",
-            metavar="COUNT",
-            help="Skip the confirmation prompt. The value must be the number of replicas to delete.",
-        ),
-    ] = None,
+    confirmed: Annotated[str | None, confirm_option("COUNT", "the number of replicas to delete")] = None,
 ) -> None:
     """Delete the retained ledgers that a restored metadata store does not know.
 
@@ -113,7 +105,7 @@ def release(
         ledger_ids = sorted({ledger_id for row in retaining for ledger_id in row["ledger_ids"]})
         confirm_destruction(
             f"permanently deletes the entries of ledgers {_ranges(ledger_ids)}, which the metadata store does"
-            f" not know ({count} replicas on {len(retaining)} bookies)",
+            f" not know ({count_of(count, 'replica')} on {count_of(len(retaining), 'bookie')})",
             what="the number of replicas",
             expected=str(count),
             given=confirmed,

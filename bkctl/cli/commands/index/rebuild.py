@@ -19,7 +19,7 @@ from bkctl.cli.shared.bookie_options import (
 )
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError, RefusedError
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.offline.directories import BookieDirectories
@@ -144,7 +144,7 @@ def run_locations_rebuild(
         guesses = {number: _size(found) // _LOG_BYTES_PER_INDEX_BYTE for number, found in logs.items()}
         _check_free_space(directories, guesses, "locations")
     count = sum(map(len, logs.values()))
-    plan = f"rebuilds the locations of {_count(chosen)} from {count} entry logs, {format_bytes(total_bytes)}"
+    plan = f"rebuilds the locations of {count_of(len(chosen), 'directory')} from {count} entry logs, {format_bytes(total_bytes)}"
     plan += _SKIPS if skip_damaged else ""
     return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "entries", dry_run=dry_run)
 
@@ -214,7 +214,7 @@ def run_ledgers_rebuild(
 
     if not dry_run:
         _check_free_space(directories, dict.fromkeys(chosen, _LEDGERS_BYTES), "ledgers")
-    plan = f"rebuilds the ledgers of {_count(chosen)}, and fences all of them here, which stops their writers"
+    plan = f"rebuilds the ledgers of {count_of(len(chosen), 'directory')}, and fences all of them here, which stops their writers"
     plan += _SKIPS if skip_damaged else ""
     return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "ledgers", dry_run=dry_run)
 
@@ -357,7 +357,3 @@ def report_next_steps(rows: list[Row], *, dry_run: bool) -> None:
 
 def _size(logs: "list[LogFile]") -> int:
     return sum(log.size_bytes for log in logs)
-
-
-def _count(chosen: list[int]) -> str:
-    return f"{len(chosen)} {'directory' if len(chosen) == 1 else 'directories'}"

@@ -39,7 +39,7 @@ from bkctl.cli.shared.offline_files import (
 )
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.formats.journal import JournalRecord
@@ -308,7 +308,7 @@ def verify(
 
         emit("JournalVerification", verify_files(paths, check, failures), _VERIFY_COLUMNS)
     raise_corruption(failures, len(paths))
-    note(f"checked {records:,} record{'s' * (records != 1)} in the journal: no corruption")
+    note(f"checked {count_of(records, 'record')} in the journal: no corruption")
 
 
 _VERIFY_COLUMNS = [

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.arguments import LedgerArgument, parse_ledger_id
-from bkctl.cli.confirm import confirm_destruction, note
+from bkctl.cli.confirm import confirm_destruction, confirm_option, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
@@ -43,14 +43,7 @@ def accept_loss(
             help="Treat this bookie, which is down or has an offline directory, as lost. Repeatable.",
         ),
     ] = None,
-    confirm: Annotated[
-        str | None,
-        typer.Option(
-            "--confirm",
-            metavar="LEDGER",
-            help="Skip the confirmation prompt. The value must be the ledger id.",
-        ),
-    ] = None,
+    confirm: Annotated[str | None, confirm_option("LEDGER", "the ledger id")] = None,
 ) -> None:
     """Give up the lost entries or the unknown end of a ledger.
 

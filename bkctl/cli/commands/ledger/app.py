@@ -24,6 +24,7 @@ from bkctl.cli.arguments import (
     parse_new_ledger,
     read_password,
 )
+from bkctl.cli.confirm import confirm_option
 from bkctl.cli.context import client_to_change, metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
@@ -51,7 +52,7 @@ from bkctl.errors import (
 from bkctl.operations.files import require_new_file
 from bkctl.operations.ledgers.scan import LedgerFilter, select_ledgers
 from bkctl.operations.progress import report_step
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
@@ -225,14 +226,7 @@ def delete(
             " hierarchy but is not a ledger.",
         ),
     ],
-    confirmed: Annotated[
-        str | None,
-        typer.Option(
-            "--confirm",
-            metavar="COUNT",
-            help="Skip the confirmation prompt. The value must be the number of ledgers.",
-        ),
-    ] = None,
+    confirmed: Annotated[str | None, confirm_option("COUNT", "the number of ledgers")] = None,
     undo_file: Annotated[
         Path | None,
         typer.Option("--undo-file", metavar="FILE", help="Also write the undo record to this new file."),
@@ -262,7 +256,7 @@ def delete(
         _require_any(impact, len(ledger_ids))
     shown = ", ".join(map(str, ledger_ids[:5])) + (", …" if len(ledger_ids) > 5 else "")
     confirm.confirm_destruction(
-        f"deletes {len(ledger_ids)} ledger{'s' * (len(ledger_ids) > 1)} ({shown}) with all entries"
+        f"deletes {count_of(len(ledger_ids), 'ledger')} ({shown}) with all entries"
         f"{_describe_contents(impact)}{impact.users}",
         what="the number of ledgers",
         expected=str(len(ledger_ids)),

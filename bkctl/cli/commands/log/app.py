@@ -16,6 +16,7 @@ from bkctl.cli.commands.log.namespace import (
     namespace_to_read,
     require_change_allowed,
 )
+from bkctl.cli.confirm import confirm_option
 from bkctl.cli.context import metadata_tree, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import Output, global_options
@@ -142,14 +143,7 @@ def show(stream: StreamArgument, namespace: NamespaceOption = None) -> None:
 @Traits(changes=True, prompts=True)
 def delete(
     stream: StreamArgument,
-    confirmed: Annotated[
-        str | None,
-        typer.Option(
-            "--confirm",
-            metavar="STREAM",
-            help="Skip the confirmation prompt. The value must be the name of the stream.",
-        ),
-    ] = None,
+    confirmed: Annotated[str | None, confirm_option("STREAM", "the name of the stream")] = None,
     namespace: NamespaceOption = None,
 ) -> None:
     """Delete a stream with all its records. The stream must have no writer.

@@ -13,6 +13,7 @@ from bkctl.cli.commands.log.namespace import (
     namespace_to_delete_from,
     namespace_to_read,
 )
+from bkctl.cli.confirm import confirm_option
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
@@ -56,14 +57,7 @@ def truncate(
             "--unread-too", help="With --older-than, also remove records that a subscriber has not read."
         ),
     ] = False,
-    confirmed: Annotated[
-        str | None,
-        typer.Option(
-            "--confirm",
-            metavar="STREAM",
-            help="Skip the confirmation prompt. The value must be the name of the stream.",
-        ),
-    ] = None,
+    confirmed: Annotated[str | None, confirm_option("STREAM", "the name of the stream")] = None,
     namespace: NamespaceOption = None,
 ) -> None:
     """Remove the oldest records of a stream.

@@ -10,6 +10,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, RowWriter
+from bkctl.runtime.text import count_of
 
 _COLUMNS = [
     Column("segment"),
@@ -56,5 +57,5 @@ async def _verify(namespace: str | None, stream: str) -> bool:
             )
     rows.end()
     if whole:
-        note(f"checked {checked:,} segment{'s' * (checked != 1)} of stream {stream}: no problems")
+        note(f"checked {count_of(checked, 'segment')} of stream {stream}: no problems")
     return whole

@@ -13,7 +13,7 @@ from bkctl.cli.render import Column, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 _COLUMNS = [
     Column("file"),
@@ -92,5 +92,5 @@ def _preview_rotation(uri: str, directory: Path, keep: int | None) -> None:
     expired = run_admin(
         uri, lambda admin, progress: admin.preview_backup_rotation(directory, keep=keep, progress=progress)
     )
-    deleted = f"{len(expired):,} older backup{'s' * (len(expired) != 1)}"
+    deleted = count_of(len(expired), "older backup")
     preview(f"writes a backup of {uri} into {directory}, and then deletes {deleted}", map(str, expired))

@@ -15,6 +15,7 @@ from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.shared.node_rows import decode_node_or_error
 from bkctl.operations.metadata.backup_file import open_backup
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.formats.metadata_backup import Head
@@ -122,5 +123,5 @@ async def _write_problems(backup: "BackupSource") -> int:
             writer.write([{"kind": kind, "name": name, "problem": found.problem, "path": found.path}])
     writer.end()
     if not count:
-        note(f"checked {verifier.nodes:,} metadata node{'s' * (verifier.nodes != 1)}: no problems")
+        note(f"checked {count_of(verifier.nodes, 'metadata node')}: no problems")
     return count

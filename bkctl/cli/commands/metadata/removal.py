@@ -5,9 +5,7 @@ Source: upstream NukeExistingClusterCommand, MetaFormatCommand.
 
 from typing import Annotated
 
-import typer
-
-from bkctl.cli.confirm import confirm_destruction, note
+from bkctl.cli.confirm import confirm_destruction, confirm_option, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
@@ -24,14 +22,7 @@ _COLUMNS = [
     Column("metadata_uri", wide=True),
 ]
 
-Confirm = Annotated[
-    str | None,
-    typer.Option(
-        "--confirm",
-        metavar="ID",
-        help="Skip the confirmation prompt. The value must be the cluster's instance id.",
-    ),
-]
+Confirm = Annotated[str | None, confirm_option("ID", "the cluster's instance id")]
 
 
 @Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.")
