@@ -12,10 +12,10 @@ from bkctl.cli.render import Column, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.admin_calls import Bookies, for_each_bookie
 from bkctl.cli.traits import Traits
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.operations import BookKeeperAdmin, LedgerDirectory
-    from bkctl.types import BookieId
 
 app = CommandGroup("Show ledger directories and replace disks online.")
 
@@ -48,7 +48,7 @@ def list_directories(bookies: Bookies = None) -> None:
     Without an argument, this asks all registered bookies.
     """
 
-    async def call(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
+    async def call(admin: "BookKeeperAdmin", bookie_id: BookieId) -> dict[str, Any]:
         return {"directories": await admin.list_directories(bookie_id)}
 
     responses = for_each_bookie(metadata_uri(), bookies, None, call, everyone=True)

@@ -25,6 +25,7 @@ from bkctl.errors import BadInputError, BkctlError, BookieStartError, NotFoundEr
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.runtime.connection_errors import strip_bookie_prefix
 from bkctl.runtime.text import count_of, one_line
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.client.transport.channel import BookieChannel
@@ -184,7 +185,6 @@ async def _registered(uri: str, facts: "NetworkFacts") -> "NetworkFacts":
     """Add the bookie's registration to the facts, and whether the bookie responds at that address."""
     from bkctl.client.factory import temporary_pool
     from bkctl.operations.bookies.probe import require_response
-    from bkctl.types import BookieId
 
     bookie_id = BookieId(facts.bookie_id)
     try:
@@ -295,7 +295,6 @@ async def _check_bookies(
     import asyncio
 
     from bkctl.client.factory import temporary_pool
-    from bkctl.types import BookieId
 
     few = asyncio.Semaphore(_AT_ONCE)
     try:

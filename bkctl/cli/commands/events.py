@@ -16,7 +16,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter
-from bkctl.cli.shared.snapshots import Refresh
+from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.errors import BadInputError
 
 if TYPE_CHECKING:
@@ -137,7 +137,6 @@ async def _past(since_ms: int) -> "list[Event]":
 
 
 async def _follow(writer: RowWriter, refresh_s: float) -> None:
-    from bkctl.cli.shared.snapshots import poll_snapshots
     from bkctl.monitoring.snapshot import LedgerQuery
 
     writer.flush()

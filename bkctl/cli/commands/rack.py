@@ -1,7 +1,7 @@
 """`bkctl rack`: manages Pulsar's rack mapping, and checks ledgers against the placement policy."""
 
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -21,14 +21,12 @@ from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, NotFoundError
 from bkctl.operations.ledgers.scan import all_metadata
 from bkctl.runtime.text import count_of
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from bkctl.client.ensemble.topology import Topology
     from bkctl.metadata.store import MetadataStore
     from bkctl.placement.policy import Cluster, PlacementPolicy
-    from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 app = CommandGroup("Manage rack assignments and check placement.")
 
@@ -152,7 +150,7 @@ def _location(text: str) -> str:
     return "/" + "/".join(parts)
 
 
-def _ids(texts: Sequence[str]) -> "list[BookieId]":
+def _ids(texts: Sequence[str]) -> list[BookieId]:
     from bkctl.formats import bookie_id
 
     return [bookie_id.parse(text) for text in dict.fromkeys(texts)]
@@ -163,13 +161,12 @@ async def _show(uri: str) -> list[Row]:
         return await _rows(store)
 
 
-async def _rows(store: "MetadataStore", only: "Sequence[BookieId]" = ()) -> list[Row]:
+async def _rows(store: "MetadataStore", only: Sequence[BookieId] = ()) -> list[Row]:
     """Return a row for each mapped or known bookie, sorted by rack."""
     from bkctl.client.ensemble.topology import Topology
     from bkctl.client.factory import client_settings
     from bkctl.metadata.rack_mapping import read_groups
     from bkctl.placement.rack_aware import DEFAULT_RACK
-    from bkctl.types import BookieId
 
     entries = {
         BookieId(bookie_id): (group, fields)
@@ -195,7 +192,7 @@ async def _rows(store: "MetadataStore", only: "Sequence[BookieId]" = ()) -> list
     return sorted(rows, key=lambda row: (str(row["rack"]), str(row["bookie_id"])))
 
 
-async def _learn(locations: "Topology", bookie_ids: "Collection[BookieId]") -> None:
+async def _learn(locations: "Topology", bookie_ids: Collection[BookieId]) -> None:
     """Resolve the racks.
 
     Raises BadInputError if the rack script fails, because the default rack would be a wrong result.
@@ -205,13 +202,13 @@ async def _learn(locations: "Topology", bookie_ids: "Collection[BookieId]") -> N
         raise BadInputError(fault)
 
 
-async def _states(store: "MetadataStore") -> "dict[BookieId, str]":
+async def _states(store: "MetadataStore") -> dict[BookieId, str]:
     known, sets = await store.registration.all(), await store.registration.sets()
     return {bookie_id: sets.state_of(bookie_id) for bookie_id in sorted(sets.registered.union(known))}
 
 
 async def _change(
-    uri: str, bookie_ids: "list[BookieId]", rack: str | None = None, group: str = ""
+    uri: str, bookie_ids: list[BookieId], rack: str | None = None, group: str = ""
 ) -> list[Row]:
     from bkctl.operations.metadata.racks import execute_rack_change, plan_rack_change
 
@@ -281,12 +278,12 @@ async def _check(uri: str, min_racks: int | None, policy_text: str | None) -> No
 
 
 def _violations(
-    ledger_id: "LedgerId",
-    metadata: "LedgerMetadata",
+    ledger_id: LedgerId,
+    metadata: LedgerMetadata,
     policy: "PlacementPolicy",
     cluster: "Cluster",
     min_racks: int,
-) -> "Iterator[dict[str, Any]]":
+) -> Iterator[dict[str, Any]]:
     """Yield a row for each violating segment that has entries or may get some."""
     from bkctl.placement.moves import is_spread
     from bkctl.placement.quorums import write_quorums

@@ -26,10 +26,10 @@ from bkctl.cli.traits import Traits
 from bkctl.formats.scrub import IDLE, ScrubStatus, UnrepairedEntries
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.operations import BookKeeperAdmin
-    from bkctl.types import BookieId
 
 app = CommandGroup("Verify the entries on bookies' disks, and repair corrupt ones.")
 
@@ -167,7 +167,7 @@ def _call_each(
     uri: str, bookies: Bookies, conf: ConfFile, call: _Call, *, everyone: bool, change: str = ""
 ) -> BookieResponses:
 
-    async def row_of(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
+    async def row_of(admin: "BookKeeperAdmin", bookie_id: BookieId) -> dict[str, Any]:
         return _row(await call(admin, bookie_id))
 
     return for_each_bookie(uri, bookies, conf, row_of, everyone=everyone, change=change)

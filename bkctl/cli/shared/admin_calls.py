@@ -15,13 +15,13 @@ from bkctl.cli.render import Row, sort_for_output
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.operations.bookies import control
 from bkctl.operations.bookies.common import parse_bookie_list, require_registered_bookies
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.rpc.client import AdminClient
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations import BookKeeperAdmin
-    from bkctl.types import BookieId
 
 Bookies = Annotated[
     list[str] | None, typer.Argument(metavar="[BOOKIE]...", help="Bookie ids, as in 'bkctl bookie list'.")
@@ -84,7 +84,7 @@ def for_each_bookie(
     """Call a method of the admin for each bookie; see `_collect_rows`."""
     from bkctl.operations import BookKeeperAdmin
 
-    async def call_admin(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any]:
+    async def call_admin(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
         return await call(BookKeeperAdmin.from_store(store), bookie_id)
 
     return run(_collect_rows(uri, bookies, conf, call_admin, everyone=everyone, change=change))
@@ -94,7 +94,7 @@ async def _collect_rows(
     uri: str,
     bookies: Sequence[str] | None,
     conf: Path | None,
-    call: Callable[["MetadataStore", "BookieId"], Awaitable[dict[str, Any]]],
+    call: Callable[["MetadataStore", BookieId], Awaitable[dict[str, Any]]],
     *,
     everyone: bool,
     change: str = "",
@@ -125,7 +125,7 @@ async def _collect_rows(
 
 async def _wanted(
     store: "MetadataStore", bookies: Sequence[str] | None, conf: Path | None, *, everyone: bool
-) -> list["BookieId"]:
+) -> list[BookieId]:
     from bkctl.config.bookie import load_bookie_settings
 
     if bookies:

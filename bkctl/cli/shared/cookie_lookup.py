@@ -5,12 +5,12 @@ from typing import TYPE_CHECKING
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.errors import CorruptDataError, MetadataStoreError
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.config.bookie import BookieSettings
     from bkctl.formats.cookie import Cookie
     from bkctl.offline.cookies import CookieSource
-    from bkctl.types import BookieId
 
 
 def configured_cookie(settings: "BookieSettings", identity: str, instance_id: str | None) -> "Cookie":

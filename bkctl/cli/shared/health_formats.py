@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 from bkctl.admin.metrics.exposition import MetricsText
 from bkctl.monitoring.health_checks import DISK_ERROR_RATIO, DISK_WARNING_RATIO
+from bkctl.monitoring.snapshot import Problem, Snapshot
 from bkctl.monitoring.under_replication import under_replicated
 
 if TYPE_CHECKING:
     from bkctl.cli.shared.health_report import HealthReport
-    from bkctl.monitoring.snapshot import Problem, Snapshot
 
 NAGIOS_UNKNOWN = 3
 
@@ -41,12 +41,12 @@ def nagios_line(report: "HealthReport") -> tuple[str, int]:
     return f"{line} | {performance}" if performance else line, code
 
 
-def _nagios_words(problem: "Problem") -> str:
+def _nagios_words(problem: Problem) -> str:
     words = " ".join(f"{problem.code} {problem.subject} {problem.text}".split()).replace("|", "/")
     return words if len(words) <= _NAGIOS_TEXT_MAX else words[: _NAGIOS_TEXT_MAX - 1] + "…"
 
 
-def _performance(snapshot: "Snapshot") -> list[str]:
+def _performance(snapshot: Snapshot) -> list[str]:
     """Format the performance data as 'label'=value[unit];[warn];[crit];[min];[max], omitting unknowns."""
     found = []
     if snapshot.membership.value is not None:
@@ -81,7 +81,7 @@ def prometheus_text(report: "HealthReport") -> str:
     return out.text()
 
 
-def _write_snapshot(out: MetricsText, snapshot: "Snapshot") -> None:
+def _write_snapshot(out: MetricsText, snapshot: Snapshot) -> None:
     out.gauge("bkctl_health_taken_timestamp_seconds", snapshot.taken_ms / 1000)
     if snapshot.membership.value is not None:
         for word in _CONDITIONS:

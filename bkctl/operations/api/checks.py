@@ -16,6 +16,7 @@ from bkctl.operations.bookies.common import (
     require_registered_bookies,
 )
 from bkctl.operations.progress import ProgressCallback, report_step
+from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
     from bkctl.inspection.replica_faults import BadRange
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from bkctl.operations.bookies.self_test import SelfTestResult
     from bkctl.operations.bookies.stop_check import StopCheck
     from bkctl.operations.bookies.verify import ReplicationCheck, VerificationResult
-    from bkctl.types import LedgerId
 
 
 class CheckOperations(AdminBase):

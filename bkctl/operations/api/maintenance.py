@@ -11,13 +11,13 @@ from bkctl.operations.bookies.common import (
     require_positive,
 )
 from bkctl.operations.progress import ProgressCallback
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.formats.maintenance import Reservation
     from bkctl.operations.bookies.maintenance import MaintenanceList, MaintenanceResult
     from bkctl.operations.bookies.rolling_restart import RollingRestartPlan, RollingRestartResult
     from bkctl.operations.bookies.stop_check import StopCheck
-    from bkctl.types import BookieId
 
 DEFAULT_MAINTENANCE_S = 1800.0
 DEFAULT_BOOKIE_TIMEOUT_S = 900.0
@@ -127,7 +127,7 @@ class MaintenanceOperations(AdminBase):
 
     async def plan_rolling_restart(
         self,
-        restart: "str | Callable[[BookieId], Awaitable[object]]",
+        restart: str | Callable[[BookieId], Awaitable[object]],
         bookies: str | Iterable[str] = (),
         *,
         resume: bool = False,

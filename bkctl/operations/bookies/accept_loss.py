@@ -8,13 +8,13 @@ import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.autorecovery.components import ReplicationComponents, replication_components
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.config.security import AccessSettings
 from bkctl.errors import BadInputError, BkctlError, ConflictError, DataUnknownError, NoNodeError, RefusedError
 from bkctl.formats.entry_set import EntrySet, step_of
 from bkctl.formats.ledger_metadata import is_same_ledger
@@ -32,9 +32,6 @@ from bkctl.replicas.lost_entries import (
 )
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
-
-if TYPE_CHECKING:
-    from bkctl.config.security import AccessSettings
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +81,7 @@ class LossAcceptance:
         *,
         holder: str,
         lost_bookies: Collection[BookieId] = (),
-        access: "AccessSettings | None" = None,
+        access: AccessSettings | None = None,
     ) -> None:
         self._access = access
         self._client = parts.client
@@ -237,7 +234,7 @@ async def plan_loss_acceptance(
     ledger_id: LedgerId,
     lost_bookies: frozenset[BookieId],
     progress: ProgressCallback | None,
-    access: "AccessSettings | None" = None,
+    access: AccessSettings | None = None,
 ) -> LossPlan:
     """Read the whole ledger and find its loss. Raises as `LossAcceptance.plan`."""
     async with replication_components(client, ReplicationThrottle(0)) as parts:

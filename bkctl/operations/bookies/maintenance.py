@@ -3,7 +3,6 @@
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from bkctl.client.transport.handshake import Credentials
 from bkctl.errors import BadInputError, ConflictError, NotFoundError, RefusedError
@@ -13,14 +12,12 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.operations.arguments import string_list
 from bkctl.operations.bookies.common import registered_bookies
 from bkctl.operations.bookies.reservations import Active, acquire, caller_name, describe_conflict, release
+from bkctl.operations.bookies.stop_cache import SettledLedgers
 from bkctl.operations.bookies.stop_check import REASONS, StopCheck, check_stop
 from bkctl.operations.progress import ProgressCallback, notify
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import BookieId
-
-if TYPE_CHECKING:
-    from bkctl.operations.bookies.stop_cache import SettledLedgers
 
 DURATION_S_MAX = 7 * 86_400
 REASON_CHARS_MAX = 200
@@ -109,7 +106,7 @@ async def check_request(
     credentials: Credentials,
     request: MaintenanceRequest,
     progress: ProgressCallback | None,
-    settled: "SettledLedgers | None" = None,
+    settled: SettledLedgers | None = None,
     active: Active | None = None,
 ) -> StopCheck | None:
     """Run the stop check for a request, or return None if it only extends reservations."""
@@ -137,7 +134,7 @@ async def reserve(
     credentials: Credentials,
     request: MaintenanceRequest,
     progress: ProgressCallback | None,
-    settled: "SettledLedgers | None" = None,
+    settled: SettledLedgers | None = None,
     precondition: Callable[[], Awaitable[None]] | None = None,
 ) -> MaintenanceResult:
     """Check a request, and store its reservations if the check passes. `precondition` precedes each check."""

@@ -22,6 +22,8 @@ from bkctl.errors import (
     RequestTimeoutError,
     WriteOnReadOnlyBookieError,
 )
+from bkctl.formats.service_info import ADMIN_GRPC, HTTP, BookieServiceInfo
+from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import measure_ms, registered_bookies
 from bkctl.runtime import connection_errors
 from bkctl.types import Address, BookieId
@@ -33,8 +35,6 @@ if TYPE_CHECKING:
     from bkctl.client.transport.handshake import Credentials
     from bkctl.client.transport.pool import BookiePool
     from bkctl.config.security import AccessSettings
-    from bkctl.formats.service_info import BookieServiceInfo
-    from bkctl.metadata.store import MetadataStore
 
 _UNUSED_LEDGER_ID = (1 << 63) - 1  # any response about it shows that the bookie is alive
 _JOURNALS_PROBED = 8  # consecutive ledger ids use different journals
@@ -106,9 +106,7 @@ class _NotReadyError(BkctlError):
     """The bookie responds, but it is not ready."""
 
 
-async def run_probe(
-    probe: Probe, session: "AbstractAsyncContextManager[MetadataStore | None]"
-) -> ProbeResult:
+async def run_probe(probe: Probe, session: AbstractAsyncContextManager[MetadataStore | None]) -> ProbeResult:
     """Run the checks. `session` is entered within the deadline; a liveness check of an address needs none."""
     import asyncio
     from importlib import import_module
@@ -131,7 +129,7 @@ async def run_probe(
 
 
 async def _run_checks(
-    probe: Probe, result: ProbeResult, store: "MetadataStore | None", deadline: "asyncio.Timeout"
+    probe: Probe, result: ProbeResult, store: MetadataStore | None, deadline: "asyncio.Timeout"
 ) -> None:
 
     timeout_ms = max(1, int(probe.within_s * 1000))
@@ -159,7 +157,7 @@ async def _run_checks(
             result.write_ms = await _check_write(store, pool, bookie_id, timeout_ms)
 
 
-async def _find_by_address(store: "MetadataStore", address: Address | None) -> BookieId:
+async def _find_by_address(store: MetadataStore, address: Address | None) -> BookieId:
     """Return the bookie that is registered with `address`, or with its port on another local address."""
     from bkctl.doctor.network import is_own_address
 
@@ -189,7 +187,7 @@ async def require_response(channel: "BookieChannel") -> None:
         return
 
 
-async def require_journal_progress(store: "MetadataStore", channel: "BookieChannel") -> None:
+async def require_journal_progress(store: MetadataStore, channel: "BookieChannel") -> None:
     """Wait until a bookie has synced the records that are in its journals now. Nothing is written.
 
     Only bookies with bkctl's admin service are checked, because others may leave a force unanswered although
@@ -198,8 +196,6 @@ async def require_journal_progress(store: "MetadataStore", channel: "BookieChann
     Raises RequestTimeoutError if a journal is stuck, or the error of reading the registration.
     """
     import asyncio
-
-    from bkctl.formats.service_info import ADMIN_GRPC
 
     if (await store.registration.service_info(channel.bookie_id)).address_of(ADMIN_GRPC) is None:
         return
@@ -210,7 +206,7 @@ async def require_journal_progress(store: "MetadataStore", channel: "BookieChann
 
 
 async def _check_ready(
-    store: "MetadataStore",
+    store: MetadataStore,
     bookie_id: BookieId,
     probe: Probe,
     result: ProbeResult,
@@ -248,7 +244,7 @@ def _read_only_error(bookie_id: BookieId) -> _NotReadyError:
 
 
 def _prepare_serving_request(
-    bookie_id: BookieId, info: "BookieServiceInfo", probe: Probe
+    bookie_id: BookieId, info: BookieServiceInfo, probe: Probe
 ) -> Callable[[], Awaitable[bool | None]] | None:
     """Return a function that queries the bookie's admin endpoint, or None if none is reachable from here.
 
@@ -256,7 +252,6 @@ def _prepare_serving_request(
     happen here so that the caller can exclude their time from the deadline.
     """
     from bkctl.doctor.network import is_own_address
-    from bkctl.formats.service_info import ADMIN_GRPC, HTTP
 
     if info.address_of(HTTP) is not None:
         from bkctl.admin.http.client import HttpAdminClient
@@ -288,7 +283,7 @@ def _prepare_serving_request(
 
 
 async def _check_write(
-    store: "MetadataStore", pool: "BookiePool", bookie_id: BookieId, timeout_ms: int
+    store: MetadataStore, pool: "BookiePool", bookie_id: BookieId, timeout_ms: int
 ) -> float:
     """Return the milliseconds that one add and one read take. Raises the bookie's error."""
     from bkctl.operations.bookies.scratch_ledger import scratch_ledger

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
 from bkctl.client.reader import FIRST_ENTRY_ID
+from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BkctlError,
     ConflictError,
@@ -30,7 +31,6 @@ from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Seg
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.client.writer import LedgerWriter
 
 _IMPORTING = "bkctl.importing"  # the key of the marker in the custom metadata
 
@@ -173,7 +173,7 @@ class _LedgerImport:
         if self._writer is not None:
             self._appender = EntryAppender(self._writer, None)
 
-    async def _create(self, ledger_id: LedgerId | None) -> "LedgerWriter":
+    async def _create(self, ledger_id: LedgerId | None) -> LedgerWriter:
         metadata, (ensemble, write_quorum, ack_quorum) = self._source.metadata, self._sizes
         if ensemble is None:
             there = len(await self._client.metadata.registration.writable())
@@ -196,7 +196,7 @@ class _LedgerImport:
             ledger_id=ledger_id,
         )
 
-    async def _resume(self, ledger_id: LedgerId, found: Versioned[LedgerMetadata]) -> "LedgerWriter | None":
+    async def _resume(self, ledger_id: LedgerId, found: Versioned[LedgerMetadata]) -> LedgerWriter | None:
         """Return a writer for an existing ledger, or None if it is complete.
 
         Raises ConflictError if it is another ledger, or if it was closed before the import finished.

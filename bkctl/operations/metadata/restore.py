@@ -15,8 +15,8 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
+from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BadInputError, ConflictError, NodeExistsError, NoNodeError, NotFoundError
 from bkctl.formats import service_uri
 from bkctl.formats.ledger_id import HOB_PREFIX, high_order_bits
@@ -49,9 +49,6 @@ from bkctl.streams.discovery import binding_in, read_stream
 from bkctl.streams.owners import owners_in, segments_in, stream_at
 from bkctl.streams.store import require_transactions
 from bkctl.types import LedgerId
-
-if TYPE_CHECKING:
-    from bkctl.client.bookkeeper import BookKeeper
 
 # Each step of a version is one operation of the store, so a large restore uses smaller margins.
 _MARGIN_OPS = 250_000
@@ -345,7 +342,7 @@ class RestoreSelection:
 
 
 async def restore_part(
-    client: "BookKeeper",
+    client: BookKeeper,
     backup: BackupSource,
     wanted: RestoreSelection,
     *,
@@ -422,7 +419,7 @@ def _plan_step(subject: NodeSubject, saved: StoredNode, node: Node | None) -> Re
 
 
 async def _restore_stream(
-    client: "BookKeeper",
+    client: BookKeeper,
     home: str,
     above: list[StoredNode],
     nodes: list[StoredNode],
@@ -488,7 +485,7 @@ async def _restore_stream(
 
 
 async def import_ledger_metadata(
-    client: "BookKeeper", ledger_id: LedgerId, data: bytes, *, update: bool = False, apply: bool = True
+    client: BookKeeper, ledger_id: LedgerId, data: bytes, *, update: bool = False, apply: bool = True
 ) -> RestoreStep:
     """Restore a ledger from exported metadata. Raises ConflictError if it exists and `update` is not set."""
     store, subject = client.metadata, NodeSubject("ledger", str(ledger_id))

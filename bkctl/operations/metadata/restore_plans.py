@@ -8,9 +8,10 @@ from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.factory import new_tree
+from bkctl.client.settings import ClientSettings
 from bkctl.errors import BadInputError, ConflictError, NoClusterError, RefusedError
 from bkctl.formats import service_uri
 from bkctl.formats.layout import layout_of
@@ -34,10 +35,6 @@ from bkctl.operations.metadata.steps import RestoreStep
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.change_scope import current_change
 from bkctl.types import LedgerId
-
-if TYPE_CHECKING:
-    from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.client.settings import ClientSettings
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +71,7 @@ class RestorePlan:
     missing_nodes: int
     replaced_streams: int
     _head: Head = field(repr=False)
-    _settings: "ClientSettings | None" = field(repr=False)
+    _settings: ClientSettings | None = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +106,7 @@ async def plan_restore(
     uri: str,
     file: Path,
     streams_under: str | None = None,
-    settings: "ClientSettings | None" = None,
+    settings: ClientSettings | None = None,
     progress: ProgressCallback | None = None,
 ) -> RestorePlan:
     """Verify the whole backup and compare it with the store, without writing anything."""
@@ -166,7 +163,7 @@ async def _check(
     uri: str,
     backup: BackupSource,
     streams_under: str | None,
-    settings: "ClientSettings | None",
+    settings: ClientSettings | None,
     progress: ProgressCallback | None,
 ) -> tuple[BackupSource, BackupContents, int]:
     """Return the backup as it will be written, its summary, and the number of nodes that the store lacks."""
@@ -214,7 +211,7 @@ def select_nodes(
 
 
 async def plan_partial_restore(
-    client: "BookKeeper", file: Path, selection: RestoreSelection, progress: ProgressCallback | None = None
+    client: BookKeeper, file: Path, selection: RestoreSelection, progress: ProgressCallback | None = None
 ) -> PartialRestorePlan:
     """Check which of the selected nodes can be restored, without writing anything."""
     backup = open_backup(file)
@@ -225,7 +222,7 @@ async def plan_partial_restore(
 
 
 async def execute_partial_restore(
-    client: "BookKeeper", plan: PartialRestorePlan, progress: ProgressCallback | None = None
+    client: BookKeeper, plan: PartialRestorePlan, progress: ProgressCallback | None = None
 ) -> tuple[RestoreStep, ...]:
     """Check each selected node again, and restore it if that is still possible."""
     backup = _reopen(plan.file, plan._head)
@@ -233,7 +230,7 @@ async def execute_partial_restore(
 
 
 async def _restore_selection(
-    client: "BookKeeper",
+    client: BookKeeper,
     file: Path,
     backup: BackupSource,
     selection: RestoreSelection,

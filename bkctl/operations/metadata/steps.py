@@ -14,8 +14,8 @@ import time
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
 
+from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BadVersionError, CorruptDataError, NodeExistsError, NoNodeError
 from bkctl.formats import ledger_metadata
 from bkctl.inspection.restorable import check_restorable, check_successor, decommissioned_obstacle
@@ -23,14 +23,11 @@ from bkctl.metadata.api import DeleteOp, Node
 from bkctl.metadata.decommissioned import first_decommissioned
 from bkctl.metadata.flat_store import apply_in_order
 from bkctl.metadata.recreation import create_at_version, ledger_history
+from bkctl.metadata.store import MetadataStore
 from bkctl.operations.metadata.changes import NodeState
 from bkctl.operations.metadata.nodes import NodeSubject
 from bkctl.streams.owners import StreamOwner, stream_owners
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
-
-if TYPE_CHECKING:
-    from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.metadata.store import MetadataStore
 
 CHANGED_SINCE = "it was changed later"
 CONFLICTS = (NodeExistsError, BadVersionError, NoNodeError)
@@ -102,7 +99,7 @@ class RestoreResult:
         return tuple(step for step in self.steps if step.obstacle)
 
 
-async def read_current_node(store: "MetadataStore", subject: NodeSubject, path: str) -> Node | None:
+async def read_current_node(store: MetadataStore, subject: NodeSubject, path: str) -> Node | None:
     """Read a node. A ledger without data, which an interrupted restore can leave, counts as missing."""
     try:
         node = await store.tree.get(path)
@@ -112,7 +109,7 @@ async def read_current_node(store: "MetadataStore", subject: NodeSubject, path: 
 
 
 async def restore_node(
-    client: "BookKeeper", step: RestoreStep, node: Node | None, *, apply: bool
+    client: BookKeeper, step: RestoreStep, node: Node | None, *, apply: bool
 ) -> RestoreStep:
     """Write the step's data in place of `node`, or with `apply` False only check that this is possible."""
     if step.subject.kind != "ledger":
@@ -137,7 +134,7 @@ async def restore_node(
 
 @asynccontextmanager
 async def _replication_lock(
-    store: "MetadataStore", ledger_id: LedgerId, wanted: bool
+    store: MetadataStore, ledger_id: LedgerId, wanted: bool
 ) -> AsyncIterator[int | None]:
     """Yield the session that holds the lock, or None if it is not `wanted` or another process has it."""
     session_id = store.tree.session_id
@@ -151,7 +148,7 @@ async def _replication_lock(
             await store.underreplication.unlock(ledger_id)
 
 
-async def _write_node(store: "MetadataStore", step: RestoreStep, node: Node | None) -> RestoreStep:
+async def _write_node(store: MetadataStore, step: RestoreStep, node: Node | None) -> RestoreStep:
     try:
         if node is None:
             await store.tree.create(step.path, step.data, parents=True)
@@ -163,7 +160,7 @@ async def _write_node(store: "MetadataStore", step: RestoreStep, node: Node | No
 
 
 async def _recreate_ledger(
-    client: "BookKeeper", step: RestoreStep, metadata: LedgerMetadata, *, apply: bool, locked: bool
+    client: BookKeeper, step: RestoreStep, metadata: LedgerMetadata, *, apply: bool, locked: bool
 ) -> RestoreStep:
     store, ledger_id = client.metadata, step.ledger_id
     history = await ledger_history(store.tree, store.root, ledger_id)
@@ -193,7 +190,7 @@ async def _recreate_ledger(
     return replace(step, lacking=found.lacking)
 
 
-async def roll_back_ledger(store: "MetadataStore", step: RestoreStep) -> RestoreStep:
+async def roll_back_ledger(store: MetadataStore, step: RestoreStep) -> RestoreStep:
     """Delete the ledger that `step` created, unless another client has changed it since."""
     if step.created is not None:
         version, current = step.created
@@ -204,14 +201,14 @@ async def roll_back_ledger(store: "MetadataStore", step: RestoreStep) -> Restore
 
 
 async def _mark_under_replicated(
-    client: "BookKeeper", ledger_id: LedgerId, lacking: Collection[BookieId], *, always: bool = False
+    client: BookKeeper, ledger_id: LedgerId, lacking: Collection[BookieId], *, always: bool = False
 ) -> None:
     if lacking or always:
         await client.metadata.underreplication.add_missing(ledger_id, lacking, time.time_ns() // 1_000_000)
 
 
 async def _check_replacement(
-    client: "BookKeeper", step: RestoreStep, metadata: LedgerMetadata, now: LedgerMetadata | None
+    client: BookKeeper, step: RestoreStep, metadata: LedgerMetadata, now: LedgerMetadata | None
 ) -> RestoreStep:
     """Check that `metadata` can replace `now`, which is None if it is corrupt."""
     if now is None:
@@ -232,7 +229,7 @@ def _joining_bookies(metadata: LedgerMetadata, now: LedgerMetadata) -> list[Book
 
 
 async def _check_not_decommissioned(
-    store: "MetadataStore", step: RestoreStep, metadata: LedgerMetadata, now: LedgerMetadata
+    store: MetadataStore, step: RestoreStep, metadata: LedgerMetadata, now: LedgerMetadata
 ) -> RestoreStep:
     joining = (bookie_id for bookie_id in _joining_bookies(metadata, now) if bookie_id not in step.rejoining)
     bookie_id = await first_decommissioned(store, joining)
@@ -240,7 +237,7 @@ async def _check_not_decommissioned(
 
 
 async def _replace_ledger(
-    store: "MetadataStore", step: RestoreStep, metadata: LedgerMetadata, node: Node
+    store: MetadataStore, step: RestoreStep, metadata: LedgerMetadata, node: Node
 ) -> RestoreStep:
     """Write the ledger, and revert that if a bookie that joins it was decommissioned in the meantime."""
     step, now = await _write_node(store, step, node), try_decode_ledger(node.data)
@@ -280,7 +277,7 @@ def fence_saved_metadata(data: bytes) -> bytes:
     return ledger_metadata.encode(metadata.with_state(MetadataState.IN_RECOVERY))
 
 
-async def add_stream_owners(store: "MetadataStore", steps: list[RestoreStep]) -> list[RestoreStep]:
+async def add_stream_owners(store: MetadataStore, steps: list[RestoreStep]) -> list[RestoreStep]:
     """Name the stream of each ledger that a stream in the store refers to."""
     unnamed = {
         step.path: step.ledger_id for step in steps if step.subject.kind == "ledger" and not step.stream

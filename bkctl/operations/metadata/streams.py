@@ -14,8 +14,8 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, pairwise
-from typing import TYPE_CHECKING
 
+from bkctl.client.bookkeeper import BookKeeper
 from bkctl.formats.ledger_metadata import is_same_ledger
 from bkctl.formats.log_segment import Truncation
 from bkctl.metadata.api import CreateOp, DeleteOp, MetadataTree, Node, Op, SetOp
@@ -33,9 +33,6 @@ from bkctl.operations.metadata.steps import (
 )
 from bkctl.streams.discovery import binding_in, read_stream
 from bkctl.streams.owners import segments_in
-
-if TYPE_CHECKING:
-    from bkctl.client.bookkeeper import BookKeeper
 
 _COUNTERS = ("allocation", "ledgers", "maxtxid")
 _LEDGER_CONCURRENCY = 16
@@ -59,7 +56,7 @@ async def namespace_of(tree: MetadataTree, root: str, home: str) -> str | None:
 
 
 async def restore_stream_nodes(
-    client: "BookKeeper",
+    client: BookKeeper,
     home: str,
     current: Mapping[str, Node],
     nodes: Sequence[RestoreStep],
@@ -106,7 +103,7 @@ def _value(node: Node | None) -> tuple[bytes, int] | None:
 
 
 async def _restore_ledgers(
-    client: "BookKeeper", steps: Sequence[RestoreStep], *, apply: bool
+    client: BookKeeper, steps: Sequence[RestoreStep], *, apply: bool
 ) -> list[RestoreStep]:
     async def one(step: RestoreStep) -> RestoreStep:
         node = await read_current_node(client.metadata, step.subject, step.path)

@@ -4,8 +4,10 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 from itertools import groupby
-from typing import TYPE_CHECKING
 
+from bkctl.client.bookkeeper import BookKeeper
+from bkctl.metadata.api import Node
+from bkctl.metadata.store import MetadataStore
 from bkctl.operations.metadata.changes import NodeState, RecordedChange, compare_node
 from bkctl.operations.metadata.nodes import NodeSubject, classify_node, stream_home_of
 from bkctl.operations.metadata.steps import (
@@ -20,19 +22,13 @@ from bkctl.streams.discovery import read_stream
 from bkctl.streams.owners import StreamOwner, owners_in, stream_at
 from bkctl.types import LedgerId
 
-if TYPE_CHECKING:
-    from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.metadata.api import Node
-    from bkctl.metadata.store import MetadataStore
-
-
 _CONCURRENCY = 16  # each ledger takes requests to several bookies
 
 
 class _ChangeSet:
     """The changes of a run by path, and the streams that they belong to."""
 
-    def __init__(self, store: "MetadataStore", changes: Iterable[RecordedChange]) -> None:
+    def __init__(self, store: MetadataStore, changes: Iterable[RecordedChange]) -> None:
         self._store = store
         self.changes: dict[str, list[RecordedChange]] = {}
         for change in changes:
@@ -58,7 +54,7 @@ class _ChangeSet:
             self.owners |= dict.fromkeys(paths, stream_at(home, namespaces)) | ledgers
             self.ledgers_of[home] = [path for path, owner in ledgers.items() if owner.segment is not None]
 
-    def step(self, path: str, node: "Node | None") -> RestoreStep:
+    def step(self, path: str, node: Node | None) -> RestoreStep:
         """Compare a node with what the run left there."""
         subject, changes = self.subjects[path], self.changes[path]
         now, data = compare_node(changes, node)
@@ -71,7 +67,7 @@ class _ChangeSet:
             subject, path, now, data, obstacle, version=deletion.version, recorded=True, stream=owner
         )
 
-    async def read(self, path: str) -> "tuple[RestoreStep, Node | None]":
+    async def read(self, path: str) -> tuple[RestoreStep, Node | None]:
         node = await read_current_node(self._store, self.subjects[path], path)
         return self.step(path, node), node
 
@@ -80,7 +76,7 @@ def _ledger_id(subject: NodeSubject) -> LedgerId:
     return LedgerId(int(subject.name))
 
 
-async def compare_changes(store: "MetadataStore", changes: Iterable[RecordedChange]) -> list[RestoreStep]:
+async def compare_changes(store: MetadataStore, changes: Iterable[RecordedChange]) -> list[RestoreStep]:
     """Compare each node with what the run left there, without contacting bookies."""
     record = _ChangeSet(store, changes)
     await record.find_owners()
@@ -88,7 +84,7 @@ async def compare_changes(store: "MetadataStore", changes: Iterable[RecordedChan
 
 
 async def undo(
-    client: "BookKeeper",
+    client: BookKeeper,
     changes: Iterable[RecordedChange],
     only: Collection[LedgerId] = (),
     *,
@@ -127,7 +123,7 @@ async def undo(
 
 
 async def _undo_stream(
-    client: "BookKeeper", record: _ChangeSet, home: str, *, apply: bool
+    client: BookKeeper, record: _ChangeSet, home: str, *, apply: bool
 ) -> list[RestoreStep]:
     current = await read_stream(client.metadata.tree, home)
     nodes = [record.step(path, current.get(path)) for path in record.streams[home]]

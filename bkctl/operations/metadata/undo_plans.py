@@ -2,20 +2,17 @@
 
 import os
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import RefusedError
 from bkctl.metadata.cluster import read_instance_id
+from bkctl.metadata.store import MetadataStore
 from bkctl.operations.files import FilePath
 from bkctl.operations.metadata.steps import RestoreStep
 from bkctl.operations.metadata.undo import compare_changes, undo
 from bkctl.operations.metadata.undo_records import UndoRecord, find_undo_record, read_changes
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.types import LedgerId
-
-if TYPE_CHECKING:
-    from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.metadata.store import MetadataStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,14 +37,14 @@ def resolve_record(record: UndoRecord | FilePath) -> UndoRecord:
     return find_undo_record(record if isinstance(record, str) else os.path.abspath(record))
 
 
-async def inspect_record(store: "MetadataStore", record: UndoRecord) -> tuple[RestoreStep, ...]:
+async def inspect_record(store: MetadataStore, record: UndoRecord) -> tuple[RestoreStep, ...]:
     """Compare each node of the record with the store, without contacting bookies."""
     await _require_same_cluster(store, record)
     return tuple(await compare_changes(store, read_changes(record)))
 
 
 async def undo_record(
-    client: "BookKeeper",
+    client: BookKeeper,
     record: UndoRecord,
     only: tuple[LedgerId, ...],
     progress: ProgressCallback | None,
@@ -68,7 +65,7 @@ async def undo_record(
     return tuple(steps)
 
 
-async def _require_same_cluster(store: "MetadataStore", record: UndoRecord) -> None:
+async def _require_same_cluster(store: MetadataStore, record: UndoRecord) -> None:
     if not record.belongs_to(store.uri.text, await read_instance_id(store.tree, store.root)):
         known = f" (instance id {record.instance_id})" if record.instance_id else ""
         raise RefusedError(

@@ -1,7 +1,7 @@
 """`bkctl autorecovery replicate`: re-replicates ledgers immediately, and waits for the result."""
 
 from collections import Counter
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -18,9 +18,7 @@ from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, MetadataUnreachableError
 from bkctl.runtime.text import count_of
-
-if TYPE_CHECKING:
-    from bkctl.types import LedgerId
+from bkctl.types import LedgerId
 
 _SHOWN = 5  # ledgers in a prompt
 
@@ -65,7 +63,7 @@ def replicate(
         raise typer.Exit(ExitCode.NOT_FOUND)
 
 
-async def _replicate(uri: str, wanted: "list[LedgerId]", bytes_per_s: float) -> Counter[str]:
+async def _replicate(uri: str, wanted: list[LedgerId], bytes_per_s: float) -> Counter[str]:
     states = Counter[str]()
     async with open_admin(uri) as admin:
         plan = await admin.plan_replication(wanted)
@@ -79,7 +77,7 @@ async def _replicate(uri: str, wanted: "list[LedgerId]", bytes_per_s: float) -> 
         with open_ended_progress("re-replicating") as update:
             writer = live_row_writer("ReplicationResultList", _COLUMNS)
 
-            def write(ledger_id: "LedgerId", outcome: str, error: BkctlError | None) -> None:
+            def write(ledger_id: LedgerId, outcome: str, error: BkctlError | None) -> None:
                 states[str(outcome)] += 1
                 reason = None if error is None else str(error)
                 writer.write([{"ledger_id": ledger_id, "state": str(outcome), "error": reason}])
@@ -95,7 +93,7 @@ async def _replicate(uri: str, wanted: "list[LedgerId]", bytes_per_s: float) -> 
     return states
 
 
-async def _confirm_closing(uri: str, closing: "list[LedgerId]") -> None:
+async def _confirm_closing(uri: str, closing: list[LedgerId]) -> None:
     """Ask for confirmation if writers may be fenced. Raises RefusedError."""
     if closing:
         more = f" and {len(closing) - _SHOWN:,} more" if len(closing) > _SHOWN else ""

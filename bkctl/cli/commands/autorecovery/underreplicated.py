@@ -14,13 +14,13 @@ from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, row_filte
 from bkctl.cli.shared.ledger_rows import owner_fields
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
+from bkctl.formats.bookie_id import parse
 from bkctl.runtime.timestamps import iso_time
-from bkctl.types import LedgerMetadata
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
     from bkctl.metadata.underreplication import ScannedMarker, Underreplication
-    from bkctl.types import BookieId, LedgerId
 
 _REASONS = ("bookie_lost", "bookies_back", "placement")
 
@@ -63,8 +63,6 @@ def list_marked(
 
     `owner` is the application that created the ledger, and `topic` its Pulsar topic.
     """
-    from bkctl.formats.bookie_id import parse
-
     wanted = None if bookie is None else parse(bookie)
     if count and not row_filters(global_options(), "marked_ledgers"):
         rows = [{"marked_ledgers": run(_count(metadata_uri(), wanted))}]
@@ -73,7 +71,7 @@ def list_marked(
         run(_list(metadata_uri(), wanted, count=count))
 
 
-async def _count(uri: str, bookie: "BookieId | None") -> int:
+async def _count(uri: str, bookie: BookieId | None) -> int:
     count = 0
     async with metadata_store(uri) as store:
         if bookie is None:
@@ -86,7 +84,7 @@ async def _count(uri: str, bookie: "BookieId | None") -> int:
     return count
 
 
-async def _list(uri: str, bookie: "BookieId | None", *, count: bool) -> None:
+async def _list(uri: str, bookie: BookieId | None, *, count: bool) -> None:
     import asyncio
 
     from bkctl.streams.owners import stream_owners
@@ -116,7 +114,7 @@ async def _list(uri: str, bookie: "BookieId | None", *, count: bool) -> None:
     writer.end()
 
 
-async def _owners(store: "MetadataStore", ledger_ids: "list[LedgerId]") -> "dict[LedgerId, Row]":
+async def _owners(store: "MetadataStore", ledger_ids: list[LedgerId]) -> dict[LedgerId, Row]:
     """Return the owner of each ledger, or None if the ledger is deleted or unreadable."""
     found: dict[LedgerId, Row] = {}
     async for group in store.ledgers.read_many(ledger_ids):

@@ -18,10 +18,10 @@ from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import count_of
+from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
     from bkctl.operations import ReplicationCheck
-    from bkctl.types import LedgerId
 
 _STATES = ("whole", "incomplete", "gone", "unknown")
 
@@ -93,7 +93,7 @@ def verify(
         raise typer.Exit(ExitCode.NOT_FOUND)
 
 
-async def _verify(uri: str, wanted: "list[LedgerId] | None", clear: bool) -> Counter[str]:
+async def _verify(uri: str, wanted: list[LedgerId] | None, clear: bool) -> Counter[str]:
     states = Counter[str]()
     async with open_admin(uri) as admin:
         with open_ended_progress("checking ledgers") as update:

@@ -21,12 +21,12 @@ from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, NotFoundError, RefusedError
 from bkctl.operations.bookies import control
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.admin.v1 import admin_pb2 as pb
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations import BookKeeperAdmin
-    from bkctl.types import BookieId
 
 
 class Mode(enum.StrEnum):
@@ -72,7 +72,7 @@ def readonly(
     """
     read_only = mode is Mode.ON
 
-    async def call(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
+    async def call(admin: "BookKeeperAdmin", bookie_id: BookieId) -> dict[str, Any]:
         if mode is Mode.STATUS:
             return asdict(await admin.bookie_mode(bookie_id))
         return asdict(await admin.set_read_only(bookie_id, read_only))
@@ -107,7 +107,7 @@ def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
     next start.
     """
 
-    async def call(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
+    async def call(admin: "BookKeeperAdmin", bookie_id: BookieId) -> dict[str, Any]:
         return {"state": "ok", "took_ms": await admin.flush_bookie(bookie_id)}
 
     answers = _change_each(bookies, conf, call, everyone=all_bookies, change="flushes the ledger storage of")
@@ -125,7 +125,7 @@ def log_level(
 ) -> None:
     """Change how much running bookies log, until they restart: `bkctl bookie log-level debug b1:3181`."""
 
-    async def call(admin: "BookKeeperAdmin", bookie_id: "BookieId") -> dict[str, Any]:
+    async def call(admin: "BookKeeperAdmin", bookie_id: BookieId) -> dict[str, Any]:
         return {"log_level": await admin.set_log_level(bookie_id, level.value)}
 
     answers = _change_each(
@@ -135,7 +135,7 @@ def log_level(
     answers.finish()
 
 
-async def describe_running_bookie(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any]:
+async def describe_running_bookie(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
     """Return what a running bookie reports through its admin service.
 
     The result is {"admin": None} without a service, and {"admin": {"error": …}} if it does not respond.
@@ -172,7 +172,7 @@ async def describe_running_bookie(store: "MetadataStore", bookie_id: "BookieId")
     }
 
 
-async def _java_described(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any] | None:
+async def _java_described(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any] | None:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.formats.service_info import HTTP
 

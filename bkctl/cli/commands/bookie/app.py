@@ -16,6 +16,7 @@ from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import confirm_option, require_changes_allowed
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
+from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options, with_global_options
 from bkctl.cli.render import Column, Row, emit, sort_for_output
 from bkctl.cli.run_admin import run_on_store
@@ -35,11 +36,11 @@ from bkctl.errors import (
 )
 from bkctl.runtime.connection_errors import describe_unresponsive, strip_bookie_prefix
 from bkctl.runtime.text import format_bytes
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.config.bookie import BookieSettings
     from bkctl.metadata.store import MetadataStore
-    from bkctl.types import BookieId
 
 app = CommandGroup(
     "Run a bookie, or inspect and manage the bookies of a cluster.",
@@ -208,7 +209,6 @@ def format_bookie(
 
     def confirm_format(plan: str, identity: str) -> None:
         from bkctl.cli.shared.impact import describe_ledgers
-        from bkctl.types import BookieId
 
         if confirmed is None:
             plan += run(describe_ledgers(loaded.metadata_uri, BookieId(identity)))
@@ -331,7 +331,7 @@ def _take_pid_file(path: Path) -> None:
     path.write_text(f"{os.getpid()}\n")
 
 
-async def _check_unknown(uri: str, bookie_id: "BookieId") -> None:
+async def _check_unknown(uri: str, bookie_id: BookieId) -> None:
     """Raise ConflictError if the cluster already knows the bookie."""
     async with metadata_store(uri) as store:
         if await _state(store, bookie_id) != "lost":
@@ -340,12 +340,11 @@ async def _check_unknown(uri: str, bookie_id: "BookieId") -> None:
             raise ConflictError(f"bookie {bookie_id} has a cookie: it is not new, or its id was used before")
 
 
-async def check_stopped(uri: str, bookie_id: "BookieId", session_timeout_ms: int = 0) -> None:
+async def check_stopped(uri: str, bookie_id: BookieId, session_timeout_ms: int = 0) -> None:
     """Raise RefusedError if the bookie is running, or if its cookie could not be changed afterwards.
 
     With `session_timeout_ms`, wait for the registration of an unresponsive bookie to expire.
     """
-    from bkctl.cli.operation_events import show_notice
     from bkctl.operations.bookies.session_expiry import is_running
 
     global_options().changes_metadata = True
@@ -354,7 +353,7 @@ async def check_stopped(uri: str, bookie_id: "BookieId", session_timeout_ms: int
             raise RefusedError(f"bookie {bookie_id} is registered and running; stop it first")
 
 
-async def _state(store: "MetadataStore", bookie_id: "BookieId") -> str:
+async def _state(store: "MetadataStore", bookie_id: BookieId) -> str:
     return (await store.registration.sets()).state_of(bookie_id)
 
 
@@ -372,7 +371,7 @@ async def bookie_rows(uri: str, wanted: set[str]) -> list[Row]:
         return rows
 
 
-async def _registered(store: "MetadataStore", bookie_id: "BookieId") -> dict[str, Any]:
+async def _registered(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
     """Return what a registered bookie publishes, or nothing if it has just unregistered."""
     try:
         info = await store.registration.service_info(bookie_id)

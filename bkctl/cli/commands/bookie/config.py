@@ -24,7 +24,7 @@ from bkctl.config import file as config_file
 from bkctl.config import upstream_keys
 from bkctl.config.bookie import SECRETS, BookieSettings, load_bookie_settings, settings_as_text
 from bkctl.config.fields import HIDDEN
-from bkctl.doctor.check import Check, CheckState
+from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BadInputError, NotFoundError
 from bkctl.formats import properties
 from bkctl.runtime import text as user_text
@@ -262,7 +262,6 @@ def _new_findings(file: Path, settings: BookieSettings) -> Iterator[str]:
 
 
 def _findings(conf: Path) -> Iterator[Check]:
-    from bkctl.doctor.check import CheckArea
     from bkctl.doctor.configuration import check_configuration, unusable_configuration
 
     said = config_file.read(conf).assignments

@@ -2,7 +2,7 @@
 
 import enum
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -19,8 +19,6 @@ from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from bkctl.offline.directories import BookieDirectories
     from bkctl.offline.disk_usage import LedgerDiskUsage
     from bkctl.offline.gc_report import LogUsageReport
@@ -154,7 +152,7 @@ def _log_row(report: "LogUsageReport") -> Row:
 
 def _ledger_rows(
     uses: "dict[int, LedgerDiskUsage]", known: Mapping[int, KnownLedger], total: int
-) -> "Iterator[Row]":
+) -> Iterator[Row]:
     for use in sorted(uses.values(), key=lambda use: (-use.size_bytes, use.ledger_id)):
         found = known.get(use.ledger_id)
         yield {

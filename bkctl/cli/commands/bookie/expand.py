@@ -14,10 +14,10 @@ from bkctl.cli.shared.bookie_options import (
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
+from bkctl.types import BookieId, Versioned
 
 if TYPE_CHECKING:
     from bkctl.formats.cookie import Cookie
-    from bkctl.types import BookieId, Versioned
 
 _COLUMNS = [
     Column("bookie_id"),
@@ -75,7 +75,7 @@ def expand(local: BookieOptions) -> None:
     emit("BookieExpansion", [row], _COLUMNS)
 
 
-async def _stored(uri: str, bookie_id: "BookieId") -> "tuple[Versioned[Cookie], str | None]":
+async def _stored(uri: str, bookie_id: BookieId) -> "tuple[Versioned[Cookie], str | None]":
     """Return the stored cookie and the cluster's instance id. Raises RefusedError if the bookie runs."""
     from bkctl.metadata.cluster import read_instance_id
 
@@ -91,7 +91,7 @@ async def _stored(uri: str, bookie_id: "BookieId") -> "tuple[Versioned[Cookie], 
         return cookie, await read_instance_id(store.tree, store.root)
 
 
-async def _update(uri: str, bookie_id: "BookieId", cookie: "Cookie", version: int) -> None:
+async def _update(uri: str, bookie_id: BookieId, cookie: "Cookie", version: int) -> None:
     rollback_hint = "this cannot be reverted: the bookie keeps its new directories"
     async with metadata_store(uri, rollback_hint=rollback_hint) as store:
         await store.cookies.update(bookie_id, cookie, version)

@@ -23,11 +23,11 @@ from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import ConflictError
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.config.bookie import BookieSettings
     from bkctl.formats.cookie import Cookie
-    from bkctl.types import BookieId
 
 app = CommandGroup("Upgrade the directories of a very old bookie, which have no `current` yet.")
 
@@ -159,7 +159,7 @@ def _stamp() -> str:
     return timestamp(datetime.now().astimezone())
 
 
-async def _cookie(settings: "BookieSettings", identity: "BookieId") -> "Cookie":
+async def _cookie(settings: "BookieSettings", identity: BookieId) -> "Cookie":
     """Return the configuration's cookie. Raises ConflictError if the metadata store has another one."""
     from bkctl.cli.shared.cookie_lookup import configured_cookie
     from bkctl.metadata.cluster import read_instance_id
@@ -172,7 +172,7 @@ async def _cookie(settings: "BookieSettings", identity: "BookieId") -> "Cookie":
         return cookie
 
 
-async def _store(uri: str, identity: "BookieId", cookie: "Cookie") -> None:
+async def _store(uri: str, identity: BookieId, cookie: "Cookie") -> None:
     async with metadata_store(uri) as store:
         if await store.cookies.read(identity) is None:
             await store.cookies.create(identity, cookie)

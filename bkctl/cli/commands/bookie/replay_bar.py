@@ -2,6 +2,7 @@
 
 import contextlib
 import sys
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import click
@@ -10,8 +11,6 @@ from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from bkctl.server.replay import ReplayCallback, ReplayState
 
 _SHOWN_AFTER_S = 0.5  # a start after a clean stop replays nothing, and needs no bar

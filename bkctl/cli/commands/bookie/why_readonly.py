@@ -13,12 +13,12 @@ from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BkctlError, MetadataStoreError, NotFoundError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.runtime.connection_errors import not_responding, strip_bookie_prefix
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.admin.v1 import admin_pb2 as pb
     from bkctl.config.bookie import BookieSettings
     from bkctl.metadata.store import MetadataStore
-    from bkctl.types import BookieId
 
 _COLUMNS = [
     Column("bookie_id"),
@@ -73,9 +73,7 @@ async def _rows(uri: str, bookies: Sequence[str] | None, conf: Path | None) -> l
         return rows
 
 
-async def _reasons(
-    store: "MetadataStore", uri: str, bookie_id: "BookieId", state: str
-) -> list[dict[str, Any]]:
+async def _reasons(store: "MetadataStore", uri: str, bookie_id: BookieId, state: str) -> list[dict[str, Any]]:
     """Return the reasons why the bookie is read-only, which are none if it reports none."""
     if state == "lost":
         if await store.cookies.read_bytes(bookie_id) is None:
@@ -96,7 +94,7 @@ async def _reasons(
         ]
 
 
-async def _reported_reasons(store: "MetadataStore", bookie_id: "BookieId") -> list[dict[str, Any]] | None:
+async def _reported_reasons(store: "MetadataStore", bookie_id: BookieId) -> list[dict[str, Any]] | None:
     """Return the reasons that the bookie reports, or None if it has no admin service."""
     from bkctl.admin.rpc.client import connect
     from bkctl.formats.service_info import ADMIN_GRPC
@@ -110,7 +108,7 @@ async def _reported_reasons(store: "MetadataStore", bookie_id: "BookieId") -> li
     return [_row(reason, remedy(reason), "bookie") for reason in mode.read_only_reasons]
 
 
-async def _guessed(uri: str, bookie_id: "BookieId") -> list[dict[str, Any]]:
+async def _guessed(uri: str, bookie_id: BookieId) -> list[dict[str, Any]]:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.server.disk_monitor import remedy
 

@@ -1,7 +1,7 @@
 """`bkctl cluster df`: the disk space of a cluster's bookies, and a forecast of when it runs out."""
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -18,8 +18,6 @@ from bkctl.runtime.connection_errors import TIMEOUT_REASON, describe_unresponsiv
 from bkctl.runtime.text import format_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from bkctl.monitoring.snapshot import Bookie, Snapshot
 
 THRESHOLD_RATIO = 0.95  # BookKeeper's default of diskUsageThreshold; fuller bookies are read-only
@@ -208,7 +206,7 @@ def _together(name: str, uses: "list[_Use]") -> _Use:
     )
 
 
-def _rows(uses: "list[_Use]") -> "Iterator[Row]":
+def _rows(uses: "list[_Use]") -> Iterator[Row]:
     """Return the rows with the fullest first. A table ends with the total."""
     for use in sorted(uses, key=lambda use: (-(use.used_ratio or -1.0), use.name)):
         yield _row(use)

@@ -2,6 +2,7 @@
 
 import sys
 from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -16,8 +17,6 @@ from bkctl.errors import MetadataUnreachableError
 from bkctl.runtime.text import format_bytes, one_line
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
     from bkctl.monitoring.snapshot import Snapshot
 
 _PROBLEMS_SHOWN = 10
@@ -200,7 +199,7 @@ def screen(snapshot: "Snapshot", *, color: bool) -> str:
     return "".join(lines)
 
 
-def _problem_lines(snapshot: "Snapshot", painted: "Callable[[str], str]") -> "Iterator[str]":
+def _problem_lines(snapshot: "Snapshot", painted: Callable[[str], str]) -> Iterator[str]:
     for problem in snapshot.problems[:_PROBLEMS_SHOWN]:
         padding = " " * (8 - len(problem.severity.value))
         text = "  ".join(filter(None, (problem.code, problem.subject, problem.text)))

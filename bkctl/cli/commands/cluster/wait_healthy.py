@@ -1,7 +1,7 @@
 """`bkctl cluster wait-healthy`: waits until a cluster is healthy, for instance in a rolling restart."""
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
@@ -16,11 +16,9 @@ from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.health_report import note_unchecked_bookies
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.errors import MetadataLostError, MetadataUnreachableError
-from bkctl.runtime.timestamps import now_ms
+from bkctl.runtime.timestamps import iso_time, now_ms
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
-
     from bkctl.monitoring.snapshot import Problem, Snapshot
 
 _Problems = Mapping[tuple[str, str], "Problem"]  # by code and subject
@@ -94,7 +92,7 @@ def wait_healthy(
 
 class _Wait:
     def __init__(
-        self, writer: RowWriter, codes: "Collection[str]", fail_on: "Collection[str]", allow_warnings: bool
+        self, writer: RowWriter, codes: Collection[str], fail_on: Collection[str], allow_warnings: bool
     ) -> None:
         from bkctl.cli.shared.health_mutes import read_mutes
 
@@ -187,7 +185,7 @@ class _Wait:
         self._known = problems
 
 
-def _changes(before: _Problems, after: _Problems, now_ms: int) -> "Iterator[Row]":
+def _changes(before: _Problems, after: _Problems, now_ms: int) -> Iterator[Row]:
     for key, problem in after.items():
         if key not in before:
             yield _row("appeared", problem, now_ms)
@@ -197,8 +195,6 @@ def _changes(before: _Problems, after: _Problems, now_ms: int) -> "Iterator[Row]
 
 
 def _row(change: str, problem: "Problem", now_ms: int) -> Row:
-    from bkctl.runtime.timestamps import iso_time
-
     return {
         "time": iso_time(now_ms),
         "change": change,

@@ -18,12 +18,12 @@ from bkctl.cli.shared.bookie_options import (
 from bkctl.cli.shared.cookie_lookup import configured_cookie, fetch_cookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
+from bkctl.types import Versioned
 
 if TYPE_CHECKING:
     from bkctl.config.bookie import BookieSettings
     from bkctl.formats.cookie import Cookie
     from bkctl.offline.cookies import FieldComparison
-    from bkctl.types import Versioned
 
 app = CommandGroup(
     "Manage the cookies that bind a bookie to its directories.", first=("list", "show", "diff")
@@ -186,7 +186,7 @@ async def _list(uri: str) -> list[Row]:
         return rows
 
 
-async def _stored(uri: str, text: str) -> "Versioned[bytes]":
+async def _stored(uri: str, text: str) -> Versioned[bytes]:
     from bkctl.formats import bookie_id as bookie_id_format
 
     bookie_id = bookie_id_format.parse(text)

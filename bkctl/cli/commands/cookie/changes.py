@@ -18,10 +18,11 @@ from bkctl.cli.shared.bookie_options import (
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, ConflictError, CorruptDataError
 from bkctl.operations.bookies.cookies import create_cookie, delete_cookie, update_cookie
+from bkctl.runtime import text as user_text
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.formats.cookie import Cookie
-    from bkctl.types import BookieId
 
 Bookie = Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie id.")]
 CookieFile = Annotated[
@@ -127,7 +128,6 @@ def parse_cookie(bookie: str, file: Path) -> "tuple[BookieId, Cookie]":
     """Parse a bookie id and read its cookie from a file. Raises BadInputError."""
     from bkctl.formats import bookie_id as bookie_id_format
     from bkctl.formats import cookie as cookie_format
-    from bkctl.runtime import text as user_text
 
     identity = bookie_id_format.parse(bookie)
     try:

@@ -1,7 +1,7 @@
 """`bkctl cookie rename`: gives a stopped bookie another id, on its disks and in the metadata store."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -11,9 +11,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
-
-if TYPE_CHECKING:
-    from bkctl.types import BookieId
+from bkctl.types import BookieId
 
 _COLUMNS = [
     Column("bookie_id"),
@@ -47,7 +45,7 @@ def rename(
     emit("CookieRename", [rename_bookie(parse(old), parse(new), conf)], _COLUMNS)
 
 
-def rename_bookie(old: "BookieId", new: "BookieId", conf: Path) -> Row:
+def rename_bookie(old: BookieId, new: BookieId, conf: Path) -> Row:
     """Rename the bookie. Raises RefusedError if it runs, ConflictError if the cookies are not as expected."""
     from bkctl.operations.bookies.rename import require_new_id, require_unused_directories
 

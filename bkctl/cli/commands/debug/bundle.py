@@ -34,11 +34,11 @@ from bkctl.runtime import text as user_text
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import now_ms
 from bkctl.security.credentials import subprocess_environment
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.config.file import ConfigValues
     from bkctl.metadata.registration import RegistrationClient
-    from bkctl.types import BookieId
 
 _OF_CLUSTER = (  # read-only commands
     "cluster info",
@@ -285,7 +285,7 @@ async def _metrics(uri: str, made: _Bundle) -> dict[str, str]:
     return texts
 
 
-async def _metrics_of(registration: "RegistrationClient", bookie_id: "BookieId") -> tuple[str, str]:
+async def _metrics_of(registration: "RegistrationClient", bookie_id: BookieId) -> tuple[str, str]:
     """Return a file suffix and the bookie's metrics, from HTTP or else from the admin service."""
     from google.protobuf.json_format import MessageToJson
 

@@ -1,5 +1,6 @@
 """`bkctl gc`: predicts a bookie's garbage collection from the files on its disks."""
 
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -18,8 +19,6 @@ from bkctl.errors import BadInputError
 from bkctl.runtime.text import format_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from bkctl.cli.shared.known_ledgers import KnownLedger
     from bkctl.offline.directories import BookieDirectories
     from bkctl.offline.gc_report import GcThresholds, LogUsageReport

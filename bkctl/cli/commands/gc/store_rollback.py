@@ -12,11 +12,11 @@ from bkctl.cli.shared.admin_calls import AllBookies, Bookies, conf_for_target, q
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import count_of
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.rpc.client import AdminClient
-    from bkctl.types import BookieId
 
 _RANGES_MAX = 20  # in a table or a prompt; JSON has every id
 
@@ -70,7 +70,7 @@ def accept_store(
         note("start the bookies; 'bkctl gc release --all --dry-run' then lists the ledgers that they retain")
 
 
-async def _accept(uri: str, *, apply: bool) -> "tuple[list[BookieId], int]":
+async def _accept(uri: str, *, apply: bool) -> tuple[list[BookieId], int]:
     from bkctl.metadata.generations import Generations
 
     async with metadata_store(uri, recorded=False) as store:
@@ -126,7 +126,7 @@ async def _java_retained(_java: "HttpAdminClient") -> dict[str, Any]:
     return {"retained": 0, "ledger_ids": []}
 
 
-async def _release(uri: str, bookie_id: "BookieId", count: int) -> None:
+async def _release(uri: str, bookie_id: BookieId, count: int) -> None:
     from bkctl.admin.rpc.client import connect
 
     async with metadata_store(uri) as store, await connect(store.registration, bookie_id) as admin:

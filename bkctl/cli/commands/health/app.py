@@ -3,6 +3,7 @@
 import enum
 import sys
 import time
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -30,8 +31,6 @@ from bkctl.errors import (
 from bkctl.runtime.text import one_line
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from bkctl.monitoring.snapshot import Problem, Snapshot
 
 app = single_command()
@@ -182,7 +181,7 @@ def _report(mute: list[str], unmute: list[str], *, no_ledgers: bool) -> HealthRe
     return build_report(snapshot, snapshot.problems, mutes)
 
 
-def _rows(report: HealthReport, *, detail: bool) -> "Iterator[Row]":
+def _rows(report: HealthReport, *, detail: bool) -> Iterator[Row]:
     """Yield a row for each code, or for each problem with `detail`. Muted codes come last."""
     for problems in (report.problems, report.muted):
         groups: dict[str, list[Problem]] = {}

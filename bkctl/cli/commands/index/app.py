@@ -21,7 +21,7 @@ from bkctl.cli.shared.bookie_options import (
 )
 from bkctl.cli.shared.offline_files import LedgerOption
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError, NotFoundError
+from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.runtime.text import format_bytes
 
 if TYPE_CHECKING:
@@ -267,7 +267,6 @@ def _findings(
 
 def _directory_count(directories: "BookieDirectories") -> int:
     """Return the number of ledger directories if they match the bookie's cookie, and 0 otherwise."""
-    from bkctl.errors import CorruptDataError
     from bkctl.formats.cookie import split_directories
     from bkctl.offline.cookies import read_version
 

@@ -16,6 +16,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS, owner_fields, with_stream
 from bkctl.cli.shared.pulsar_stores import ExtraStores, open_catalogue
 from bkctl.errors import BkctlError
+from bkctl.pulsar.owners import indexed_to, owner_of
 from bkctl.types import LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
@@ -60,7 +61,6 @@ def owner(ledgers: LedgerArguments, also: ExtraStores = None) -> None:
 async def _owners(
     uri: str, ledger_ids: Sequence[LedgerId], also: Sequence[str] | None
 ) -> tuple[list[Row], list[BkctlError]]:
-    from bkctl.pulsar.owners import owner_of
     from bkctl.streams.owners import stream_owners
 
     async with metadata_store(uri) as store:
@@ -92,7 +92,6 @@ async def _in_use(
     """Yield whether each ledger's owner references it, or the error of the check."""
     from bkctl.client.bookkeeper import client_over
     from bkctl.pulsar.open_ledgers import newest_positions
-    from bkctl.pulsar.owners import indexed_to, owner_of
     from bkctl.pulsar.reference_check import ReferenceChecker
     from bkctl.pulsar.unknown_metadata import ignore, reject
 

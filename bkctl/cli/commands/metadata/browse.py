@@ -16,13 +16,13 @@ from bkctl.cli.render import Column, Row, RowWriter, emit, sort_for_output
 from bkctl.cli.shared.node_rows import decode_node_or_error
 from bkctl.cli.traits import Traits
 from bkctl.errors import NoNodeError, NotFoundError
-from bkctl.metadata.api import UNKNOWN
+from bkctl.formats.ledger_path import ledger_path
+from bkctl.metadata.api import UNKNOWN, Node
 from bkctl.operations.metadata.nodes import NODE_KINDS, classify_node
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
-    from bkctl.metadata.api import Node
     from bkctl.metadata.store import MetadataStore
 
 _READS_AT_ONCE = 128
@@ -146,7 +146,7 @@ async def _below(store: "MetadataStore", parent: str, depth: int) -> AsyncIterat
         yield group
 
 
-async def _node(store: "MetadataStore", path: str) -> "Node | None":
+async def _node(store: "MetadataStore", path: str) -> Node | None:
     try:
         node = await store.tree.get(path)
         if node.stat.child_count == UNKNOWN:
@@ -156,7 +156,7 @@ async def _node(store: "MetadataStore", path: str) -> "Node | None":
         return None
 
 
-def _row(store: "MetadataStore", path: str, node: "Node") -> dict[str, Any]:
+def _row(store: "MetadataStore", path: str, node: Node) -> dict[str, Any]:
     subject = classify_node(store.root, store.layout.manager, path)
     return {
         "name": path.rpartition("/")[2] if subject.name == path else subject.name,
@@ -171,8 +171,6 @@ def _row(store: "MetadataStore", path: str, node: "Node") -> dict[str, Any]:
 
 
 async def _get(uri: str, word: str) -> tuple[Row, bytes]:
-    from bkctl.formats.ledger_path import ledger_path
-
     async with metadata_store(uri) as store:
         if re.fullmatch(r"[0-9]+|0[xX][0-9a-fA-F]+", word):
             path = ledger_path(store.root, store.layout.manager, parse_ledger_id(word))

@@ -2,7 +2,7 @@
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -14,12 +14,10 @@ from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.shared.node_rows import decode_node_or_error
+from bkctl.formats.metadata_backup import Head
+from bkctl.operations.metadata.backup import BackupSource, read_live_backup
 from bkctl.operations.metadata.backup_file import open_backup
 from bkctl.runtime.text import count_of
-
-if TYPE_CHECKING:
-    from bkctl.formats.metadata_backup import Head
-    from bkctl.operations.metadata.backup import BackupSource
 
 _DIFF_COLUMNS = [
     Column("kind"),
@@ -72,8 +70,6 @@ def verify(
 
 
 async def _diff(uri: str, before: Path, after: Path | None) -> int:
-    from bkctl.operations.metadata.backup import read_live_backup
-
     saved = open_backup(before)
     if after is not None:
         return await _write_differences(saved.head, saved, open_backup(after))
@@ -82,7 +78,7 @@ async def _diff(uri: str, before: Path, after: Path | None) -> int:
         return await _write_differences(now.head, saved, now)
 
 
-async def _write_differences(head: "Head", before: "BackupSource", after: "BackupSource") -> int:
+async def _write_differences(head: Head, before: BackupSource, after: BackupSource) -> int:
     """Print the differences with the paths of the cluster that `head` describes, and return their number."""
     from bkctl.operations.metadata.diff import find_differences
 
@@ -102,15 +98,13 @@ async def _write_differences(head: "Head", before: "BackupSource", after: "Backu
 
 
 async def _verify(uri: str, file: Path | None) -> int:
-    from bkctl.operations.metadata.backup import read_live_backup
-
     if file is not None:
         return await _write_problems(open_backup(file))
     async with metadata_store(uri) as store:
         return await _write_problems(await read_live_backup(store.tree, store.uri, store.layout.manager))
 
 
-async def _write_problems(backup: "BackupSource") -> int:
+async def _write_problems(backup: BackupSource) -> int:
     from bkctl.operations.metadata.verify import MetadataVerifier
 
     verifier = MetadataVerifier(backup)

@@ -1,6 +1,7 @@
 """`bkctl pulsar topics`: lists the disk usage of each topic and the cursor that holds it."""
 
 import sys
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -14,13 +15,12 @@ from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.shared.pulsar_stores import ExtraStores, pulsar
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError
+from bkctl.pulsar import topic_names
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
     from bkctl.cli.commands.pulsar.positions import CursorPositions
     from bkctl.metadata.ledgers import LedgerManager
     from bkctl.pulsar.catalogue import Topic
@@ -63,13 +63,11 @@ def topics(
 
     Exit code 9: some metadata could not be read, or has unknown nodes or fields.
     """
-    from bkctl.pulsar import topic_names
-
     only = None if namespace is None else topic_names.full_namespace(namespace)
     run(_list(metadata_uri(), only, also), busy=True)
 
 
-async def _list(uri: str, namespace: str | None, also: "Sequence[str] | None") -> None:
+async def _list(uri: str, namespace: str | None, also: Sequence[str] | None) -> None:
     import asyncio
 
     from bkctl.cli.commands.pulsar.positions import CursorPositions

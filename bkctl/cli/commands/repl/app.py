@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import typer
 
 from bkctl.cli.app import single_command
+from bkctl.cli.command_line import run_command_line
 from bkctl.cli.context import resolve_context
 from bkctl.cli.event_loop import shared_loop
 from bkctl.cli.exit_codes import ExitCode
@@ -41,7 +42,6 @@ def repl() -> None:
 
     Exit code: that of the last command.
     """
-    from bkctl.cli.command_line import run_command_line
     from bkctl.metadata import store
     from bkctl.metadata.session_cache import SessionCache
 

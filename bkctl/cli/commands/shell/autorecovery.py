@@ -29,11 +29,11 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError, NoSuchLedgerOnMetadataServerError, NotFoundError, RefusedError
+from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
     from bkctl.formats.underreplication import UnderreplicatedLedger
     from bkctl.metadata.store import MetadataStore
-    from bkctl.types import LedgerId
 
 
 @Traits(changes=True)
@@ -309,7 +309,7 @@ async def _in_work(uri: str, *, with_size: bool) -> list[str]:
     return lines
 
 
-async def _size_text(store: "MetadataStore", ledger_id: "LedgerId") -> str:
+async def _size_text(store: "MetadataStore", ledger_id: LedgerId) -> str:
     try:
         return f"\tLedgerSize:{(await store.ledgers.read(ledger_id)).value.length}"
     except NoSuchLedgerOnMetadataServerError:

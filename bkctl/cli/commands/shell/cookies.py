@@ -27,6 +27,7 @@ from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
+from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.operations.bookies.cookies import create_cookie, delete_cookie, update_cookie
 from bkctl.types import BookieId
 
@@ -158,8 +159,6 @@ def updatecookie(
 
 def _of_bookie(conf: Path) -> tuple[BookieId, list[Path]]:
     """Return the configured bookie's id and its local cookie files."""
-    from bkctl.operations.bookies.control import resolve_own_bookie_id
-
     loaded = LocalBookie(conf).load()
     names = [*loaded.journal_directories, *loaded.ledger_directories, *loaded.index_directories]
     files = [Path(name, "current", "VERSION") for name in dict.fromkeys(names)]

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import click
 import typer
@@ -21,10 +21,7 @@ from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.shared.bookie_options import LocalBookie
-from bkctl.formats.entry_log import SIZE_BYTES
-
-if TYPE_CHECKING:
-    from bkctl.formats.entry_log import ScannedEntry
+from bkctl.formats.entry_log import SIZE_BYTES, ScannedEntry
 
 _INT64_MAX = 2**63 - 1
 _OUT_OF_RANGE = (
@@ -100,7 +97,7 @@ def readlog(
 
 def _chosen_entries(
     path: Path, ledger_id: int | None, entry_id: int, start: int, end: int
-) -> "Iterator[ScannedEntry]":
+) -> Iterator[ScannedEntry]:
     from bkctl.offline.entry_logs import entries
 
     for entry in entries(path):

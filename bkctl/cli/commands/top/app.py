@@ -1,5 +1,6 @@
 """`bkctl top`: the live view of a cluster. Without a terminal it prints one snapshot."""
 
+import logging
 import os
 import shlex
 import signal
@@ -217,7 +218,6 @@ def _require_terminal() -> None:
 def _shown(refresh_ms: int, screen: str, record: Path | None, replay: Path | None) -> int:
     """Show the view until the user quits, and return the exit code."""
     import asyncio
-    import logging
     import threading
     import time
 

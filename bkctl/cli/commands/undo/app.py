@@ -17,6 +17,7 @@ from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.restore_backup import describe_consequences, report_steps, restore_backup
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NoClusterError
+from bkctl.metadata.cluster import read_instance_id
 from bkctl.operations.metadata.undo_records import (
     UndoRecord,
     find_undo_record,
@@ -93,7 +94,6 @@ def _records_of_selected_cluster() -> list[UndoRecord] | None:
 async def _instance_id(uri: str) -> str | None:
     """Return the instance id, or None if it is corrupt or the cluster was deleted."""
     from bkctl.formats import service_uri
-    from bkctl.metadata.cluster import read_instance_id
 
     async with metadata_tree(uri) as tree:
         try:
