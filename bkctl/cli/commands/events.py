@@ -2,7 +2,6 @@
 
 import select
 import sys
-import time
 from collections.abc import Iterable
 from contextlib import aclosing
 from pathlib import Path
@@ -18,6 +17,7 @@ from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.errors import BadInputError
+from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
     from bkctl.monitoring.snapshot import Event, Snapshot
@@ -72,16 +72,16 @@ def events(
     markers, locks, and the creation times of existing ledgers. New events are polled, so they may appear with
     a delay. The command watches up to 1,000 ledgers: open ones first, then the newest.
     """
-    now_ms = time.time_ns() // 1_000_000
+    time_ms = now_ms()
     text = since or (None if follow else _SINCE)
-    since_ms = None if text is None else parse_since(text, now_ms)
+    since_ms = None if text is None else parse_since(text, time_ms)
     writer = RowWriter("EventList", _COLUMNS, global_options(), stream=sys.stdout)
     if replay is not None:
         if follow or not replay.is_file():
             raise BadInputError(
                 "--follow and --replay exclude each other" if follow else f"no recording at {replay}"
             )
-        _print_recorded(writer, replay, parse_since(since, now_ms) if since else 0)
+        _print_recorded(writer, replay, parse_since(since, time_ms) if since else 0)
         return
     run(_print_events(writer, since_ms, follow=follow, refresh_s=refresh))
     writer.end()

@@ -6,7 +6,6 @@ If it is interrupted, the markers stay, and workers continue.
 import asyncio
 import enum
 import socket
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -24,6 +23,7 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
 )
 from bkctl.operations.progress import ProgressCallback, report_step
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import LedgerId, LedgerMetadata
 
 _LEDGERS_AT_ONCE = 4
@@ -143,7 +143,7 @@ class OnDemandReplicator:
         )
         lacking = sorted({fragment.bookie_id for fragment in found.fragments})
         if lacking:
-            await self._underreplication.add_missing(ledger_id, lacking, time.time_ns() // 1_000_000)
+            await self._underreplication.add_missing(ledger_id, lacking, now_ms())
         return bool(lacking)
 
 

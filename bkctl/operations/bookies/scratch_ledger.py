@@ -10,7 +10,6 @@ Source: upstream BookieSanity, which does the same for the local bookie.
 import asyncio
 import contextlib
 import secrets
-import time
 from collections.abc import AsyncIterator
 
 from bkctl.client.transport.channel import BookieChannel
@@ -19,6 +18,7 @@ from bkctl.errors import BookKeeperError, MetadataUnreachableError, RequestTimeo
 from bkctl.formats.entry import Digester
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.ledgers.create import create_or_undo
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Segment
 
 _TOKENS = (1 << 63) - 2
@@ -109,7 +109,7 @@ async def scratch_ledger_id(
         (Segment(EntryId(0), (bookie_id,)),),
         digest_type=digest_type,
         password=b"",
-        ctime_ms=time.time_ns() // 1_000_000,
+        ctime_ms=now_ms(),
         custom_metadata={"application": b"bkctl", "component": component.encode()},
     )
     create = store.ledgers.create(metadata, creator_token=secrets.randbelow(_TOKENS) + 1)

@@ -19,6 +19,7 @@ from bkctl.inspection.verify import LedgerVerification, VerificationScope, Verif
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.replicas.reader import ReplicaReader
+from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, LedgerId
 
@@ -201,8 +202,7 @@ async def check_replication(
 
     async with replication_components(client, ReplicationThrottle(0)) as parts:
         async for group in client.metadata.underreplication.list_marked() if ledger_ids is None else given():
-            for first in range(0, len(group), _CHECKS_AT_ONCE):
-                batch = group[first : first + _CHECKS_AT_ONCE]
+            for batch in batched(group, _CHECKS_AT_ONCE):
                 yield await asyncio.gather(*(_check_ledger(parts, ledger_id, clear) for ledger_id in batch))
 
 

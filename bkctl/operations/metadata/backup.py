@@ -21,6 +21,7 @@ from bkctl.metadata.copying import relocate_node
 from bkctl.metadata.maintenance import MaintenanceManager, delay_path
 from bkctl.metadata.tree_walk import walk_nodes
 from bkctl.operations.metadata.nodes import NodeSubject
+from bkctl.runtime.batches import batched
 from bkctl.streams.discovery import HOME, find_namespaces, read_outline, read_stream
 from bkctl.streams.owners import segments_in
 
@@ -85,8 +86,7 @@ async def _walk(
 
 async def _read_streams(tree: MetadataTree, homes: Sequence[str]) -> dict[str, dict[str, Node]]:
     found: dict[str, dict[str, Node]] = {}
-    for first in range(0, len(homes), _STREAM_CONCURRENCY):
-        some = homes[first : first + _STREAM_CONCURRENCY]
+    for some in batched(homes, _STREAM_CONCURRENCY):
         found |= zip(some, await asyncio.gather(*(read_stream(tree, home) for home in some)), strict=True)
     return found
 

@@ -4,7 +4,6 @@ Source: upstream BookKeeperAdmin.format and nukeExistingCluster. Unlike upstream
 An interrupted removal can be planned and executed again, even if it has already deleted the instance id.
 """
 
-import time
 from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -33,6 +32,7 @@ from bkctl.operations.metadata.undo_log import UndoLogWriter, create_undo_direct
 from bkctl.operations.metadata.undo_records import list_undo_records
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime.change_scope import current_change
+from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.owners import StreamOwner, stream_owners
 
 if TYPE_CHECKING:
@@ -149,4 +149,4 @@ def _backup_file() -> Path:
         raise NotRecordedError(
             f"nothing was deleted: the metadata cannot be saved first: {error.strerror}; set XDG_STATE_HOME"
         ) from error
-    return directory / f"{record_name(time.time_ns() // 1_000_000)}.metadata.gz"
+    return directory / f"{record_name(now_ms())}.metadata.gz"

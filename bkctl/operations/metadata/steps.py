@@ -10,7 +10,6 @@ Invariants:
 """
 
 import socket
-import time
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -26,6 +25,7 @@ from bkctl.metadata.recreation import create_at_version, ledger_history
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.metadata.changes import NodeState
 from bkctl.operations.metadata.nodes import NodeSubject
+from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.owners import StreamOwner, stream_owners
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
@@ -204,7 +204,7 @@ async def _mark_under_replicated(
     client: BookKeeper, ledger_id: LedgerId, lacking: Collection[BookieId], *, always: bool = False
 ) -> None:
     if lacking or always:
-        await client.metadata.underreplication.add_missing(ledger_id, lacking, time.time_ns() // 1_000_000)
+        await client.metadata.underreplication.add_missing(ledger_id, lacking, now_ms())
 
 
 async def _check_replacement(

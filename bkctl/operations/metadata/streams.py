@@ -31,6 +31,7 @@ from bkctl.operations.metadata.steps import (
     roll_back_ledger,
     try_decode_ledger,
 )
+from bkctl.runtime.batches import batched
 from bkctl.streams.discovery import binding_in, read_stream
 from bkctl.streams.owners import segments_in
 
@@ -114,8 +115,8 @@ async def _restore_ledgers(
         return replace(step, now=NodeState.AS_BEFORE, obstacle=None)  # it may have been re-replicated since
 
     done: list[RestoreStep] = []
-    for first in range(0, len(steps), _LEDGER_CONCURRENCY):
-        done += await asyncio.gather(*map(one, steps[first : first + _LEDGER_CONCURRENCY]))
+    for batch in batched(steps, _LEDGER_CONCURRENCY):
+        done += await asyncio.gather(*map(one, batch))
     return done
 
 

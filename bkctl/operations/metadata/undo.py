@@ -18,6 +18,7 @@ from bkctl.operations.metadata.steps import (
     restore_node,
 )
 from bkctl.operations.metadata.streams import namespace_of, restore_stream_nodes
+from bkctl.runtime.batches import batched
 from bkctl.streams.discovery import read_stream
 from bkctl.streams.owners import StreamOwner, owners_in, stream_at
 from bkctl.types import LedgerId
@@ -141,5 +142,4 @@ def _parents_first(paths: Iterable[str]) -> Iterator[list[str]]:
 
     for _, group in groupby(sorted(paths, key=depth), depth):
         level = list(group)
-        for first in range(0, len(level), _CONCURRENCY):
-            yield level[first : first + _CONCURRENCY]
+        yield from batched(level, _CONCURRENCY)

@@ -55,7 +55,7 @@ from bkctl.metadata.recording_tree import NodeChange
 from bkctl.operations.files import sync_directory
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.operations.progress import ProgressCallback, notify
-from bkctl.runtime.timestamps import iso_time
+from bkctl.runtime.timestamps import iso_time, now_ms
 
 FORMAT = "bkctl-changes-1"
 PART_BYTES = 16 << 20
@@ -136,7 +136,7 @@ class UndoLogWriter:
         self._metadata_uri = metadata_uri
         self._tree, self._root = tree, root
         self._instance_id: str | None = None
-        self._started_ms = time.time_ns() // 1_000_000
+        self._started_ms = now_ms()
         self._part = 0
         self._directory: Path | None = None  # chosen with the first file
         self._fallback_reported = False  # whether the use of the fallback directory was reported
@@ -153,7 +153,7 @@ class UndoLogWriter:
         """Append a change, and return once it is synced. Raises NotRecordedError."""
         line = _line(
             {
-                "time": iso_time(time.time_ns() // 1_000_000),
+                "time": iso_time(now_ms()),
                 "path": change.path,
                 "version": change.version,
                 "data": base64.b64encode(change.data).decode(),

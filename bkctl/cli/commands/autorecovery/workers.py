@@ -1,6 +1,5 @@
 """`bkctl autorecovery workers`: shows the replication workers, their ledgers, and which seem stuck."""
 
-import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
@@ -88,8 +87,8 @@ async def _waiting_since_ms(store: "MetadataStore", locked: set[int]) -> int | N
         if len(found) >= _MARKS_READ_MAX:
             break
     read = await marks.read_markers(found[:_MARKS_READ_MAX])
-    now_ms = int(time.time() * 1000)
-    times = [marker.ctime_ms or now_ms for _, marker in read if not isinstance(marker, CorruptDataError)]
+    time_ms = now_ms()
+    times = [marker.ctime_ms or time_ms for _, marker in read if not isinstance(marker, CorruptDataError)]
     return min(times, default=None)
 
 

@@ -2,7 +2,6 @@
 
 import enum
 import sys
-import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -29,6 +28,7 @@ from bkctl.errors import (
     MetadataUnreachableError,
 )
 from bkctl.runtime.text import one_line
+from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
     from bkctl.monitoring.snapshot import Problem, Snapshot
@@ -171,8 +171,8 @@ def _report(mute: list[str], unmute: list[str], *, no_ledgers: bool) -> HealthRe
     from bkctl.cli.shared.health_mutes import change_mutes, read_mutes
     from bkctl.cli.shared.snapshots import take_snapshot
 
-    uri, now_ms = metadata_uri(), time.time_ns() // 1_000_000
-    mutes = change_mutes(uri, mute, unmute, now_ms) if mute or unmute else read_mutes(uri, now_ms)
+    uri, time_ms = metadata_uri(), now_ms()
+    mutes = change_mutes(uri, mute, unmute, time_ms) if mute or unmute else read_mutes(uri, time_ms)
     snapshot: Snapshot | None
     try:
         snapshot = run(take_snapshot(ledgers=not no_ledgers))

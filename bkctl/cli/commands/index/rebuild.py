@@ -143,8 +143,8 @@ def run_locations_rebuild(
     if not dry_run:
         guesses = {number: _size(found) // _LOG_BYTES_PER_INDEX_BYTE for number, found in logs.items()}
         _check_free_space(directories, guesses, "locations")
-    count = sum(map(len, logs.values()))
-    plan = f"rebuilds the locations of {count_of(len(chosen), 'directory')} from {count} entry logs, {format_bytes(total_bytes)}"
+    count, where = sum(map(len, logs.values())), count_of(len(chosen), "directory")
+    plan = f"rebuilds the locations of {where} from {count} entry logs, {format_bytes(total_bytes)}"
     plan += _SKIPS if skip_damaged else ""
     return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "entries", dry_run=dry_run)
 
@@ -214,7 +214,8 @@ def run_ledgers_rebuild(
 
     if not dry_run:
         _check_free_space(directories, dict.fromkeys(chosen, _LEDGERS_BYTES), "ledgers")
-    plan = f"rebuilds the ledgers of {count_of(len(chosen), 'directory')}, and fences all of them here, which stops their writers"
+    where = count_of(len(chosen), "directory")
+    plan = f"rebuilds the ledgers of {where}, and fences all of them here, which stops their writers"
     plan += _SKIPS if skip_damaged else ""
     return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "ledgers", dry_run=dry_run)
 

@@ -20,7 +20,7 @@ from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.symbols import status_symbol
 from bkctl.runtime.connection_errors import not_responding
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import count_of, one_line
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
@@ -188,8 +188,8 @@ def _ledger_lines(survey: "ReplicaSurvey") -> Iterator[str]:
     sizes = f"{metadata.ensemble_size}/{metadata.write_quorum_size}/{metadata.ack_quorum_size}"
     end = "last entry" if metadata.closed else "last add confirmed"
     yield (
-        f"ledger {survey.ledger_id}: {metadata.state.name}, {end} {survey.last_entry_id}, E/Qw/Qa {sizes}, "
-        f"{len(metadata.segments)} segment{'' if len(metadata.segments) == 1 else 's'}"
+        f"ledger {survey.ledger_id}: {metadata.state.name}, {end} {survey.last_entry_id}, E/Qw/Qa {sizes},"
+        f" {count_of(len(metadata.segments), 'segment')}"
     )
     for bookie in _bookies(survey):
         words = [bookie["registered"]]

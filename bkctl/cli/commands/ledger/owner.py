@@ -17,6 +17,7 @@ from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS, owner_fields, with_stre
 from bkctl.cli.shared.pulsar_stores import ExtraStores, open_catalogue
 from bkctl.errors import BkctlError
 from bkctl.pulsar.owners import indexed_to, owner_of
+from bkctl.runtime.batches import batched
 from bkctl.types import LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
@@ -116,7 +117,6 @@ async def _in_use(
                 return error
 
         ledger_ids = [*ledgers]
-        for first in range(0, len(ledger_ids), _READS_AT_ONCE):
-            some = ledger_ids[first : first + _READS_AT_ONCE]
+        for some in batched(ledger_ids, _READS_AT_ONCE):
             for item in zip(some, await asyncio.gather(*map(ask, some)), strict=True):
                 yield item

@@ -21,7 +21,7 @@ from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.errors import BadInputError
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.operations.progress import Notice, Progress
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.inspection.replica_faults import BadRange
@@ -192,7 +192,7 @@ def _summary(result: "VerificationResult") -> Iterator[str]:
         yield f"not checked, or only partly: ledger {ledger_id}: {error}"
     count = result.states.total()
     bad = ", ".join(f"{number:,} {fault}" for fault, number in sorted(result.faults.items()) if number)
-    ledgers = f"{count:,} ledger{'' if count == 1 else 's'}"
+    ledgers = count_of(count, "ledger")
     yield f"{ledgers}, {result.entries:,} entries, {result.replicas:,} replicas read: {bad or 'none bad'}"
     if result.without_digest:
         dummies = result.without_digest

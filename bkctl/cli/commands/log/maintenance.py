@@ -1,6 +1,5 @@
 """`bkctl log truncate`, `lag` and `subscribers`: manage the retention and the subscribers of streams."""
 
-import time
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
@@ -23,6 +22,7 @@ from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
+from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
     from bkctl.formats.log_segment import LogSegment
@@ -120,7 +120,7 @@ async def _plan_truncation(
         upkeep = logs.upkeep(stream)
         if end is None:
             assert age_ms is not None
-            old = await upkeep.old(time.time_ns() // 1_000_000 - age_ms, unread_too=unread_too)
+            old = await upkeep.old(now_ms() - age_ms, unread_too=unread_too)
             if old is None:
                 return None
             end = old[0]

@@ -1,7 +1,6 @@
 """`bkctl log read` and `tail`: print the records of a stream."""
 
 import sys
-import time
 from collections.abc import Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated, Any, Protocol
@@ -17,6 +16,7 @@ from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.operations.ledgers.framing import Framing, frame_entries
+from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
     from bkctl.streams.reader_state import Gap, LogRecord
@@ -119,7 +119,7 @@ def _start(first: str | None, txid: int | None, since: str | None) -> "Start | N
     if first is not None:
         return dlsn.parse(first)
     if since is not None:
-        return AtTime(parse_since(since, time.time_ns() // 1_000_000))
+        return AtTime(parse_since(since, now_ms()))
     return None if txid is None else AtTxid(txid)
 
 

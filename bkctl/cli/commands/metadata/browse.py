@@ -19,6 +19,7 @@ from bkctl.errors import NoNodeError, NotFoundError
 from bkctl.formats.ledger_path import ledger_path
 from bkctl.metadata.api import UNKNOWN, Node
 from bkctl.operations.metadata.nodes import NODE_KINDS, classify_node
+from bkctl.runtime.batches import batched
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
 
@@ -130,8 +131,8 @@ async def _below(store: "MetadataStore", parent: str, depth: int) -> AsyncIterat
         names = sort_for_output((await store.tree.children(parent))[0])
     except NoNodeError:  # it was deleted after its parent was listed
         return
-    for first in range(0, len(names), _READS_AT_ONCE):
-        paths = [f"{parent.rstrip('/')}/{name}" for name in names[first : first + _READS_AT_ONCE]]
+    for batch in batched(names, _READS_AT_ONCE):
+        paths = [f"{parent.rstrip('/')}/{name}" for name in batch]
         nodes = await asyncio.gather(*(_node(store, path) for path in paths))
         group: list[Row] = []
         for path, node in zip(paths, nodes, strict=True):

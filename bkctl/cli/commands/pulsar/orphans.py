@@ -22,7 +22,7 @@ from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.shared.pulsar_stores import ExtraStores, pulsar
 from bkctl.errors import BadInputError, CorruptDataError, RefusedError
 from bkctl.runtime.text import format_bytes
-from bkctl.runtime.timestamps import iso_time
+from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
@@ -168,7 +168,7 @@ async def _orphans(
             left_out=left_out.note,
         )
         with _shown(search):
-            first = await search.scan(_now_ms())
+            first = await search.scan(now_ms())
         if search.foreign:
             note(f"{search.foreign:,} ledgers are not Pulsar's or have no owner; they are never listed")
         for owner, ledger_id in [*search.unknown_owners.items()][:_OWNERS_SHOWN]:
@@ -179,7 +179,7 @@ async def _orphans(
             return {}
         await _pause(times.wait_ms, f"{len(first):,} of {search.listed:,} ledgers are unreferenced")
         with _shown(search):
-            found = await search.scan(_now_ms(), first)
+            found = await search.scan(now_ms(), first)
         if found:
             note(_describe_loss(found, len(await search.of_known_topics(found))))
         return found
@@ -244,16 +244,12 @@ def _shown(search: "OrphanSearch | MissingSearch") -> "Iterator[None]":
 
 async def _pause(wait_ms: int, found: str) -> None:
     """Wait between the two scans."""
-    note(f"{found}; the second scan starts at {iso_time(_now_ms() + wait_ms)}")
+    note(f"{found}; the second scan starts at {iso_time(now_ms() + wait_ms)}")
     start, wait_s = time.monotonic(), wait_ms / 1000
     with progress("waiting", wait_s) as update:
         while (passed_s := time.monotonic() - start) < wait_s:
             update(passed_s, f"{(wait_s - passed_s) / 60:.0f} minutes left")
             await asyncio.sleep(min(1.0, wait_s - passed_s))
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 def _orphan_row(ledger_id: int, found: "UnreferencedLedger") -> Row:

@@ -1,7 +1,6 @@
 """`bkctl pulsar why`: explains what prevents a topic's space from being freed."""
 
 import asyncio
-import time
 from collections.abc import Collection, Sequence
 from itertools import chain
 from shlex import quote
@@ -18,6 +17,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.pulsar_stores import ExtraStores, pulsar
 from bkctl.errors import NoSuchLedgerOnMetadataServerError
 from bkctl.runtime.text import format_bytes
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId
 
 if TYPE_CHECKING:
@@ -99,7 +99,7 @@ async def _held(
         note(f"{topic.name} is a shadow: its space is that of {topic.ledger.source}")
         return []
     known = await positions.of(topic, errors.append)
-    held = held_ledgers(topic.ledger, known, retention or Retention(), time.time_ns() // 1_000_000)
+    held = held_ledgers(topic.ledger, known, retention or Retention(), now_ms())
     if len(known) < len(topic.cursors):  # an unreadable cursor may hold the remaining ledgers
         held = [each for each in held if each.by in (Holder.CURSOR, Holder.WRITER)]
     return [_row(topic, each, known, retention) for each in held]

@@ -3,7 +3,6 @@
 Source: upstream BookieShell (4.17) and the commands in org.apache.bookkeeper.tools.cli.commands.autorecovery.
 """
 
-import time
 from collections.abc import Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated
@@ -29,6 +28,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError, NoSuchLedgerOnMetadataServerError, NotFoundError, RefusedError
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ def forceauditchecks(
     if uses_bkctl_output():
         new.audit([new.CheckName[check.name] for check in chosen])
         return
-    time_ms = int(time.time() * 1000) - new.LONG_AGO_MS
+    time_ms = now_ms() - new.LONG_AGO_MS
     run(new.reset_checks(uri, chosen, time_ms))
     names = {
         Check.ALL_LEDGERS: "CheckAllLedgersCTime",
