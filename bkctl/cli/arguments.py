@@ -15,6 +15,7 @@ import typer
 from bkctl.cli.quantities import parse_duration_ms
 from bkctl.errors import BadInputError
 from bkctl.operations.ledgers.framing import Framing
+from bkctl.runtime import text as user_text
 from bkctl.types import DigestType, EntryId, LedgerId
 
 if TYPE_CHECKING:
@@ -85,6 +86,7 @@ Digest = Annotated[
 CustomMetadata = Annotated[
     list[str] | None, typer.Option("--meta", metavar="KEY=VALUE", help="Custom metadata. Repeatable.")
 ]
+_FILE_BYTES_MAX = 64 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,3 +230,18 @@ def parse_new_ledger(
         None if ledger_id is None else parse_ledger_id(ledger_id),
         password,
     )
+
+
+def read_words(path: Path) -> list[str]:
+    """Return the words of the file. Raises BadInputError."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(_FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise BadInputError(f"cannot read the ledgers in {path}: {error.strerror}") from error
+    if len(data) > _FILE_BYTES_MAX:
+        raise BadInputError(f"{path} is longer than {_FILE_BYTES_MAX:,} bytes; give it in parts")
+    try:
+        return user_text.decode(data).split()
+    except UnicodeError as error:
+        raise BadInputError(f"cannot read the ledgers in {path}: {error}") from error

@@ -9,7 +9,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
 
 from bkctl.operations.api.backups import BackupOperations
-from bkctl.operations.api.bookie_ids import BookieIdOperations
 from bkctl.operations.api.bookies import BookieOperations
 from bkctl.operations.api.checks import CheckOperations
 from bkctl.operations.api.cluster import ClusterOperations
@@ -28,7 +27,6 @@ if TYPE_CHECKING:
 class BookKeeperAdmin(
     ReplicaOperations,
     CheckOperations,
-    BookieIdOperations,
     BookieOperations,
     MaintenanceOperations,
     DirectoryOperations,

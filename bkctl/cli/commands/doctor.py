@@ -16,9 +16,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.shared.bookie_options import (
-    BookieOptions,
-)
+from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.shared.symbols import status_symbol
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BadInputError, BkctlError, BookieStartError, NotFoundError

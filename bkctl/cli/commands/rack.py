@@ -16,6 +16,7 @@ from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, NotFoundError
@@ -64,7 +65,7 @@ def show() -> None:
     (writable), ro (read-only), lost (unregistered, with a cookie) and unknown (unregistered, without a
     cookie).
     """
-    emit("RackList", run(_show(metadata_uri())), _COLUMNS)
+    emit("RackList", run_on_store(metadata_uri(), _rows), _COLUMNS)
 
 
 @app.command("set")
@@ -154,11 +155,6 @@ def _ids(texts: Sequence[str]) -> list[BookieId]:
     from bkctl.formats import bookie_id
 
     return [bookie_id.parse(text) for text in dict.fromkeys(texts)]
-
-
-async def _show(uri: str) -> list[Row]:
-    async with metadata_store(uri) as store:
-        return await _rows(store)
 
 
 async def _rows(store: "MetadataStore", only: Sequence[BookieId] = ()) -> list[Row]:

@@ -1,24 +1,17 @@
 """Reads the identity of a cluster as an output row."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from bkctl.cli.context import metadata_store
-
-if TYPE_CHECKING:
-    from bkctl.metadata.store import MetadataStore
 
 
 async def identity_row(uri: str) -> dict[str, Any]:
     """Return `instance_id` (None if the cluster has none), `layout` and `metadata_uri`."""
-    async with metadata_store(uri) as store:
-        return await _identity(store)
-
-
-async def _identity(store: "MetadataStore") -> dict[str, Any]:
     from bkctl.metadata.cluster import read_instance_id
 
-    return {
-        "instance_id": await read_instance_id(store.tree, store.root),
-        "layout": store.layout.manager.value,
-        "metadata_uri": store.uri.text,
-    }
+    async with metadata_store(uri) as store:
+        return {
+            "instance_id": await read_instance_id(store.tree, store.root),
+            "layout": store.layout.manager.value,
+            "metadata_uri": store.uri.text,
+        }

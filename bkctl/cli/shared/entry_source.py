@@ -6,9 +6,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from bkctl.errors import (
-    BadInputError,
-)
+from bkctl.errors import BadInputError
 from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.operations.ledgers.framing import EntrySplitter, Framing, LengthPrefixSplitter, LineSplitter
 from bkctl.operations.ledgers.unterminated_lines import UnterminatedLines

@@ -11,6 +11,7 @@ from bkctl.operations.progress import ProgressCallback
 
 if TYPE_CHECKING:
     from bkctl.client.options import ClientOptions
+    from bkctl.operations.metadata.backup import BackupSource
     from bkctl.operations.metadata.backup_file import BackupResult
     from bkctl.operations.metadata.diff import MetadataDiff
     from bkctl.operations.metadata.ledger_file import MetadataExportResult, MetadataImportPlan
@@ -68,12 +69,9 @@ class BackupOperations(AdminBase):
             BadInputError: `keep` is less than 1, or a file cannot be created or deleted.
             CorruptDataError: The new backup cannot be read back, so nothing was deleted.
         """
-        from bkctl.operations.metadata.backup import read_live_backup
         from bkctl.operations.metadata.backup_rotation import rotate_backups
 
-        store = self._store
-        live = await read_live_backup(store.tree, store.uri, store.layout.manager)
-        return await rotate_backups(live, Path(directory), keep, progress)
+        return await rotate_backups(await self._live_backup(), Path(directory), keep, progress)
 
     async def preview_backup_rotation(
         self, directory: FilePath, *, keep: int | None = None, progress: ProgressCallback | None = None
@@ -91,12 +89,9 @@ class BackupOperations(AdminBase):
         Raises:
             BadInputError: `keep` is less than 1, or the path cannot be a directory.
         """
-        from bkctl.operations.metadata.backup import read_live_backup
         from bkctl.operations.metadata.backup_rotation import find_expired
 
-        store = self._store
-        live = await read_live_backup(store.tree, store.uri, store.layout.manager)
-        return await find_expired(live, Path(directory), keep, progress)
+        return await find_expired(await self._live_backup(), Path(directory), keep, progress)
 
     async def diff_metadata(
         self, backup: FilePath, *, progress: ProgressCallback | None = None
@@ -115,12 +110,10 @@ class BackupOperations(AdminBase):
             BadInputError: The file cannot be read.
             CorruptDataError: The file is not a complete, intact backup.
         """
-        from bkctl.operations.metadata.backup import read_live_backup
         from bkctl.operations.metadata.backup_file import open_backup
         from bkctl.operations.metadata.diff import MetadataDiff, find_differences
 
-        saved, store = open_backup(Path(backup)), self._store
-        live = await read_live_backup(store.tree, store.uri, store.layout.manager)
+        saved, live = open_backup(Path(backup)), await self._live_backup()
         return MetadataDiff(
             tuple([each async for each in find_differences(live.head, saved, live, progress)])
         )
@@ -159,12 +152,9 @@ class BackupOperations(AdminBase):
         Returns:
             The number of nodes that were checked, and the invalid ones.
         """
-        from bkctl.operations.metadata.backup import read_live_backup
         from bkctl.operations.metadata.verify import MetadataVerifier
 
-        store = self._store
-        live = await read_live_backup(store.tree, store.uri, store.layout.manager)
-        return await MetadataVerifier(live).verify(progress)
+        return await MetadataVerifier(await self._live_backup()).verify(progress)
 
     @staticmethod
     async def verify_backup(
@@ -375,3 +365,8 @@ class BackupOperations(AdminBase):
         from bkctl.operations.metadata.steps import RestoreResult
 
         return RestoreResult((await execute_import(self._client, plan),))
+
+    async def _live_backup(self) -> "BackupSource":
+        from bkctl.operations.metadata.backup import read_live_backup
+
+        return await read_live_backup(self._store.tree, self._store.uri, self._store.layout.manager)

@@ -111,7 +111,7 @@ def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
         return {"state": "ok", "took_ms": await admin.flush_bookie(bookie_id)}
 
     answers = _change_each(bookies, conf, call, everyone=all_bookies, change="flushes the ledger storage of")
-    columns = [Column("bookie_id"), Column("state"), Column("took_ms", text=_ms), Column("error")]
+    columns = [Column("bookie_id"), Column("state"), Column("took_ms", text="{:.1f}".format), Column("error")]
     emit("BookieFlushList", answers.rows, columns)
     answers.finish()
 
@@ -202,7 +202,3 @@ def _change_each(
 ) -> BookieResponses:
     uri = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False)
     return for_each_bookie(uri, bookies, conf, call, everyone=everyone, change=change)
-
-
-def _ms(value: float) -> str:
-    return f"{value:.1f}"

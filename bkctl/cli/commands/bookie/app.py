@@ -20,9 +20,7 @@ from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options, with_global_options
 from bkctl.cli.render import Column, Row, emit, sort_for_output
 from bkctl.cli.run_admin import run_on_store
-from bkctl.cli.shared.bookie_options import (
-    BookieOptions,
-)
+from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,

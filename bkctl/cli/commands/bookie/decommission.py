@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.arguments import parse_ledger_range
+from bkctl.cli.arguments import parse_ledger_range, read_words
 from bkctl.cli.commands.bookie.recover import end_plan, plan_writer, write_move
 from bkctl.cli.confirm import confirm_change, confirm_loss, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
@@ -21,7 +21,6 @@ from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.impact import assess_impact
-from bkctl.cli.shared.ledger_list_file import read_words
 from bkctl.cli.shared.replica_moves import Grace, Rate, describe_fencing
 from bkctl.cli.traits import Traits
 from bkctl.operations.bookies.common import parse_bookie_id

@@ -8,9 +8,7 @@ from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, emit
-from bkctl.cli.shared.bookie_options import (
-    BookieOptions,
-)
+from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
 from bkctl.operations.bookies.control import resolve_own_bookie_id

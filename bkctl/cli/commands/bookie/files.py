@@ -5,9 +5,7 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.render import Column, emit
-from bkctl.cli.shared.bookie_options import (
-    DirectoryOptions,
-)
+from bkctl.cli.shared.bookie_options import DirectoryOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import format_bytes

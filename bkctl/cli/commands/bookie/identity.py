@@ -10,9 +10,7 @@ import typer
 
 from bkctl.cli.confirm import note
 from bkctl.cli.render import Column, emit
-from bkctl.cli.shared.bookie_options import (
-    BookieOptions,
-)
+from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError
 

@@ -17,6 +17,7 @@ from bkctl.cli.render import Column, Row, emit, sort_for_output
 from bkctl.cli.shared.admin_calls import AllBookies, Bookies
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
+from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.bookies.common import require_registered_bookies
 from bkctl.operations.progress import Notice, Progress
 from bkctl.runtime.text import one_line
@@ -25,17 +26,13 @@ if TYPE_CHECKING:
     from bkctl.operations.bookies.ping import PingLatency, PingResult
 
 
-def _ms(value: float) -> str:
-    return f"{value:.2f}"
-
-
 _COLUMNS = [
     Column("bookie_id"),
     Column("state"),
     Column("step"),
     Column("sent"),
     Column("answered"),
-    *(Column(f"{name}_ms", text=_ms) for name in ("min", "p50", "p99", "max")),
+    *(Column(f"{name}_ms", text="{:.2f}".format) for name in ("min", "p50", "p99", "max")),
     Column("address", wide=True),
     Column("error"),
 ]
@@ -98,8 +95,6 @@ async def _ping(
     interval_s: float,
     write: bool,
 ) -> None:
-    from bkctl.operations import BookKeeperAdmin
-
     async with metadata_store(uri) as store, BookKeeperAdmin.from_store(store) as admin:
         if not bookies and not everyone:
             raise BadInputError("which bookies? name them, or --all")

@@ -18,14 +18,10 @@ if TYPE_CHECKING:
     from bkctl.operations.bookies.self_test import SelfTestResult
 
 
-def _ms(value: float) -> str:
-    return f"{value:.2f}"
-
-
 _COLUMNS = [
     Column("name"),
     Column("state"),
-    *(Column(f"{step}_ms", text=_ms) for step in ("write", "read", "recover")),
+    *(Column(f"{step}_ms", text="{:.2f}".format) for step in ("write", "read", "recover")),
     Column("failed_step"),
     Column("error"),
     Column("bookies", wide=True),

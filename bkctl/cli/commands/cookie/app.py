@@ -12,9 +12,7 @@ from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.shared.bookie_options import (
-    BookieOptions,
-)
+from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.shared.cookie_lookup import configured_cookie, fetch_cookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError

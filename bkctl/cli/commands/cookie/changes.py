@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.confirm import confirm_change, preview
-from bkctl.cli.context import metadata_store, metadata_uri_to_change
+from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.run_admin import run_on_store
-from bkctl.cli.shared.bookie_options import (
-    BookieOptions,
-)
+from bkctl.cli.shared.bookie_options import BookieOptions
+from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, ConflictError, CorruptDataError
 from bkctl.operations.bookies.cookies import create_cookie, delete_cookie, update_cookie
@@ -97,7 +96,7 @@ def generate(
     from bkctl.operations.bookies.control import resolve_own_bookie_id
 
     loaded = local.load(without_metadata=instance_id is not None)
-    known = instance_id if instance_id is not None else run(instance_id_of(loaded.metadata_uri))
+    known = run(identity_row(loaded.metadata_uri))["instance_id"] if instance_id is None else instance_id
     write(configured_cookie(loaded, resolve_own_bookie_id(loaded), known or None), to)
 
 
@@ -115,13 +114,6 @@ def write(cookie: "Cookie", to: Path | None, *, replace: bool = False) -> None:
             file.write(data)
     except FileExistsError as error:
         raise ConflictError(f"{to} exists; choose another name") from error
-
-
-async def instance_id_of(uri: str) -> str | None:
-    from bkctl.metadata.cluster import read_instance_id
-
-    async with metadata_store(uri) as store:
-        return await read_instance_id(store.tree, store.root)
 
 
 def parse_cookie(bookie: str, file: Path) -> "tuple[BookieId, Cookie]":

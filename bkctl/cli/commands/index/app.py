@@ -15,10 +15,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.shared.bookie_options import (
-    LocalBookie,
-    StorageOptions,
-)
+from bkctl.cli.shared.bookie_options import LocalBookie, StorageOptions
 from bkctl.cli.shared.offline_files import LedgerOption
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError

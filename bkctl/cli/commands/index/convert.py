@@ -10,10 +10,7 @@ from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.shared.bookie_options import (
-    DirectoryOptions,
-    LocalBookie,
-)
+from bkctl.cli.shared.bookie_options import DirectoryOptions, LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime.text import format_bytes
@@ -65,10 +62,10 @@ def convert(
     interrupted, no bookie starts on the partial index; run the command again. Exit code 4: the bookie is
     running; 7: a file is corrupt. In both cases, nothing was changed.
     """
-    emit("IndexConversion", run_conversion(to, local, dry_run=is_dry_run()), _COLUMNS)
+    emit("IndexConversion", run_conversion(to, local), _COLUMNS)
 
 
-def run_conversion(to: str, local: LocalBookie, *, dry_run: bool = False) -> list[Row]:
+def run_conversion(to: str, local: LocalBookie) -> list[Row]:
     """Convert the index, and return a row for each directory."""
     from bkctl.offline.repair.preconditions import exclusive_access
     from bkctl.offline.repair.staged_change import interrupted
@@ -77,12 +74,12 @@ def run_conversion(to: str, local: LocalBookie, *, dry_run: bool = False) -> lis
 
     if to not in _STORAGES:
         raise BadInputError(f"cannot convert to '{to}'; write db, interleaved or sorted")
-    directories = local.directories(only_looking=dry_run)
+    directories = local.directories(only_looking=is_dry_run())
     if not directories.ledgers or not directories.journals:
         raise BadInputError("name the bookie's directories with -c FILE, or with -j DIR and -l DIR")
-    if dry_run and interrupted(directories.ledgers):
+    if is_dry_run() and interrupted(directories.ledgers):
         raise RefusedError("a conversion was interrupted; run the command without --dry-run to finish it")
-    if dry_run:
+    if is_dry_run():
         with counting_progress("counting", "entries") as counted:
             planned = plan(directories, OsFs(), lambda count: counted(count, count))
         return _rows(directories, planned, to, "not changed", [])

@@ -12,11 +12,7 @@ from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.shared.bookie_options import (
-    DirectoryOptions,
-    LocalBookie,
-    StorageOptions,
-)
+from bkctl.cli.shared.bookie_options import DirectoryOptions, LocalBookie, StorageOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError, RefusedError
 from bkctl.runtime.text import count_of, format_bytes
@@ -74,6 +70,12 @@ _LEDGERS_COLUMNS = [
     Column("damages", wide=True, text=lambda damages: "; ".join(map(str, damages))),
 ]
 _LOG_BYTES_PER_INDEX_BYTE = 32  # an estimate for entries of 1 KiB
+_TRAITS = Traits(
+    changes=True,
+    prompts=True,
+    cluster=False,
+    dry_run="Only report the new index's contents and any corruption.",
+)
 _SKIPS = (
     "; this bookie loses the entries in corrupt parts of its files, and their ledgers stay in limbo until"
     " other replicas restore them (see --dry-run)"
@@ -82,12 +84,7 @@ _LEDGERS_BYTES = 1 << 20
 
 
 @app.command("locations")
-@Traits(
-    changes=True,
-    prompts=True,
-    cluster=False,
-    dry_run="Only report the new index's contents and any corruption.",
-)
+@_TRAITS
 def locations(
     local: StorageOptions, directory: OneDirectory = None, skip_damaged: SkipDamaged = False
 ) -> None:
@@ -97,13 +94,13 @@ def locations(
     must be found again. The old index is kept as `locations.BACKUP-TIME`; delete it once the bookie runs
     well. Exit code 4: the bookie is running; 7: a file is corrupt. In both cases, nothing was changed.
     """
-    rows = run_locations_rebuild(local, directory, dry_run=is_dry_run(), skip_damaged=skip_damaged)
+    rows = run_locations_rebuild(local, directory, skip_damaged=skip_damaged)
     emit("IndexLocationsRebuild", rows, _LOCATIONS_COLUMNS)
-    report_next_steps(rows, dry_run=is_dry_run())
+    report_next_steps(rows)
 
 
 def run_locations_rebuild(
-    local: LocalBookie, directory: str | None = None, *, dry_run: bool = False, skip_damaged: bool = False
+    local: LocalBookie, directory: str | None = None, *, skip_damaged: bool = False
 ) -> list[Row]:
     """Rebuild the location indexes, and return a row for each directory."""
     from bkctl.offline.entry_logs import log_files
@@ -111,7 +108,7 @@ def run_locations_rebuild(
     from bkctl.offline.repair.locations_rebuild import LocationsRebuild, LocationsRebuilder
     from bkctl.storage.fs import OsFs
 
-    directories = _directories(local, journals_needed=False, dry_run=dry_run)
+    directories = _directories(local, journals_needed=False)
     chosen = _chosen(directories, directory)
     logs = {number: log_files([directories.ledgers[number]]) for number in chosen}
     total_bytes = sum(_size(found) for found in logs.values())
@@ -119,7 +116,7 @@ def run_locations_rebuild(
     def rebuild(number: int, stamp: str, progress: Callable[[int, int], None]) -> LocationsRebuild:
         index = DbIndex(directories.indexes[number], directories.ledgers[number])
         rebuilder = LocationsRebuilder(index, logs[number], OsFs(), progress, directories.indexes[0])
-        return rebuilder.scan() if dry_run else rebuilder.rebuild(stamp, skip_damaged=skip_damaged)
+        return rebuilder.scan() if is_dry_run() else rebuilder.rebuild(stamp, skip_damaged=skip_damaged)
 
     def row(found: LocationsRebuild) -> Row:
         return {
@@ -128,8 +125,8 @@ def run_locations_rebuild(
             "entry_logs": found.logs,
             "log_bytes": found.log_bytes,
             "damaged_logs": len(found.damaged),
-            "lost_entries": None if dry_run or found.not_compared else found.lost,
-            "limbo_ledgers": None if dry_run else found.limbo_ledgers,
+            "lost_entries": None if is_dry_run() or found.not_compared else found.lost,
+            "limbo_ledgers": None if is_dry_run() else found.limbo_ledgers,
             "backup": None if found.backup is None else str(found.backup),
             "unknown_entries": found.unknown_entries,
             "not_compared": found.not_compared or None,
@@ -140,22 +137,17 @@ def run_locations_rebuild(
             "error": found.damage() or None,
         }
 
-    if not dry_run:
+    if not is_dry_run():
         guesses = {number: _size(found) // _LOG_BYTES_PER_INDEX_BYTE for number, found in logs.items()}
         _check_free_space(directories, guesses, "locations")
     count, where = sum(map(len, logs.values())), count_of(len(chosen), "directory")
     plan = f"rebuilds the locations of {where} from {count} entry logs, {format_bytes(total_bytes)}"
     plan += _SKIPS if skip_damaged else ""
-    return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "entries", dry_run=dry_run)
+    return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "entries")
 
 
 @app.command("ledgers")
-@Traits(
-    changes=True,
-    prompts=True,
-    cluster=False,
-    dry_run="Only report the new index's contents and any corruption.",
-)
+@_TRAITS
 def rebuild_ledgers(
     local: DirectoryOptions, directory: OneDirectory = None, skip_damaged: SkipDamaged = False
 ) -> None:
@@ -168,13 +160,13 @@ def rebuild_ledgers(
     The old index is kept as `ledgers.PREV-TIME`; delete it once the bookie runs well. Exit code 4: the bookie
     is running; 7: a file is corrupt. In both cases, nothing was changed.
     """
-    rows = run_ledgers_rebuild(local, directory, dry_run=is_dry_run(), skip_damaged=skip_damaged)
+    rows = run_ledgers_rebuild(local, directory, skip_damaged=skip_damaged)
     emit("IndexLedgersRebuild", rows, _LEDGERS_COLUMNS)
-    report_next_steps(rows, dry_run=is_dry_run())
+    report_next_steps(rows)
 
 
 def run_ledgers_rebuild(
-    local: LocalBookie, directory: str | None = None, *, dry_run: bool = False, skip_damaged: bool = False
+    local: LocalBookie, directory: str | None = None, *, skip_damaged: bool = False
 ) -> list[Row]:
     """Rebuild the ledger indexes, and return a row for each directory."""
     from bkctl.offline.entry_logs import log_files
@@ -182,7 +174,7 @@ def run_ledgers_rebuild(
     from bkctl.offline.repair.ledgers_rebuild import LedgersRebuild, LedgersRebuilder
     from bkctl.storage.fs import OsFs
 
-    directories = _directories(local, journals_needed=True, dry_run=dry_run)
+    directories = _directories(local, journals_needed=True)
     chosen = _chosen(directories, directory)
     logs = {number: log_files([directories.ledgers[number]]) for number in chosen}
     journal = journal_files(directories.journals)
@@ -194,7 +186,7 @@ def run_ledgers_rebuild(
             directories.indexes[number], logs[number], journal, OsFs(), progress, number,
             len(directories.ledgers), directories.indexes[0],
         )  # fmt: skip
-        return rebuilder.scan() if dry_run else rebuilder.rebuild(stamp, skip_damaged=skip_damaged)
+        return rebuilder.scan() if is_dry_run() else rebuilder.rebuild(stamp, skip_damaged=skip_damaged)
 
     def row(found: LedgersRebuild) -> Row:
         if found.old_problem:
@@ -212,26 +204,26 @@ def run_ledgers_rebuild(
             "error": found.damage() or None,
         }
 
-    if not dry_run:
+    if not is_dry_run():
         _check_free_space(directories, dict.fromkeys(chosen, _LEDGERS_BYTES), "ledgers")
     where = count_of(len(chosen), "directory")
     plan = f"rebuilds the ledgers of {where}, and fences all of them here, which stops their writers"
     plan += _SKIPS if skip_damaged else ""
-    return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "ledgers", dry_run=dry_run)
+    return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "ledgers")
 
 
-def _directories(local: LocalBookie, *, journals_needed: bool, dry_run: bool) -> "BookieDirectories":
+def _directories(local: LocalBookie, *, journals_needed: bool) -> "BookieDirectories":
     """Return all directories of the bookie, and check that its indexes are in RocksDB."""
     from bkctl.offline.indexes import IdxIndex
     from bkctl.offline.repair.index_volume import create_missing_currents
     from bkctl.offline.repair.preconditions import check_all_directories_given
 
-    directories = local.directories(only_looking=dry_run)
+    directories = local.directories(only_looking=is_dry_run())
     if not directories.ledgers:
         raise BadInputError("no ledger directories named; give -c FILE, or -l DIR")
     if journals_needed and not directories.journals:
         raise BadInputError("no journal directories named; add -j DIR: journals have ledgers, too")
-    if not (dry_run or global_options().read_only):
+    if not (is_dry_run() or global_options().read_only):
         directories = create_missing_currents(directories)
     check_all_directories_given(directories, journals=journals_needed)
     for directory in directories.indexes:
@@ -276,8 +268,6 @@ def _rebuilt(
     plan: str,
     total_bytes: int,
     what: str,
-    *,
-    dry_run: bool,
 ) -> list[Row]:
     """Return a row for each directory. An error in one does not stop the others."""
     from bkctl.formats.directory_record import ServiceState
@@ -290,7 +280,7 @@ def _rebuilt(
 
     def work() -> None:
         done_bytes = 0
-        with counting_progress("reading" if dry_run else "rebuilding", what, total_bytes) as counted:
+        with counting_progress("reading" if is_dry_run() else "rebuilding", what, total_bytes) as counted:
             for number in chosen:
                 start_bytes = done_bytes
 
@@ -308,9 +298,11 @@ def _rebuilt(
                     state = "damaged" if isinstance(error, CorruptDataError) else "failed"
                     rows.append(place | {"state": state, "error": str(error)})
                 else:
-                    rows.append(place | {"state": "not changed" if dry_run else "rebuilt"} | dict(row(found)))
+                    rows.append(
+                        place | {"state": "not changed" if is_dry_run() else "rebuilt"} | dict(row(found))
+                    )
 
-    if dry_run:
+    if is_dry_run():
         work()
         return rows
     require_changes_allowed()
@@ -328,7 +320,7 @@ def _rebuilt(
     return rows
 
 
-def report_next_steps(rows: list[Row], *, dry_run: bool) -> None:
+def report_next_steps(rows: list[Row]) -> None:
     """Print what to do next. Raises the CorruptDataError or OSError of a directory."""
     for row in rows:
         if row["state"] == "rebuilt" and row["backup"]:
@@ -344,12 +336,12 @@ def report_next_steps(rows: list[Row], *, dry_run: bool) -> None:
                 " not have: they were deleted, or 'bkctl index rebuild ledgers' brings them back"
             )
         if row.get("limbo_ledgers"):
-            will = "would be" if dry_run else "are"
+            will = "would be" if is_dry_run() else "are"
             note(
                 f"{row['directory']}: {row['limbo_ledgers']} ledgers {will} in limbo: the bookie responds"
                 " 'unknown' for their missing entries"
             )
-    wrong = [row for row in rows if row["state"] in ("damaged", "failed") or (dry_run and row["error"])]
+    wrong = [row for row in rows if row["state"] in ("damaged", "failed") or (is_dry_run() and row["error"])]
     if wrong and wrong[0]["state"] == "failed":
         raise OSError(wrong[0]["error"])
     if wrong:

@@ -14,10 +14,7 @@ from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.shared.bookie_options import (
-    LocalBookie,
-    StorageOptions,
-)
+from bkctl.cli.shared.bookie_options import LocalBookie, StorageOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 

@@ -14,10 +14,7 @@ from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, RowWriter, emit
-from bkctl.cli.shared.bookie_options import (
-    JournalOptions,
-    LocalBookie,
-)
+from bkctl.cli.shared.bookie_options import JournalOptions, LocalBookie
 from bkctl.cli.shared.offline_files import (
     CORRUPTION_COLUMNS,
     ENTRY_COLUMNS,

@@ -9,9 +9,7 @@ from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.shared.bookie_options import (
-    DirectoryOptions,
-)
+from bkctl.cli.shared.bookie_options import DirectoryOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError
 from bkctl.runtime.text import format_bytes

@@ -43,12 +43,7 @@ from bkctl.cli.shared.ledger_rows import (
     with_stream,
 )
 from bkctl.cli.traits import Traits
-from bkctl.errors import (
-    BkctlError,
-    ConflictError,
-    NoSuchLedgerError,
-    UnauthorizedAccessError,
-)
+from bkctl.errors import BkctlError, ConflictError, NoSuchLedgerError, UnauthorizedAccessError
 from bkctl.operations.files import require_new_file
 from bkctl.operations.ledgers.scan import LedgerFilter, select_ledgers
 from bkctl.operations.progress import report_step

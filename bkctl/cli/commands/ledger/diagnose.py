@@ -6,12 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.arguments import (
-    LedgerArgument,
-    PasswordFile,
-    parse_ledger_id,
-    read_password,
-)
+from bkctl.cli.arguments import LedgerArgument, PasswordFile, parse_ledger_id, read_password
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode

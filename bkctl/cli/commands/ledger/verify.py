@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli import quantities
-from bkctl.cli.arguments import LedgerRange, PasswordFile, parse_ledger_range, read_password
+from bkctl.cli.arguments import LedgerRange, PasswordFile, parse_ledger_range, read_password, read_words
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, open_admin
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
-from bkctl.cli.shared.ledger_list_file import read_words
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.errors import BadInputError
 from bkctl.operations.bookies.common import parse_bookie_ids

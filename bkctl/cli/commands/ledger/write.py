@@ -30,10 +30,7 @@ from bkctl.cli.operation_events import show_notice
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.entry_source import EntrySource
 from bkctl.cli.traits import Traits
-from bkctl.errors import (
-    BadInputError,
-    BkctlError,
-)
+from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.frame import FRAME_BYTES_MAX, RESPONSE_BYTES_MAX
 from bkctl.operations.ledgers.create import NewLedger, attach_writer, claim_ledger
 from bkctl.operations.ledgers.framing import Framing

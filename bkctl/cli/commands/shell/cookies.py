@@ -20,11 +20,11 @@ from bkctl.cli.commands.shell.renames import flip_bookie_id
 from bkctl.cli.commands.shell.settings import cluster_uri, cluster_uri_to_change, uses_bkctl_output
 from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.confirm import note
-from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
+from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.cli.traits import Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.bookies.control import resolve_own_bookie_id
@@ -92,7 +92,7 @@ def cookie_generate(
     """
     from bkctl.formats.cookie import make_cookie
 
-    known = run(cookie_changes.instance_id_of(cluster_uri())) if instance_id is None else instance_id
+    known = run(identity_row(cluster_uri()))["instance_id"] if instance_id is None else instance_id
     named = [text.split(",") if text else [] for text in (journals, ledgers, indexes)]
     cookie = make_cookie(parse_bookie_id(bookie), named[0], named[1], known or None, named[2])
     cookie_changes.write(cookie, to, replace=True)
@@ -139,7 +139,7 @@ def updatecookie(
     identity, files = _of_bookie(conf)
     if delete is None:
         print_lines([f"Listing local Cookie Files of Bookie: {identity}", *map(str, files)])
-        if not run(_has_cookie(uri, identity)):
+        if run_on_store(uri, lambda store: store.cookies.read_bytes(identity)) is None:
             print_lines([f"No cookie for {identity} in metadata store"])
         return
     force = delete == "force"
@@ -172,11 +172,6 @@ def _delete_files(uri: str, identity: BookieId, files: list[Path]) -> None:
     run(check_stopped(uri, identity))
     delete_cookie_files(files)
     print_lines([f"Deleted Local Cookies of Bookie: {identity}"])
-
-
-async def _has_cookie(uri: str, identity: BookieId) -> bool:
-    async with metadata_store(uri) as store:
-        return await store.cookies.read_bytes(identity) is not None
 
 
 COMMANDS = {

@@ -71,7 +71,7 @@ def rebuild_db_ledger_locations_index() -> None:
         rebuild.locations(local)
         return
     print_lines(["=== Rebuilding DBStorage locations index ==="])
-    rebuild.report_next_steps(rebuild.run_locations_rebuild(local), dry_run=False)
+    rebuild.report_next_steps(rebuild.run_locations_rebuild(local))
     print_lines(["-- Done rebuilding DBStorage locations index --"])
 
 
@@ -90,7 +90,7 @@ def rebuild_db_ledgers_index() -> None:
         return
     print_lines(["=== Rebuilding DBStorage ledgers index ==="])
     try:
-        rebuild.report_next_steps(rebuild.run_ledgers_rebuild(local), dry_run=False)
+        rebuild.report_next_steps(rebuild.run_ledgers_rebuild(local))
     except (CorruptDataError, OSError):
         print_lines(["-- Aborted rebuilding DBStorage ledgers index --"])
         raise

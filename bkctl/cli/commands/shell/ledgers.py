@@ -22,7 +22,7 @@ from bkctl.cli.commands.shell.text import metadata_text, payload_lines, print_li
 from bkctl.cli.context import client_to_change, metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import listing_events
-from bkctl.cli.run_admin import run_admin
+from bkctl.cli.run_admin import run_admin, run_on_store
 from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.shared.restore_backup import exit_if_blocked, note_under_replicated
 from bkctl.cli.traits import Traits
@@ -137,12 +137,8 @@ def ledgermetadata(
         if uses_bkctl_output():
             show([str(ledger_id)])
         else:
-            print_lines(_metadata_lines(ledger_id, run(_metadata(uri, ledger_id)), settings))
-
-
-async def _metadata(uri: str, ledger_id: LedgerId) -> LedgerMetadata:
-    async with metadata_store(uri) as store:
-        return (await store.ledgers.read(ledger_id)).value
+            stored = run_on_store(uri, lambda store: store.ledgers.read(ledger_id))
+            print_lines(_metadata_lines(ledger_id, stored.value, settings))
 
 
 def _restore(ledger_id: LedgerId, path: Path, *, update: bool) -> None:
