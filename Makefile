@@ -13,6 +13,7 @@ REST := $(CORE:%=--deselect=%)
 unexport PYTHONDONTWRITEBYTECODE # so that modules are compiled once, not in every worker and subprocess
 
 .PHONY: demo test test-long test-selection test-all core iproute2 native tmux shells kerberos man completions settings chromium validators interop interop-table upstream-tests pulsar sim sim-operator sim-disks sim-mutants torture faults-page changes-page measure-storage bench bench-same-client bench-table bench-curves check lint setup zookeeper lock docs docs-lock clean
+.PHONY: test-changed coverage coverage-missing sim-all
 .DELETE_ON_ERROR:
 
 demo: $(READY) ## start three local bookies, write a ledger, kill a bookie, then recover, re-replicate and verify
@@ -20,6 +21,17 @@ demo: $(READY) ## start three local bookies, write a ledger, kill a bookie, then
 
 test: $(READY) native core zookeeper tmux shells ## the main test suite, fast tests first
 	$(PYTEST) $(WORKERS) $(REST) -m "not long"
+
+test-changed: $(READY) native zookeeper tmux shells ## the tests of the packages and test files that differ from a commit: BASE=main
+	@tests=$$($(BIN)/python -m tests.tools.changed_tests $(or $(BASE),main)) || exit; \
+	  test -n "$$tests" || { echo "no package or test has changed" >&2; exit 0; }; \
+	  $(PYTEST) $(WORKERS) -m "not long" $$tests
+
+coverage: $(READY) native zookeeper tmux shells ## branch coverage of the main suite and its subprocesses; fastest on Python 3.14: TESTS=tests/unit/wire APPEND=1
+	$(BIN)/python -m tests.tools.branch_coverage $(if $(APPEND),--append) $(PYTEST) $(WORKERS) -m "not long" $(TESTS)
+
+coverage-missing: $(READY) ## list the lines and branches that `make coverage` has missed: PACKAGES="storage server/gc"
+	$(BIN)/coverage report $(if $(PACKAGES),$$(find $(PACKAGES:%=bkctl/%) -name '*.py'))
 
 test-long: $(READY) native zookeeper tmux chromium validators ## the tests that need many CPU seconds: repeated crashes, full disks, many or large ledgers
 	$(PYTEST) $(WORKERS) -m long
@@ -66,6 +78,9 @@ sim-operator: $(READY) ## simulate random sequences of deletion, undo, restore, 
 
 sim-disks: $(READY) ## simulate bit rot, bad sectors, torn pages, and failing, swapped or rolled-back volumes: SEEDS=first:end
 	$(BIN)/python -m tests.sim.disks --seeds $(or $(SEEDS),0:50000)
+
+sim-all: $(READY) native ## run all simulators with fresh seeds, and print how to replay each failure: MINUTES=10 JOBS=2
+	$(BIN)/python -m tests.sim.campaign --minutes $(or $(MINUTES),10) --jobs $(or $(JOBS),2)
 
 sim-mutants: $(READY) ## reintroduce known defects, and check that the simulators find each of them
 	$(BIN)/python -m tests.sim --mutants

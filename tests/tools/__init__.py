@@ -1,0 +1,1 @@
+"""The programs behind `make coverage` and `make test-changed`."""
