@@ -98,7 +98,7 @@ def _closes_at_what_is_confirmed() -> AbstractContextManager[Any]:
     recover = BookKeeper.recover_ledger
 
     async def close(self: BookKeeper, ledger_id: LedgerId, password: bytes | None = None) -> Any:
-        if password is not None:  # of a recoverer
+        if password is not None:  # only a recovery passes the password
             return await recover(self, ledger_id, password)
         reader = await self.open_ledger_no_recovery(ledger_id, PASSWORD)
         found = await self.metadata.ledgers.read(ledger_id)

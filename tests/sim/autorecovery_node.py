@@ -1,6 +1,6 @@
 """A simulated autorecovery process, with the production auditor and worker.
 
-Its clock is faster than the world's, so what it does every few seconds it does every few milliseconds.
+Its clock runs faster than the world's, so that intervals of seconds last milliseconds.
 """
 
 from typing import Any
@@ -29,7 +29,7 @@ class AutorecoveryNode(Program):
             lost_bookie_delay_s=choice((0, 0, 1)),
             open_ledger_grace_ms=choice((500, 2_000, 5_000)),
             failed_ledger_ms_max=20_000,
-            audit_interval_s=600,  # finds who was chosen just before the store stopped listing it
+            audit_interval_s=600,  # finds a bookie that was chosen just before it was unregistered
         )
         cluster.list_bookies()
         super().__init__(cluster, name)
@@ -51,7 +51,7 @@ class AutorecoveryNode(Program):
         try:
             metrics = AutorecoveryMetrics(self._chosen.prometheus_window_s)
             await service.run_autorecovery(self._chosen, BookieId(self.name), metrics)
-        except Exception as error:  # of the oracle's, or a defect
+        except Exception as error:  # a violated invariant, or a defect
             self.loop.fail(error)
 
     def _settings(self) -> ClientSettings:
@@ -77,7 +77,7 @@ class AutorecoveryNode(Program):
         super().go_on()
 
     def part(self) -> None:
-        """Its connection to the metadata store breaks."""
+        """Break the connection to the metadata store."""
         self.world.tell(self.name, "is cut off from the metadata store")
         self.loop.hear(self.session.part)
 

@@ -1,8 +1,8 @@
-"""A bookie that runs the server's own logic, with a journal that forgets what was not synced.
+"""A bookie that runs the production request logic on a simulated journal.
 
-`bkctl.server.bookie.Bookie` decides about adds and fences, and the write cache is the real one. A restart
-replays the journal's bytes through the real reader of records. Only the disk and time are simulated: a crash
-leaves a part of the writes that were not synced. `disk_bookie_node` has a bookie with its whole storage.
+`bkctl.server.bookie.Bookie` handles adds and fences, with the real write cache. A restart replays the journal
+through the real record reader. Only the disk and time are simulated, and a crash keeps some of the unsynced
+writes. `disk_bookie_node` has a bookie with the complete storage layer.
 """
 
 import asyncio
@@ -57,11 +57,11 @@ _FRAME_BYTES_MAX = 5 << 20
 _VERSION = 6
 
 
-NEIGHBOURS_KEY = bytes(range(20))  # of ledgers that are not the story's
+NEIGHBOURS_KEY = bytes(range(20))  # the master key of all other ledgers
 
 
 class SimJournal:
-    """Groups are written and synced in steps of virtual time; `synced` is what survives a crash."""
+    """A journal whose group commits take virtual time. `synced` has the records that survive a crash."""
 
     def __init__(self, node: "BookieNode", synced: bytes) -> None:
         self._node = node
@@ -88,7 +88,7 @@ class SimJournal:
 
     def _sync(self) -> None:
         if self._node.journal is not self:
-            return  # of a life before
+            return  # scheduled by an earlier incarnation
         group, self._writing = self._writing, []
         self._keep(b"".join(data for data, _ in group))
         self._node.completed(self, [token for _, token in group if token is not None])
@@ -102,13 +102,13 @@ class SimJournal:
                 self.entries[record.ledger_id, record.entry_id] = record.body
 
     def survivors(self, keep: float) -> bytes:
-        """What is on disk after a crash: everything synced, and of the rest a part of whole records."""
+        """Return the records that survive a crash: all synced ones, and some of the others."""
         unsynced = [data for data, _ in (*self._writing, *self._queue)]
         return self.synced + b"".join(unsynced[: int(keep * (len(unsynced) + 1))])
 
 
 class _Directory(DirectoryStorage):
-    """The real bookkeeping of ledgers and caches; the cache holds every entry, so nothing is flushed."""
+    """A ledger directory whose write cache holds every entry, so that it never flushes."""
 
     def __init__(self) -> None:
         LedgerStates.__init__(self, SimpleNamespace(states=tuple, tombstones=tuple))  # type: ignore[arg-type]
@@ -152,11 +152,11 @@ class _Storage(LedgerStorage):
         return any(ledger.limbo for ledger in self.directories[0].ledgers.values())
 
     def set_needs_integrity_check(self, needed: bool) -> None:
-        """It is not noted: there is one ledger."""
+        """Ignore the flag, because there is only one ledger."""
 
 
 class _HookedBookie(Bookie):
-    """The bookie that ships, and a hook at each step that a fault may follow."""
+    """The production bookie, with a hook after each step at which a fault can be injected."""
 
     node: "BookieNode"
 
@@ -197,10 +197,10 @@ class _HonestReads(ReadProcessor):
     node: "BookieNode"
 
     def read(self, peer: Any, ledger_id: int, entry_id: int, answer: Any) -> None:
-        if ledger_id != self.node.ledger_id:  # clients ask for another one to learn what a bookie knows
+        if ledger_id != self.node.ledger_id:  # clients probe a bookie's features with another ledger id
             super().read(peer, ledger_id, entry_id, answer)
             return
-        held = self.node.holds(entry_id)  # what comes while it looks may be missed
+        held = self.node.holds(entry_id)  # the read may miss an entry that arrives meanwhile
 
         def check(result: bytes | BookKeeperError) -> None:
             self.node.check_negative(entry_id, result, held=held)
@@ -210,7 +210,7 @@ class _HonestReads(ReadProcessor):
 
 
 class BookieNode:
-    """`hook(name)` is called at each step after which a fault may follow; see generator."""
+    """A simulated bookie, which calls `hook(name)` wherever a fault can be injected."""
 
     def __init__(
         self,
@@ -223,7 +223,7 @@ class BookieNode:
     ) -> None:
         self.world = world
         self.bookie_id = bookie_id
-        self.ledger_id = ledger_id  # of the story
+        self.ledger_id = ledger_id  # the ledger under test
         self.sync_us_max = sync_us_max
         self.check_first_adds = check_first_adds
         self.metadata: MetadataNode  # set by the cluster
@@ -231,19 +231,19 @@ class BookieNode:
         self.registered = True  # has a session with the metadata store
         self.up = True
         self.paused = False
-        self.background = True  # checkpoints of its own accord
+        self.background = True  # whether it runs periodic checkpoints
         self.wiped = False  # its cookie forbids a start
         self.lost: set[tuple[int, int]] = set()  # entries that it had before it was wiped
-        self.lost_at = -1  # when that was
-        self.trace = LossAction.NOTHING  # what it may have had of the ledger of the story before that
-        self.whole = False  # it has got that back
+        self.lost_at = -1  # the time of the wipe
+        self.trace = LossAction.NOTHING  # what the wipe means for the ledger under test
+        self.whole = False  # whether it has restored the lost entries
         self._whole_on_disk = False
         self.collected = False  # it deleted the ledger
         self.life = 0  # counts starts
         self._requests: RequestProcessor | None = None
         self.hook: Callable[[str, BookieNode], None] = lambda _name, _node: None
-        self.leave: Callable[[], None] = self.crash  # the process ends of its own accord
-        self.fence_answered: set[int] = set()  # ledgers that a fencing read was answered for
+        self.leave: Callable[[], None] = self.crash  # called when the process exits by itself
+        self.fence_answered: set[int] = set()  # ledgers for which a fencing read has completed
         self._random = world.stream(f"disk {bookie_id}")
         self._waiting: list[Callable[[], None]] = []  # while paused
         self._boot(b"")
@@ -280,7 +280,7 @@ class BookieNode:
         return bookie
 
     def _ask(self, ledger_id: LedgerId, then: VerdictCallback) -> None:
-        """As server.ledger_check.LedgerCheck."""
+        """Look up the ledger's metadata, as the server does for a first add."""
         life, waiting = self.life, True
 
         def answer(verdict: AddVerdict) -> None:
@@ -300,7 +300,7 @@ class BookieNode:
             descriptor = self.storage.ledger(ledger_id)
             if waiting and life == 1 and (descriptor is None or not (descriptor.fenced or descriptor.limbo)):
                 self.world.covered["first add taken early"] += 1
-                answer(ACCEPT_ALL)  # no ledger is older than the first life
+                answer(ACCEPT_ALL)  # no ledger is older than the first incarnation
 
         self.world.covered["first add checked"] += 1
         ask()
@@ -310,10 +310,10 @@ class BookieNode:
         )
 
     def request_checkpoint(self) -> None:
-        """Nothing is ever flushed here."""
+        """Do nothing, because this bookie never flushes its cache."""
 
     async def flush(self) -> None:
-        """What is noted about ledgers now, and what they hold, outlives a crash."""
+        """Make the current state of the ledgers and their entries durable."""
         whole, synced = self.whole, asyncio.Event()
         self.journal.append((), synced.set)
         await synced.wait()
@@ -325,7 +325,7 @@ class BookieNode:
         return self.trace is not LossAction.NOTHING and not self.whole
 
     def accept(self, gone: Callable[["Connection"], None]) -> "Connection":
-        """The server's end of a new connection (modes B and C)."""
+        """Return the server's end of a new connection (modes B and C)."""
         from bkctl.server.requests.connection import Connection
         from bkctl.server.requests.connection_memory import ConnectionLimits
         from bkctl.server.requests.memory_limiter import MemoryLimiter
@@ -350,35 +350,35 @@ class BookieNode:
             if self.journal is journal and self.up:
                 self.bookie.completed(tokens)
 
-    # -- life and death --------------------------------------------------------------------------
+    # -- lifecycle -------------------------------------------------------------------------------
 
     def crash(self) -> None:
-        """Power loss: of what was not synced a random part is left, in the order of writing."""
+        """Lose power. A random prefix of the unsynced writes survives."""
         if self.up:
             self.world.tell(self.bookie_id, "crashes")
             self.world.covered["bookie crash"] += 1
             self.up = False
             keep = self._random.choice((0.0, self._random.random(), 1.0))
-            # A journal of its own: nothing of this life completes any more.
+            # Replace the journal, so that no pending write of this incarnation completes.
             self.journal = SimJournal(self, self.journal.survivors(keep))
             self._waiting.clear()
 
     def fail_disk(self) -> None:
-        """A write or a sync will fail: a bookie whose journal fails leaves."""
+        """Make a write or sync fail. A bookie exits if its journal fails."""
         if self.up:
             self.leave()
 
     def repair_disk(self) -> None:
-        """No failure waits any more."""
+        """Cancel a pending disk failure."""
 
     def wipe(self) -> None:
-        """Its disks are replaced by empty ones: the cookie in the metadata store forbids to start."""
+        """Replace the disks with empty ones, so that the cookie check prevents a start."""
         self.crash()
         self.wiped = True
         self.lost_at = self.world.now
 
     def accept_empty(self) -> None:
-        """It is told to start with the empty disks: what it may have had is in limbo, says the metadata."""
+        """Start with the empty disks, and put the ledger in limbo if its metadata requires that."""
         life = self.life
 
         def found(current: Versioned[LedgerMetadata] | None) -> None:
@@ -401,7 +401,7 @@ class BookieNode:
         self.metadata.bookies_changed()
 
     def collect(self) -> None:
-        """Garbage collection finds that the metadata store has the ledger no longer."""
+        """Delete the ledger, as garbage collection would."""
         if self.up and self.storage.ledger(self.ledger_id) is not None:
             self.world.tell(self.bookie_id, "deletes the ledger")
             self.world.covered["bookie collects"] += 1
@@ -428,7 +428,7 @@ class BookieNode:
             self.run(request)
 
     def run(self, request: Callable[[], None]) -> None:
-        """A request arrived. A paused bookie takes it later, a dead one never."""
+        """Process a request. A paused bookie defers it, and a crashed one drops it."""
         if self.paused:
             self._waiting.append(request)
         elif self.up:
@@ -437,7 +437,7 @@ class BookieNode:
     # -- requests --------------------------------------------------------------------------------
 
     def add(self, frames: bytes, answer: Callable[[int, BookKeeperError | None], None]) -> None:
-        """Whole v2 add frames; `answer(entry id, error or None)` once for each."""
+        """Process complete v2 add frames, and call `respond(entry id, error or None)` once for each."""
         buffer = bytearray(frames)
         view = memoryview(buffer)
         peer = _Peer(answer)
@@ -464,7 +464,7 @@ class BookieNode:
         entries: Sequence[tuple[int, bytes]],
         answer: Callable[[int, BookKeeperError | None], None],
     ) -> None:
-        """Entry ids and entries; answered before they are durable."""
+        """Add entries with deferred sync, and acknowledge them before they are durable."""
         for entry_id, body in entries:
             self._add_one_deferred(key, entry_id, body, answer)
 
@@ -489,7 +489,7 @@ class BookieNode:
             answer(entry_id, error)
 
     def read(self, ledger_id: int, entry_id: int) -> bytes | BookKeeperError:
-        """A stored entry (LAST_ENTRY: the last one), or why there is none."""
+        """Read an entry, or the last one for LAST_ENTRY. The response is the entry or an error."""
         found = self._read(ledger_id, entry_id)
         self.check_negative(entry_id, found, held=self.holds(entry_id))
         return found
@@ -506,7 +506,7 @@ class BookieNode:
         return missing_entry_error(descriptor, entry_id) if entry is None else entry
 
     def list_entries(self, ledger_id: int, answer: Callable[[Availability | BookKeeperError], None]) -> None:
-        """Which entries are here, as Reads.availability tells it."""
+        """List the stored entries, as `Reads.availability` reports them."""
         try:
             descriptor = self.bookie.ledger(ledger_id)
             check_not_limbo(descriptor)
@@ -523,7 +523,7 @@ class BookieNode:
         return any(ledger_id == self.ledger_id for ledger_id, _ in entries)
 
     def check_negative(self, entry_id: int, answer: bytes | BookKeeperError, *, held: bool) -> None:
-        """A bookie never says that it lacks what it stores, or what it may have lost."""
+        """Check that the bookie does not deny an entry that it stores or may have lost."""
         if held and not self.collected:
             assert not isinstance(answer, NEGATIVE), f"I12: {self.bookie_id} denies {entry_id}: {answer}"
         if self.in_limbo and not self.collected:
@@ -534,7 +534,7 @@ class BookieNode:
     def fencing_read(
         self, ledger_id: int, entry_id: int, key: bytes, answer: Callable[[bytes | BookKeeperError], None]
     ) -> None:
-        """Answered once the fence is durable."""
+        """Fence the ledger, and respond to the read once the fence is durable."""
 
         try:
             self.bookie.fence(ledger_id, key, lambda: answer(self.read(ledger_id, entry_id)))
@@ -542,7 +542,7 @@ class BookieNode:
             answer(error)
 
     def lac(self, ledger_id: int) -> int | BookKeeperError:
-        """The largest LAC known here."""
+        """Report the highest LAC that this bookie knows."""
         try:
             descriptor: LedgerDescriptor = self.bookie.ledger(ledger_id)
         except NoSuchLedgerError as error:
@@ -553,7 +553,7 @@ class BookieNode:
         return descriptor.max_lac
 
     def read_lac(self, ledger_id: int) -> tuple[bytes | None, bytes | None] | BookKeeperError:
-        """The explicit LAC packet and the last entry, at least one of them."""
+        """Read the explicit LAC and the last entry. One of them may be missing."""
         try:
             packet = self.bookie.ledger(ledger_id).explicit_lac
         except NoSuchLedgerError as error:
@@ -570,7 +570,7 @@ class BookieNode:
         timeout_us: int,
         answer: Callable[[tuple[int, bytes | None] | BookKeeperError], None],
     ) -> None:
-        """As RequestsV3 does it: wait for a LAC beyond `previous_lac`, a fence or the timeout."""
+        """Wait for a LAC beyond `previous_lac`, a fence or the timeout, as the v3 handler does."""
         life = self.life
 
         def answer_now() -> None:
@@ -614,24 +614,24 @@ class BookieNode:
         self.bookie.force(ledger_id, lambda: answer(None))
 
     def rot(self, entry_id: int) -> bool:
-        """A bit of a stored entry flips, until it is written anew; False: there is no such entry."""
+        """Flip a bit of a stored entry, and return whether the entry exists."""
         cache = self.storage.directories[0].active
         position = cache.index.get(index_format.entry_key(self.ledger_id, entry_id))
         if position is None or not self.up:
             return False
         size = int.from_bytes(cache.view[position : position + 4])
-        cache.view[position + 4 + size - 1] ^= 0x10  # of the payload, or of the digest before an empty one
+        cache.view[position + 4 + size - 1] ^= 0x10  # in the payload, or in the digest if that is empty
         return True
 
     # -- what is stored, for the oracle ----------------------------------------------------------
 
     @property
     def durable_entries(self) -> dict[tuple[int, int], bytes]:
-        """By ledger and entry id, as a crash now would leave them for certain."""
+        """The entries that are certain to survive a crash, by ledger id and entry id."""
         return self.journal.entries
 
     def lost_entry(self, ledger_id: int, entry_id: int) -> bool:
-        """Whether its disks had the entry when they were exchanged, and the new ones have it not."""
+        """Return whether a wipe has destroyed the entry, and it has not been restored since."""
         key = (ledger_id, entry_id)
         return key in self.lost and key not in self.durable_entries
 
@@ -640,7 +640,7 @@ class BookieNode:
 
 
 class _Peer:
-    """One request's connection: takes v2 answers to adds apart."""
+    """A stub connection for one request, which decodes v2 add responses."""
 
     closed = False
     version2 = True

@@ -1,7 +1,7 @@
-"""Modes B and C: requests travel as the bytes that ship, over connections that split, join and break.
+"""Carries encoded requests over connections that fragment, coalesce and break (modes B and C).
 
-On the client's side are its own pool, channels and links with both protocol versions; on the bookie's the
-server's Connection and its dispatch.
+The client uses its production pool and channels with both protocol versions. The bookie uses the server's
+`Connection` and its dispatcher.
 """
 
 import asyncio
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
     from tests.sim.programs import Program
 
-_VERSION_3 = 0.3  # of the programs: their adds go in frames of protocol version 3
+_VERSION_3 = 0.3  # the share of programs that send adds with protocol version 3
 
 
 class _Pool(BookiePool):
-    """The pool that ships; the oracle sees what is added."""
+    """The production pool, extended to report adds to the oracle."""
 
     def __init__(self, program: "Program", version_3: bool) -> None:
         settings = program.settings
@@ -79,7 +79,7 @@ class _Pool(BookiePool):
 def _send_version_3(
     program: "Program", channel: BookieChannel, ledger_ids: Sequence[int], frames: bytes
 ) -> None:
-    """As Java's clients do it unless they are told to use version 2."""
+    """Send adds with protocol version 3, which is the Java client's default."""
     (ledger_id,) = ledger_ids
     flags = int.from_bytes(frames[6:8], "big")
     for entry_id, body in entries_in(frames):
@@ -90,7 +90,7 @@ def _send_version_3(
 
 
 class ByteCarrier:
-    """The same interface as ObjectCarrier."""
+    """A carrier of encoded requests, with the interface of `ObjectCarrier`."""
 
     def __init__(self, cluster: "Cluster") -> None:
         self.cluster = cluster
@@ -105,7 +105,7 @@ class ByteCarrier:
     # -- connections ---------------------------------------------------------------------------------
 
     async def _connect(self, program: "Program", factory: Callable[[], Any], host: str) -> Any:
-        """Raises ConnectionRefusedError; waits for ever while the link is cut."""
+        """Connect to a bookie, or hang during a partition. Raises ConnectionRefusedError."""
         bookie_id = BookieId(host)
         network, node = self.cluster.network, self.cluster.bookies[bookie_id]
         await asyncio.sleep(self.random.random() * network.conditions.delay_us_max / 1e6)
@@ -158,7 +158,7 @@ class ByteCarrier:
 
 
 def _durable_add(frames: bytes, flags: int) -> bytes:
-    """A deferred add as one that is answered once it is durable, with the flags of a v2 frame."""
+    """Convert a deferred add into a durable one, with the flags of a v2 frame."""
     (body,) = FrameDecoder(5 << 20).cut(frames)
     request = pb.Request.FromString(body)
     if not request.HasField("addRequest"):

@@ -1,7 +1,6 @@
-"""The simulated cluster of one story: bookies, network, metadata of one ledger, and the oracle.
+"""The simulated cluster: bookies, the network, the metadata of one ledger, and the oracle.
 
-Programs talk to it through `Cluster`; every request ends in exactly one answer or a timeout of the
-program that asked.
+Every request of a program ends with exactly one response or a timeout.
 """
 
 from collections.abc import Callable
@@ -34,9 +33,9 @@ LEDGER_ID = LedgerId(7)
 PASSWORD = b"password"
 DIGESTER = Digester(DigestType.CRC32C, PASSWORD)
 _DIGESTERS = (DIGESTER, Digester(DigestType.CRC32, PASSWORD), Digester(DigestType.MAC, PASSWORD))
-_NO_DIGESTER = Digester(DigestType.DUMMY, PASSWORD)  # sees no bit rot
+_NO_DIGESTER = Digester(DigestType.DUMMY, PASSWORD)  # detects no bit rot
 MODES = ("a", "b", "c")
-_HEALED_US = 200  # what anything takes at most once all is well
+_HEALED_US = 200  # the longest delay after the faults have ended
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,29 +50,29 @@ class Shape:
 
 @dataclass(slots=True)
 class Settings:
-    """Of the programs; times in microseconds."""
+    """The settings of the client programs. Times are in microseconds."""
 
     request_timeout_us: int = 60 * MS
-    writer_timeout_us: int = 0  # of the writer alone; 0: as all others
+    writer_timeout_us: int = 0  # 0 means `request_timeout_us`
     recoverer_timeout_us: int = 0
     reader_timeout_us: int = 0
-    speculative_us: int = 30 * MS  # a reader asks another replica after so long
+    speculative_us: int = 30 * MS  # the delay of a speculative read
     deferred_sync: bool = False
     advanced: bool = False
-    delay_change: bool = False  # of the ensemble
-    window_entries: int = 4  # that a recovery reads ahead
+    delay_change: bool = False  # whether ensemble changes are delayed
+    window_entries: int = 4  # the read-ahead of a recovery
     payload_bytes_max: int = 20
-    check_first_adds: bool = False  # by the bookies; the protocol holds without it
+    check_first_adds: bool = False  # a bookie setting; the protocol is safe without it
     conditions: Conditions = field(default_factory=Conditions)
     troubles: Troubles = field(default_factory=Troubles)
     sync_us_max: int = 3 * MS
 
 
 class Cluster:
-    """`mode`: "a" passes objects, "b" real bytes, "c" has real storage, too. `ensemble`: the first one; None:
-    any.
+    """The bookies, network and metadata store of one simulation.
 
-    `protect`: the story damages entries, so they have a digest.
+    Mode "a" passes objects, "b" encodes requests, and "c" also uses the real storage layer. `ensemble` is the
+    first ensemble, or None for a random one. `protect` adds digests, which plans that corrupt entries need.
     """
 
     def __init__(
@@ -113,7 +112,7 @@ class Cluster:
             password=PASSWORD,
         )
         self.programs: list[Program] = []
-        self.retired: set[BookieId] = set()  # switched off for good
+        self.retired: set[BookieId] = set()  # shut down permanently
         self.writes_in_flight = 0  # to the metadata store
         self.oracle = Oracle(self, metadata)
         self.metadata = MetadataNode(
@@ -146,13 +145,13 @@ class Cluster:
         )
 
     def list_bookies(self) -> None:
-        """The metadata store has a node for each bookie that is registered, from the first call on."""
+        """Start maintaining a metadata node for each registered bookie."""
         if self.registrations is None:
             self.registrations = Registrations(self)
         self.registrations.look()
 
     def heal(self) -> None:
-        """From now on every bookie runs and has room, and every message arrives before any timeout."""
+        """End all faults: every bookie runs and is writable, and no message times out."""
         self.network.mend()
         self.metadata.troubles = Troubles(delay_us_max=_HEALED_US)
         for bookie in self.bookies.values():
@@ -199,7 +198,7 @@ class Cluster:
         self.carrier.joined(program, bookie_id)
 
     def listed(self, *, read_only: bool = False) -> list[BookieId]:
-        """As registered in the metadata store: a dead bookie may still be there, a full one is not."""
+        """Return the bookies that are registered as writable, which may include crashed ones."""
         return [
             name
             for name, node in self.bookies.items()
@@ -212,6 +211,6 @@ class Cluster:
         return not self._in_order and (self.registrations is None or dead in self.registrations)
 
     def shuffle(self, bookies: list[BookieId]) -> None:
-        """How clients choose among them."""
+        """Put bookies in the order in which clients choose them."""
         if not self._in_order:
             self._random.shuffle(bookies)

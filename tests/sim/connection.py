@@ -1,7 +1,7 @@
 """One simulated TCP connection between a program and a bookie.
 
-Bytes arrive in order, cut and joined anywhere, late; or the connection breaks, and what is on its way
-is lost. While the link is cut nothing passes and nobody notices.
+Bytes arrive in order, with random delays and boundaries. If the connection breaks, the bytes in flight are
+lost. During a partition nothing is delivered, and neither side is notified.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -16,8 +16,7 @@ _PIECES_MAX = 3
 
 
 class SimTransport:
-    """One end, as asyncio's transports: what bkctl.client.transport.connection and
-    server.requests.connection ask of them."""
+    """One end of a connection, with the methods of an asyncio transport that the client and server use."""
 
     def __init__(self, connection: "SimConnection", side: int) -> None:
         self._connection = connection
@@ -62,13 +61,13 @@ class SimTransport:
 
 
 class SimConnection:
-    """Side 0 is the program's, side 1 the bookie's. `carrier` forgets it once it is broken."""
+    """A connection between a program (side 0) and a bookie (side 1)."""
 
     def __init__(self, carrier: "ByteCarrier", program: "Program", bookie_id: Any) -> None:
         self.world = carrier.world
         self.program = program
         self.bookie_id = bookie_id
-        self.stuck = False  # cut off: nothing arrives any more
+        self.stuck = False  # partitioned, so that nothing is delivered
         self.broken = False
         self._carrier = carrier
         self._random = carrier.random
@@ -81,7 +80,7 @@ class SimConnection:
         self._last_at = [0, 0]
 
     def carry(self, side: int, data: bytes) -> None:
-        """`data` leaves `side`; pieces of it arrive."""
+        """Send `data` from `side` in random fragments."""
         network, chance = self._carrier.cluster.network, self._random.random
         conditions, link = network.conditions, network.link(self.program.name, self.bookie_id)
         self._sent[side].extend(data)
@@ -115,7 +114,7 @@ class SimConnection:
                 self.program.loop.hear(self.deliver, 1)
 
     def deliver(self, side: int) -> None:
-        """Hand over what has arrived from `side`."""
+        """Deliver the bytes that have arrived from `side`."""
         end = self.ends[1 - side]
         count = self._arrived[side] - self._delivered[side]
         if count <= 0 or end.closing or not end.reading or end.protocol is None:
@@ -130,7 +129,7 @@ class SimConnection:
         else:
             end.protocol.data_received(data)
 
-    # -- the end of it -------------------------------------------------------------------------------
+    # -- closing -------------------------------------------------------------------------------------
 
     def aborted(self, side: int) -> None:
         self._lose(side, 0)
@@ -138,13 +137,13 @@ class SimConnection:
             self._lose(1 - side, int(self._random.random() * 2 * MS))
 
     def break_(self, delay_us: int) -> None:
-        """Both ends notice, soon; nothing more arrives."""
+        """Stop all delivery, and notify both sides after a delay."""
         self.stuck = True
         for side in (0, 1):
             self._lose(side, delay_us)
 
     def crashed(self, answers_lost: bool) -> None:
-        """The bookie is gone; the program may still get its last answers, and notices then."""
+        """Break the connection after a crash of the bookie, whose last responses may still arrive."""
         self.ends[1].closing = True
         if self.stuck:
             return
@@ -173,7 +172,7 @@ class SimConnection:
 
 
 def _receive(protocol: Any, data: bytes) -> None:
-    """As an event loop feeds an asyncio.BufferedProtocol."""
+    """Feed data to an `asyncio.BufferedProtocol`, as an event loop does."""
     while data:
         buffer = protocol.get_buffer(len(data))
         count = min(len(buffer), len(data))

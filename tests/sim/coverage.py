@@ -1,7 +1,7 @@
 """Records which states and events of the client's state machines the simulations have reached.
 
-A *cell* is one event in one state, as "writer OPEN AddOk". Programs count cells in `World.covered`.
-`python -m tests.sim --coverage` prints all of them, and says why no story can reach some others.
+A *cell* is one event in one state, such as "writer OPEN AddOk". Programs count cells in `World.covered`.
+`python -m tests.sim --coverage` prints the counts, and explains why some cells are unreachable.
 """
 
 from collections import Counter
@@ -96,7 +96,7 @@ UNREACHABLE = {
 
 
 def counted(cell: str) -> str:
-    """How a cell is named in `World.covered`."""
+    """Return a cell's key in `World.covered`."""
     return f"cell {cell}"
 
 
@@ -108,7 +108,7 @@ def note(
     arguments: tuple[Any, ...],
     actions: list[Any],
 ) -> None:
-    """`machine` was in state `before` when `event` happened, and wants `actions`."""
+    """Count a transition of `machine`, in which `event` in the state `before` caused `actions`."""
     if isinstance(machine, LedgerAdds):
         cell = _of_writer(machine, before.name, event, arguments, actions)
         table = "writer"
@@ -230,7 +230,7 @@ def _kind(answer: Any) -> str:
 
 
 def table(covered: Counter[str]) -> list[tuple[str, int]]:
-    """Every reachable cell, hook and fault with its count."""
+    """List every reachable cell, hook and fault with its count."""
     rows = [
         (f"{name} {cell}", covered[counted(f"{name} {cell}")])
         for name, cells in TABLES.items()
@@ -241,5 +241,5 @@ def table(covered: Counter[str]) -> list[tuple[str, int]]:
 
 
 def missing(covered: Counter[str]) -> list[str]:
-    """What was never reached."""
+    """Return the cells, hooks and faults that were never reached."""
     return [what for what, count in table(covered) if not count]

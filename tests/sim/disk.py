@@ -1,10 +1,10 @@
-"""A file system in memory that can lose power, and the bookie's indexes on it.
+"""An in-memory file system that can lose power, and the bookie's indexes on it.
 
-A power loss leaves what was synced. Of the rest it leaves what the chosen `Loss` says: writes since the last
-sync of a file, and names since the last sync of its directory. Every call that changes something is counted.
-So a test can lose power, or get an error, at each of them in turn.
+Synced data survives a power loss. `Loss` selects which unsynced writes and directory entries survive too.
+Every modifying call is counted, so that a test can inject a power loss or an error at each one.
 
-Source: the laws in bkctl.storage.fs. The indexes are like RocksDB: whole batches, in order.
+The file system follows the contract in `bkctl.storage.fs`. Like RocksDB, the indexes apply batches atomically
+and in order.
 """
 
 import enum
@@ -29,7 +29,7 @@ _DISK_BYTES = 1 << 40
 
 
 class PowerLossError(BaseException):
-    """Power is gone: no program lives to catch it."""
+    """A simulated power loss, which the code under test must not catch."""
 
 
 class Loss(enum.Enum):
@@ -49,7 +49,7 @@ class _File:
     unsynced: list[tuple[int, bytes | None]] = field(default_factory=list)  # (offset, bytes), (size, None)
 
     def apply(self, offset: int, data: bytes | None) -> None:
-        """Write at `offset`; None: change the size to `offset`."""
+        """Write at `offset`, or truncate to `offset` if the data is None."""
         if data is None:
             del self.data[offset:]
             self.data.extend(bytes(offset - len(self.data)))
@@ -77,9 +77,9 @@ class _File:
 
 
 class Disk:
-    """Counts what happens to it; `operation(kind, name)` is asked before every change.
+    """A disk that counts its changes, and calls `operation(kind, name)` before each one.
 
-    `operation` may raise OSError (the change does not happen), PowerLossError, or call `lose_power`.
+    `operation` may raise OSError to prevent the change, raise PowerLossError, or call `lose_power`.
     """
 
     def __init__(self) -> None:
@@ -87,25 +87,25 @@ class Disk:
         self.directories: set[Path] = {Path("/")}
         self.indexes: dict[Path, _Table] = {}
         self._durable_names: dict[Path, _File] = {}
-        self._renamed: list[tuple[Path, dict[Path, _File | None]]] = []  # directory, what became of names
+        self._renamed: list[tuple[Path, dict[Path, _File | None]]] = []  # unsynced changes of directories
         self.operation: Callable[[str, str], None] = lambda _kind, _name: None
         self.operations = 0
         self.off = False
 
     def change(self, kind: str, name: object) -> None:
-        """Something is about to change on this disk."""
+        """Count an imminent change, and give `operation` a chance to fail it."""
         if self.off:
             raise PowerLossError
         self.operations += 1
         self.operation(kind, str(name))
 
     def lose_power(self) -> None:
-        """Nothing changes from now on. Always raises PowerLossError."""
+        """Reject all further changes, and raise PowerLossError."""
         self.off = True
         raise PowerLossError
 
     def name(self, directory: Path, changes: dict[Path, _File | None]) -> None:
-        """Names appear (a file) or go away (None), durable with the directory's next sync."""
+        """Create names, or remove those that map to None. The directory's next sync makes that durable."""
         for path, file in changes.items():
             if file is None:
                 self.names.pop(path, None)
@@ -131,7 +131,7 @@ class Disk:
                 names[path] = file
 
     def after_power_loss(self, loss: Loss, rng: random.Random) -> "Disk":
-        """The disk as it is found when power is back."""
+        """Return the disk as a reboot would find it."""
         disk = Disk()
         names = dict(self._durable_names)
         kept = {Loss.ALL: 0, Loss.NOTHING: len(self._renamed)}.get(loss, rng.randint(0, len(self._renamed)))
@@ -147,7 +147,7 @@ class Disk:
 
 
 class SimFs:
-    """`Fs` on a `Disk`; descriptors are its own."""
+    """An `Fs` on a `Disk`, with its own descriptor table."""
 
     def __init__(self, disk: Disk) -> None:
         self.disk = disk
@@ -230,7 +230,7 @@ class SimFs:
     fsync = fdatasync
 
     def drop_cached(self, fd: int, offset: int, size_bytes: int) -> None:
-        """Nothing is cached here."""
+        """Do nothing, because there is no page cache."""
 
     def fsync_dir(self, path: Path) -> None:
         self.disk.change("sync names", path)
@@ -239,7 +239,7 @@ class SimFs:
     def exists(self, path: Path) -> bool:
         path = Path(path)
         if path.name == "CURRENT" and path.parent in self.disk.indexes:
-            return True  # RocksDB makes it durable when it makes the database
+            return True  # RocksDB syncs it when it creates the database
         return path in self.disk.names or path in self.disk.directories
 
     def listdir(self, path: Path) -> list[str]:
@@ -301,7 +301,7 @@ class _Table:
         left = _Table(disk, self.name)
         left.values = dict(self._durable)
         count = len(self._unsynced)
-        # Its log ends at the first batch that was lost, whatever came behind.
+        # Recovery stops at the first lost batch, and ignores later ones.
         kept = {Loss.ALL: 0, Loss.NOTHING: count}.get(loss, rng.randint(0, count))
         for batch in self._unsynced[:kept]:
             batch(left.values)
@@ -314,7 +314,7 @@ def _table(disk: Disk, path: Path) -> _Table:
 
 
 class SimLocationsIndex:
-    """As bkctl.storage.index.LocationsIndex, on a `Disk`."""
+    """A `LocationsIndex` on a `Disk`."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
         self._table = _table(disk, path)
@@ -367,11 +367,11 @@ class SimLocationsIndex:
         return list(zip(fmt.entry_ids_of_keys(keys), values, strict=True))
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because there are no resources to release."""
 
 
 class SimLedgersIndex:
-    """As bkctl.storage.index.LedgersIndex, on a `Disk`."""
+    """A `LedgersIndex` on a `Disk`."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
         self._table = _table(disk, path)
@@ -418,11 +418,11 @@ class SimLedgersIndex:
         self._table.sync()
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because there are no resources to release."""
 
 
 class SimEntryLogMetadataIndex:
-    """As bkctl.storage.index.EntryLogMetadataIndex, on a `Disk`."""
+    """An `EntryLogMetadataIndex` on a `Disk`."""
 
     def __init__(self, disk: Disk, path: Path) -> None:
         self._table = _table(disk, path)
@@ -448,4 +448,4 @@ class SimEntryLogMetadataIndex:
         self._table.sync()
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because there are no resources to release."""

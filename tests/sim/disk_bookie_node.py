@@ -37,11 +37,11 @@ _JOURNAL_DIRECTORY = Path("/journal/current")
 _LEDGERS = "/ledgers"
 _CACHE_BYTES = 8 << 10  # two arenas: a few dozen entries fill one
 _ENTRY_LOG_BYTES_MAX = 1800  # the header alone has 1024
-_PIECE_BYTES_MIN = (0, 1, 300)  # an entry has some 150
+_PIECE_BYTES_MIN = (0, 1, 300)  # an entry has about 150 bytes
 _CHECKPOINT_US_MAX = 80 * MS
-_COLLECTION = 0.1  # how often a checkpoint is followed by one
-_FORCED = 0.5  # how often a collection is a forced one
-_NEIGHBOURS = 0.4  # how often before a checkpoint
+_COLLECTION = 0.1  # the probability of a garbage collection after a checkpoint
+_FORCED = 0.5  # the probability that a garbage collection is forced
+_NEIGHBOURS = 0.4  # the probability of adds to other ledgers before a checkpoint
 _ALIVE_MAX = 0.95
 _DISK_HOOKS = {  # by the kind of a change, and the last part of the file's name
     ("sync", "lastMark"): "mark written",
@@ -51,7 +51,7 @@ _DISK_HOOKS = {  # by the kind of a change, and the last part of the file's name
 
 
 class DiskJournal(SteppedJournal):
-    """Its thread, in steps of virtual time: a group is written and synced some time after it was begun."""
+    """A journal whose thread is simulated, so that each group commit takes virtual time."""
 
     node: "DiskBookieNode"
     busy = False
@@ -68,7 +68,7 @@ class DiskJournal(SteppedJournal):
         node = self.node
         self.busy = False
         if node.journal is not self or not node.up:
-            return  # of a life before
+            return  # scheduled by an earlier incarnation
         self.group, node.unsynced = node.unsynced, []
         try:
             self.step()
@@ -83,14 +83,14 @@ class DiskJournal(SteppedJournal):
             node.world.after(node.sync_delay(), self._work)
 
     def note_durable(self) -> None:
-        """Once it was synced, before it is answered: what comes after that may fail."""
+        """Record the entries as durable before they are acknowledged, because the next step may fail."""
         if not self._unsynced:
             self.node.keep(self.group)
             self.group = ()
 
 
 class _Nobody:
-    """Asks, and does not listen."""
+    """A requester that ignores its responses."""
 
     closed = False
     version2 = True
@@ -103,7 +103,7 @@ class _Nobody:
 
 
 class DiskBookieNode(BookieNode):
-    """`entries`: what is durable, by ledger and entry id."""
+    """A bookie on a simulated disk. `entries` has its durable entries, by ledger id and entry id."""
 
     def _boot(self, _journal: bytes) -> None:
         self.life += 1
@@ -117,7 +117,7 @@ class DiskBookieNode(BookieNode):
         self._checkpoint_wanted = False
         self.disk.operation = self._disk_step
         fs = SimFs(self.disk)
-        # Of one life: entries stay in journals, which become entry logs; or they are copied, all or some.
+        # Each incarnation either turns journal files into entry logs, or copies some or all entries.
         piece_bytes_min = self._random.choice(_PIECE_BYTES_MIN)
         storage = self.storage = LedgerStorage(  # type: ignore[assignment]
             StorageSettings(
@@ -206,7 +206,7 @@ class DiskBookieNode(BookieNode):
                 self.entries[record.ledger_id, record.entry_id] = record.body
 
     def _check_durable(self) -> None:
-        """After a restart: what was durable is there; what else survived is durable now."""
+        """Check that the durable entries have survived a restart, and add the other survivors to them."""
         (directory,) = self.storage.directories
         wanted = list(self.entries)
         for ids, found in zip(wanted, directory.load_entries(wanted), strict=True):
@@ -219,7 +219,7 @@ class DiskBookieNode(BookieNode):
             ids = [(ledger_id, entry_id) for entry_id in directory.load_entry_ids(ledger_id).tolist()]
             for key, body in zip(ids, directory.load_entries(ids), strict=True):
                 assert isinstance(body, bytes), f"B4: {self.bookie_id} cannot read entry {key}: {body}"
-                self.entries.setdefault(key, body)  # which may have been damaged since
+                self.entries.setdefault(key, body)  # it may have been corrupted since
 
     @property
     def durable_entries(self) -> dict[tuple[int, int], bytes]:
@@ -228,9 +228,9 @@ class DiskBookieNode(BookieNode):
     def collect(self) -> None:
         super().collect()
         if self.collected:
-            self.unsynced.clear()  # nothing of it is to be expected after a restart
+            self.unsynced.clear()  # none of these has to survive a restart
 
-    # -- life and death ------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------
 
     def crash(self) -> None:
         if self.up:
@@ -242,7 +242,7 @@ class DiskBookieNode(BookieNode):
             self.disk = self.disk.after_power_loss(loss, self._random)
             self._waiting.clear()
             if self._checkpointing is not None:
-                self._checkpointing.cancel()  # it would wait for a journal that nobody writes any more
+                self._checkpointing.cancel()  # it would wait forever for the stopped journal
 
     def restart(self) -> None:
         if not self.up and not self.wiped:
@@ -252,9 +252,9 @@ class DiskBookieNode(BookieNode):
             self._boot(b"")
 
     def fail_disk(self) -> None:
-        """The next sync, or the one after, reports an error, once."""
+        """Make one of the next two syncs fail."""
         if not self.up:
-            return  # the operator sees to it before the start
+            return  # the operator repairs it before the start
         left = [self._random.randint(1, 3)]
 
         def fail(kind: str, name: str) -> None:
@@ -270,13 +270,13 @@ class DiskBookieNode(BookieNode):
     # -- checkpoints ---------------------------------------------------------------------------------
 
     def request_checkpoint(self) -> None:
-        """As server.lifecycle has it: one that is asked for while another runs comes after it."""
+        """Start a checkpoint, or queue it after the running one, as the server does."""
         self._checkpoint_wanted = True
         if self._checkpointing is None:
             self._checkpointing = asyncio.get_running_loop().create_task(self._checkpoints())
 
     def _write_neighbours(self) -> None:
-        """Another ledger's entries lie between those of the story; an older one is deleted."""
+        """Interleave another ledger's entries with those under test, and delete an older ledger."""
         self.neighbour += 1
         for entry_id in range(2):
             body = HEADER.pack(self.neighbour, entry_id, -1, 0) + bytes(100)
@@ -296,20 +296,20 @@ class DiskBookieNode(BookieNode):
             try:
                 await self._checkpointer.checkpoint(bookie.resume_writers)
                 self.world.covered["checkpoint"] += 1
-            except OSError:  # tried again by the next one
+            except OSError:  # the next run retries
                 self.world.covered["checkpoint fails"] += 1
             if self.life == life and self.up:
                 self.hook("checkpoint", self)
                 if self.background and self._random.random() < _COLLECTION:
                     if self._random.random() < _FORCED:
-                        with suppress(OSError):  # tried again by the next one
+                        with suppress(OSError):  # the next run retries
                             await self._checkpointer.end_journal_logs(bookie.resume_writers)
                     self._collect_logs()
         if self.life == life:
             self._checkpointing = None
 
     def _collect_logs(self) -> None:
-        """Entry logs of which nothing is alive go, and those of which little is are compacted."""
+        """Delete the entry logs without live entries, and compact the sparse ones."""
         (directory,), fs = self.storage.directories, SimFs(self.disk)
         (current,) = self.storage.current_directories
         closed = directory.closed_log_ids()
@@ -331,7 +331,7 @@ class DiskBookieNode(BookieNode):
                 self.world.covered["entry log deleted"] += 1
             for _done in collector.compact(CompactionThreshold(_ALIVE_MAX)):
                 self.world.covered["entry log compacted"] += 1
-        except OSError:  # tried again by the next one
+        except OSError:  # the next run retries
             self.world.covered["collection fails"] += 1
 
     def _checkpoint_later(self) -> None:
@@ -346,7 +346,7 @@ class DiskBookieNode(BookieNode):
 
         self.world.after(MS + int(self._random.random() * _CHECKPOINT_US_MAX), now)
 
-    # -- damage --------------------------------------------------------------------------------------
+    # -- corruption ----------------------------------------------------------------------------------
 
     def rot(self, entry_id: int) -> bool:
         if not self.up or self.durable_entry(self.ledger_id, entry_id) is None or self.unsynced:

@@ -1,7 +1,7 @@
-"""asyncio in virtual time: the event loop of one simulated process, on the world's heap of events.
+"""The asyncio event loop of one simulated process, which runs on the world's event queue.
 
-It has only what the tested code needs, and nothing slow: no contexts, no debug mode. A callback that fails
-ends the story. So does a task that failed with an error that is not bkctl's, once the story is over.
+For speed, it implements only what the tested code needs, without contexts or a debug mode. An exception in a
+callback ends the simulation. A task's unexpected exception is reported at the end.
 """
 
 import asyncio
@@ -17,11 +17,11 @@ from tests.sim.world import S, World
 Connect = Callable[[Callable[[], Any], str], Awaitable[Any]]
 
 _ROUNDS_MAX = 100  # until every task has ended
-_TURNS_MAX = 10_000  # of one process at one time
+_TURNS_MAX = 10_000  # the limit for one process at one instant
 
 
 class _Handle:
-    """As asyncio.Handle and TimerHandle, for those who only cancel."""
+    """A replacement for `asyncio.Handle` and `TimerHandle` that supports only cancellation."""
 
     __slots__ = ("args", "callback", "gone", "loop")
 
@@ -38,29 +38,30 @@ class _Handle:
         return self.gone
 
     def __call__(self) -> None:
-        """Its time has come."""
+        """Fire the timer."""
         if not self.gone:
             self.loop.due(self)
 
 
 class _Task(asyncio.Task[Any]):
-    """Sets of tasks have the same order in every run."""
+    """A task with a deterministic hash, so that sets of tasks have the same order in every run."""
 
     __slots__ = ("place",)
-    place: int  # unlike those of other stories: asyncio has a set of all tasks
+    place: int  # unique across simulations, because asyncio keeps a set of all tasks
 
     def __hash__(self) -> int:
         return self.place
 
 
 class SimLoop(asyncio.AbstractEventLoop):
-    """`connect` makes connections: protocol factory, host → (transport, protocol).
+    """An event loop in virtual time.
 
-    Callbacks that are due at one time run in turns, as in asyncio: what a turn schedules runs in the next
-    one. A process that was stopped first hears its sockets, then its timers.
+    As in asyncio, a callback that one iteration schedules runs in the next. A resumed process handles its
+    sockets before its timers. `connect` takes a protocol factory and a host, and returns a transport and a
+    protocol.
 
-    `pace`: its clock is so much faster than the world's. So a process that looks around every few seconds has
-    its part in a story of milliseconds.
+    The clock runs `clock_rate` times as fast as the world's, so that a process that polls every few seconds
+    can take part in a simulation that lasts milliseconds.
     """
 
     def __init__(self, world: World, pace: int = 1) -> None:
@@ -68,11 +69,12 @@ class SimLoop(asyncio.AbstractEventLoop):
         self.pace = pace
         self.connect: Connect | None = None
         self.stepped: Callable[..., None] = lambda *_: None  # see watching
-        self.failure: BaseException | None = None  # of a task, whose callers may have waited for ever
+        # A task's exception, which may have left its callers waiting.
+        self.failure: BaseException | None = None
         self.over = False
         self._stopped = False
         self._random = world.stream("threads")
-        self._tasks: list[_Task] = []  # all that ever were
+        self._tasks: list[_Task] = []  # including finished ones
         self._ready: deque[_Handle] = deque()
         self._overdue: list[_Handle] = []  # timers, while stopped
         self._turn_due = False
@@ -104,14 +106,14 @@ class SimLoop(asyncio.AbstractEventLoop):
         return handle
 
     def due(self, handle: _Handle) -> None:
-        """The time of a timer has come."""
+        """Run an expired timer, or defer it while the process is suspended."""
         if self._stopped:
             self._overdue.append(handle)
         elif not self.over:
             self._hear(handle)
 
     def hear(self, callback: Callable[..., Any], *args: Any) -> None:
-        """Something happens outside of the process: a socket has news."""
+        """Schedule the callback of an external event, such as data on a socket."""
         if not self.over:
             self._hear(_Handle(self, callback, args))
 
@@ -121,7 +123,7 @@ class SimLoop(asyncio.AbstractEventLoop):
             self._turn()
 
     def _turn(self) -> None:
-        """And those that follow from it at this time."""
+        """Run iterations until no callback is ready."""
         if self._stopped or self.over:
             self._turn_due = False
             return
@@ -147,7 +149,7 @@ class SimLoop(asyncio.AbstractEventLoop):
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """`asyncio.get_running_loop()` is this one."""
+        """Make this the loop that `asyncio.get_running_loop()` returns."""
         outer = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
         try:
@@ -155,7 +157,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         finally:
             asyncio._set_running_loop(outer)
 
-    # -- life and death ------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------
 
     def stop(self) -> None:
         self._stopped = True
@@ -169,7 +171,7 @@ class SimLoop(asyncio.AbstractEventLoop):
                 self._turn()
 
     def end(self) -> None:
-        """The process is gone. Its tasks are told, for Python's sake; nobody hears what they do."""
+        """Terminate the process. Its tasks are cancelled to avoid warnings, and have no further effect."""
         if self.over:
             return
         self.over = True
@@ -192,7 +194,7 @@ class SimLoop(asyncio.AbstractEventLoop):
             asyncio._unregister_task(task)
 
     def _failure(self) -> BaseException | None:
-        """What a task failed with, if that is no error of bkctl's, or of one of its modules."""
+        """Return a task's exception, unless it is one that bkctl defines."""
         for task in self._tasks:
             error = task.exception() if task.done() and not task.cancelled() else None
             if not isinstance(error, BkctlError | None) and not type(error).__module__.startswith("bkctl."):
@@ -216,7 +218,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, _executor: Any, func: Callable[..., Any], *args: Any
     ) -> asyncio.Future[Any]:
-        """The work is done at once; its result comes a little later."""
+        """Run the job immediately, and deliver its result after a delay."""
         future = self.create_future()
         try:
             settle, result = future.set_result, func(*args)
@@ -237,11 +239,11 @@ class SimLoop(asyncio.AbstractEventLoop):
         return await self.connect(protocol_factory, host)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        if "never retrieved" not in context["message"]:  # comes when memory is freed, at any time
+        if "never retrieved" not in context["message"]:  # its timing depends on Python's garbage collector
             self.fail(context.get("exception") or AssertionError(context["message"]))
 
     def fail(self, error: BaseException) -> None:
-        """The story ends here."""
+        """End the simulation with this error."""
         if not self.over and self.world.failure is None:
             self.world.failure = error
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def check(story: "Story") -> None:
-    """Raises AssertionError, with the line, for an expectation that is not met."""
+    """Raise an AssertionError that quotes the first unmet expectation."""
     for line in story.plan.expect:
         words = shlex.split(line)
         found = _found(story, words)

@@ -1,4 +1,4 @@
-"""Kinds of faults: each one adds to a plan what goes wrong, and when."""
+"""Fault generators, each of which adds one kind of fault to a plan."""
 
 import random
 from itertools import pairwise
@@ -112,7 +112,7 @@ def metadata_trap(rng: random.Random, plan: Plan) -> None:
 
 
 def cluster_trap(rng: random.Random, plan: Plan) -> None:
-    """Something dies, stalls or comes at a step of a change, a recovery or a close."""
+    """Kill, suspend or start a process at a step of an ensemble change, a recovery or a close."""
     verb, words = rng.choice(
         (
             ("kill", (rng.choice(PROGRAMS),)),
@@ -127,7 +127,7 @@ def cluster_trap(rng: random.Random, plan: Plan) -> None:
 
 
 def priorities(rng: random.Random, plan: Plan) -> None:
-    """From each of a few times on, all that somebody sends is late: it arrives after everything else."""
+    """Delay all messages of a few senders from random times on, so that they arrive last."""
     times = sorted(moment(rng, 0, 0.9) for _ in range(rng.randint(3, 5)))
     for at, until in pairwise([*times, STORY_US]):
         program = rng.choice(PROGRAMS)
@@ -138,7 +138,7 @@ def priorities(rng: random.Random, plan: Plan) -> None:
 
 
 def replication(rng: random.Random, plan: Plan) -> None:
-    """A bookie goes, its entries are copied to another one, sooner or later it is switched off for good."""
+    """Stop a bookie, re-replicate its entries, and later shut it down permanently."""
     bookie, at = any_bookie(rng, plan), moment(rng, 0.2, 0.8)
     if rng.random() < 0.7:
         plan.acts.append(Act(max(0, at - rng.randint(0, 20 * MS)), "crash", (bookie,)))

@@ -1,7 +1,7 @@
-"""From a seed to a plan: who writes, recovers and reads, and what goes wrong.
+"""Generates a plan from a seed: the actions of writers, recoverers and readers, and the faults.
 
-Each seed has a few kinds of faults, never all: a world in which everything breaks shows little. Profiles aim
-at cases that chance alone hardly ever meets.
+Each seed has only a few kinds of faults, because little progress is possible if everything fails. Profiles
+target cases that random faults rarely reach.
 """
 
 import random
@@ -37,13 +37,14 @@ SHAPES = (
     (3, 3, 2), (3, 2, 2), (2, 2, 2), (4, 2, 2), (4, 2, 1),
     (5, 3, 2), (5, 5, 3), (6, 2, 2), (6, 3, 2), (1, 1, 1),
 )  # fmt: skip
-_MENDED, _MENDED_SHARE = "mended", 0.1  # so many seeds have it, and so many others have autorecovery, too
+# The share of seeds with this profile. The same share of the other seeds also runs autorecovery.
+_MENDED, _MENDED_SHARE = "mended", 0.1
 
 Profile = Callable[[random.Random, Plan], None]
 
 
 def plan_of(seed: int, profile: str | None = None) -> Plan:
-    """The plan of `seed`; every profile gets a share of the seeds unless one is named."""
+    """Generate the plan of `seed`. Without `profile`, the seed selects one."""
     rng, autorecovery_rng = random.Random(f"{seed}/plan"), random.Random(f"{seed}/mending")
     weights = [4 if name == "generic" else 1 for name in PROFILES if name != _MENDED]
     name = profile or rng.choices([name for name in PROFILES if name != _MENDED], weights)[0]
@@ -64,7 +65,7 @@ def plan_of(seed: int, profile: str | None = None) -> Plan:
 
 
 def _base(rng: random.Random, plan: Plan) -> None:
-    """A writer that adds a few entries, perhaps closes; timers shorter or longer than the story."""
+    """Add a writer that adds a few entries and may close its ledger, and choose the timeouts."""
     plan.settings = Settings(
         request_timeout_us=rng.choice((10, 40, 150, 1000)) * MS,
         conditions=Conditions(delay_us_max=rng.choice((1, 3, 10)) * MS),
@@ -113,7 +114,7 @@ def _vary(rng: random.Random, plan: Plan) -> None:
 
 
 def _sessions(rng: random.Random, plan: Plan) -> None:
-    """Bookies lose their session with the metadata store, and serve on; most find it again."""
+    """Expire the metadata sessions of bookies, which keep serving. Most of them register again."""
     if rng.random() >= 0.12:
         return
     for _ in range(rng.randint(1, 2)):
@@ -124,7 +125,7 @@ def _sessions(rng: random.Random, plan: Plan) -> None:
 
 
 def _add_autorecovery(rng: random.Random, plan: Plan) -> None:
-    """Two processes of autorecovery or more. They lose the metadata store, stand still or die."""
+    """Add at least two autorecovery processes, which are disconnected, suspended or killed."""
     names = [f"mender{number + 1}" for number in range(rng.choice((2, 2, 3)))]
     plan.acts += [Act(moment(rng, 0, 0.3), "mend") for _ in names]
     last_at = max(act.at_us for act in plan.acts)
@@ -165,7 +166,7 @@ def _lost_fence(rng: random.Random, plan: Plan) -> None:
 
 
 def _crash_at_fence(rng: random.Random, plan: Plan) -> None:
-    """Bookies lose power after they answered a fencing read, and come back while the writer goes on."""
+    """Bookies lose power after a fencing read, and restart while the writer continues."""
     plan.acts = [act for act in plan.acts if act.verb != "close"]
     at = moment(rng, 0.02, 0.3)
     plan.acts.append(Act(at, rng.choice(("recover", "recover", "fence"))))
@@ -182,7 +183,7 @@ def _crash_at_fence(rng: random.Random, plan: Plan) -> None:
 
 
 def _deaf_fence(rng: random.Random, plan: Plan) -> None:
-    """Several bookies of a striped ensemble do not hear of a fence."""
+    """The fence does not reach several bookies of a striped ensemble."""
     size = rng.choice(((4, 2, 1), (4, 2, 2), (6, 2, 2), (6, 3, 2), (5, 3, 2)))
     plan.shape = Shape(*size, bookies=size[0] + 1)
     plan.acts = [act for act in plan.acts if act.verb != "close"]
@@ -208,7 +209,7 @@ def _two_failures(rng: random.Random, plan: Plan) -> None:
 
 
 def _failing_recovery(rng: random.Random, plan: Plan) -> None:
-    """Bookies fail while a recovery rewrites, a second recoverer comes."""
+    """Bookies fail while a recovery rewrites entries, and a second recovery starts."""
     at = moment(rng, 0.1, 0.5)
     if rng.random() < 0.7:
         plan.acts.append(Act(max(0, at - MS), "kill", ("writer",)))
@@ -241,7 +242,7 @@ def _full_disks(rng: random.Random, plan: Plan) -> None:
 
 
 def _tailing(rng: random.Random, plan: Plan) -> None:
-    """Readers follow a writer that stops now and then; only explicit LACs tell of its last entries."""
+    """Readers tail a writer that pauses, so that only explicit LACs confirm its last entries."""
     for number in range(rng.randint(1, 3)):
         words = (str(number + 1),)
         plan.acts += [Act(moment(rng), rng.choice(("poll", "poll", "read")), words) for _ in range(6)]
@@ -253,7 +254,7 @@ def _tailing(rng: random.Random, plan: Plan) -> None:
 
 
 def _bit_rot(rng: random.Random, plan: Plan) -> None:
-    """Entries of one bookie are damaged while they are read and recovered."""
+    """Entries of one bookie are corrupted while they are read and recovered."""
     for _ in range(rng.randint(1, 2)):
         bookie = any_bookie(rng, plan)
         plan.acts += [Act(moment(rng, 0.1), "rot", (bookie, str(rng.randint(0, 4)))) for _ in range(4)]
@@ -265,7 +266,7 @@ def _bit_rot(rng: random.Random, plan: Plan) -> None:
 
 
 def _deferred(rng: random.Random, plan: Plan) -> None:
-    """Adds are answered before they are durable; forces make them so, bookies lose power."""
+    """The writer uses deferred sync and forces its ledger, while bookies lose power."""
     plan.settings.deferred_sync = True
     plan.settings.sync_us_max = rng.choice((3, 15)) * MS
     plan.acts += [Act(moment(rng), "force") for _ in range(rng.randint(1, 5))]
@@ -292,7 +293,7 @@ def _advanced(rng: random.Random, plan: Plan) -> None:
 
 
 def _deleted(rng: random.Random, plan: Plan) -> None:
-    """Somebody deletes the ledger under its writer, readers and recoverers."""
+    """The ledger is deleted while it is written, read and recovered."""
     at = moment(rng, 0.1, 0.9)
     plan.acts.append(Act(at, "delete"))
     for bookie in range(plan.shape.bookies):
@@ -308,7 +309,7 @@ def _deleted(rng: random.Random, plan: Plan) -> None:
 
 
 def _wiped(rng: random.Random, plan: Plan) -> None:
-    """A bookie loses its disks; it stays away, or is told to start all the same, while others fail."""
+    """A bookie loses its disks, and stays down or starts empty, while others fail."""
     at = moment(rng, 0.1, 0.8)
     bookie = any_bookie(rng, plan)
     back_at = at + rng.randint(MS, 20 * MS)
@@ -319,7 +320,7 @@ def _wiped(rng: random.Random, plan: Plan) -> None:
 
 
 def _formatted(rng: random.Random, plan: Plan) -> None:
-    """Bookies that hold nothing of the ledger are formatted under a writer of the past (upstream 4812)."""
+    """Bookies without entries of the ledger are formatted while a stale writer exists (upstream 4812)."""
     adds = [act for act in plan.acts if act.verb == "add"]
     plan.acts = [act for act in plan.acts if act.verb not in ("add", "close")]
     at = moment(rng, 0.02, 0.3)
@@ -337,7 +338,7 @@ def _formatted(rng: random.Random, plan: Plan) -> None:
 
 
 def _replicated(rng: random.Random, plan: Plan) -> None:
-    """One bookie after the other is replaced and switched off, under writer, recoverers and readers."""
+    """Bookies are replaced and shut down one by one, while the ledger is written, recovered and read."""
     size = rng.choice(((1, 1, 1), (2, 2, 2), (3, 3, 2), (3, 2, 2), (4, 2, 2), (4, 2, 1)))
     spare = 0 if rng.random() < 0.05 else size[0] + 1
     plan.shape = Shape(*size, bookies=size[0] + spare)
@@ -359,7 +360,7 @@ def _replicated(rng: random.Random, plan: Plan) -> None:
             if rng.random() < 0.3:
                 plan.acts.append(Act(at + rng.randint(0, 40 * MS), "restart", words))
         else:
-            plan.acts.append(Act(max(0, at - MS), "fill", words))  # so that nobody chooses it
+            plan.acts.append(Act(max(0, at - MS), "fill", words))  # so that no client chooses it
         plan.acts.append(Act(at, "replicate", words))
         if rng.random() < 0.15:
             plan.acts.append(Act(at + rng.randint(0, 20 * MS), "replicate", (any_bookie(rng, plan),)))
@@ -378,7 +379,7 @@ def _replicated(rng: random.Random, plan: Plan) -> None:
 
 
 def _owed(rng: random.Random, plan: Plan) -> None:
-    """Bookies miss entries that an ack quorum stores, and few others or none could take their place."""
+    """Bookies miss entries that an ack quorum stores, and there are few or no spare bookies."""
     size = rng.choice(((3, 3, 2), (3, 3, 1), (4, 2, 1), (5, 3, 2), (5, 5, 3)))
     plan.shape = Shape(*size, bookies=size[0] + rng.choice((0, 0, 1)))
     for _ in range(rng.randint(1, 3)):
@@ -401,7 +402,7 @@ def _owed(rng: random.Random, plan: Plan) -> None:
 
 
 def _mended(rng: random.Random, plan: Plan) -> None:
-    """Bookies go one after the other, for good or for a while, and autorecovery makes up for them."""
+    """Bookies fail one by one, temporarily or permanently, and autorecovery re-replicates their entries."""
     size = rng.choice(
         ((1, 1, 1), (2, 2, 2), (3, 3, 2), (3, 2, 2), (4, 2, 2), (4, 2, 1), (5, 3, 2), (5, 5, 3))
     )
@@ -427,7 +428,7 @@ def _mended(rng: random.Random, plan: Plan) -> None:
 
 
 def _leave(rng: random.Random, plan: Plan, at: int) -> None:
-    """A bookie goes; it may come back as it was, or empty. A worker of another kind may replace it, too."""
+    """A bookie fails, and may return with or without its data. A `Rereplicator` may also replace it."""
     words = (any_bookie(rng, plan),)
     first, last = rng.choice(
         (
@@ -448,7 +449,7 @@ def _leave(rng: random.Random, plan: Plan, at: int) -> None:
 
 
 def _calm(rng: random.Random, plan: Plan) -> None:
-    """Nothing goes wrong: a writer closes soon after its last adds, somebody reads."""
+    """A writer closes soon after its last adds, and a reader follows it, without any faults."""
     plan.settings.request_timeout_us = 1000 * MS
     at = moment(rng, 0.1)
     plan.acts = [act for act in plan.acts if act.verb != "close"]

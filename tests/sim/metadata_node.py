@@ -1,7 +1,7 @@
 """The simulated metadata store: the in-memory tree, with delays and outages.
 
-The store accepts every change; the oracle decides whether it was legal. Each program has a session with the
-managers that ship. Bookies ask only for the ledger of the story.
+The store accepts every change, and the oracle checks whether it was legal. Each program uses the production
+managers on its own session. Bookies look up only the ledger under test.
 """
 
 import asyncio
@@ -51,18 +51,18 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class Troubles:
-    """Probabilities per request."""
+    """The probabilities of faults, per request."""
 
-    lost_request: float = 0.0  # not applied; whoever asked does not know
-    lost_reply: float = 0.0  # of a write that was applied, or refused
-    lost_listing: float = 0.0  # of the bookies, per listing: whoever asks has waited in vain
-    delay_us_max: int = 3 * MS  # there, and back
+    lost_request: float = 0.0  # the request is not applied, and the caller cannot know that
+    lost_reply: float = 0.0  # the write was applied or rejected, but its response is lost
+    lost_listing: float = 0.0  # a listing of the bookies times out
+    delay_us_max: int = 3 * MS  # in each direction
     slow: float = 0.0
     slow_us_max: int = 300 * MS
 
 
 class MetadataNode:
-    """`observe(before, after)` sees every change as it becomes visible; after None: deleted."""
+    """The store, which calls `observe(before, after)` for every change. `after` is None for a deletion."""
 
     def __init__(
         self,
@@ -104,7 +104,8 @@ class MetadataNode:
                 self.current = Versioned(ledger_metadata.decode(node.data), node.version)
             try:
                 self._observe(before, None if self.current is None else self.current.value)
-            except AssertionError as error:  # of the world, not of the program that wrote
+            # It ends the simulation, and the writing program must not catch it.
+            except AssertionError as error:
                 self.world.failure = error
 
     def delete(self) -> None:
@@ -115,16 +116,16 @@ class MetadataNode:
 
     @property
     def marked(self) -> bool:
-        """Whether the ledger lacks copies, as far as autorecovery knows."""
+        """Whether the ledger has an under-replication marker."""
         return self.store.find(self.mark_path) is not None
 
     @property
     def locked(self) -> bool:
-        """Whether a worker may be copying it."""
+        """Whether a worker holds the ledger's replication lock."""
         return self.store.find(self.lock_path) is not None
 
     def mark(self, bookie_ids: Collection[BookieId]) -> None:
-        """As an operator does it."""
+        """Mark the ledger as under-replicated, as an operator would."""
         if not self.marked:
             mark = underreplication.UnderreplicatedLedger(tuple(sorted(bookie_ids)))
             create = CreateOp(self.mark_path, underreplication.encode_ledger(mark))
@@ -137,7 +138,7 @@ class MetadataNode:
         then: Callable[[Versioned[LedgerMetadata] | None], None],
         failed: Callable[[], None] | None = None,
     ) -> None:
-        """As of some time between now and the answer; `failed`, where one may, instead of it at times."""
+        """Read the metadata at some instant before the response. If `failed` is given, the read may fail."""
         if failed is not None and self.random.random() < self.troubles.lost_request:
             self.world.after(self.delay(), failed)
             return
@@ -149,26 +150,26 @@ class MetadataNode:
         self.world.after(self.delay(), answer)
 
     def is_final(self, entry_id: int) -> bool:
-        """Whether the ledger has this entry for good, or is deleted."""
+        """Return whether the entry is a permanent part of the ledger, or the ledger is deleted."""
         current = self.current
         return current is None or any(entry_id < end for _, end in current.value.finished_segments())
 
 
 class SimTree(MemoryTree):
-    """One program's session. Requests and replies take their time and are lost; so do events take it."""
+    """One program's session, which delays and loses requests and responses, and delays watch events."""
 
     def __init__(self, cluster: "Cluster", loop: "SimLoop") -> None:
         self._node = cluster.metadata
         super().__init__(self._node.store)
         self._cluster = cluster
         self._loop = loop
-        self._events: list[Change] = []  # on their way
+        self._events: list[Change] = []  # in flight
         self._session_id = self._store.begin_session(self._on_changes)
         self._change_state(SessionState.CONNECTED)
-        self.writes = _CHANGES  # how hooks name them, by the state that is written
+        self.writes = _CHANGES  # the hook names, by the ledger state that is written
 
     async def _request(self) -> None:
-        """On the way there."""
+        """Delay a request to the store, or lose it."""
         self._require_session()
         lost = self._node.random.random() < self._node.troubles.lost_request
         await self._travel(1 + lost)
@@ -183,13 +184,13 @@ class SimTree(MemoryTree):
         await arrived
 
     def _expected(self) -> "asyncio.Future[Any]":
-        """An answer."""
+        """Return a future for a response."""
         return self._loop.create_future()
 
     def _on_changes(self, changes: Sequence[Change]) -> None:
         if (
             self._watches and changes and changes[0].path == self._node.path
-        ):  # of autorecovery's nodes it reads none
+        ):  # it reads none of autorecovery's nodes
             self._events.extend(changes)
             self._node.world.after(self._node.delay(), lambda: self._loop.hear(self._tell_events))
 
@@ -204,7 +205,7 @@ class SimTree(MemoryTree):
             return await self._registration(path)
         node = await super().get(path, watcher)
         await self._travel()
-        self._tell_events()  # an event comes before what it tells of can be read
+        self._tell_events()  # an event arrives before its change can be read
         return node
 
     async def _registration(self, path: str) -> Node:
@@ -244,14 +245,14 @@ class SimTree(MemoryTree):
         return stat
 
     def _change(self, operation: SetOp) -> Callable[[], Stat]:
-        """Of the ledger's metadata, at the store."""
+        """Apply a change of the ledger's metadata in the store."""
         return lambda: self._store.set(operation)
 
     def _called(self, data: bytes) -> str:
         return self.writes[ledger_metadata.decode(data).state]
 
     async def _write(self, write: Callable[[], T]) -> T:
-        """What was sent is written also when whoever sent it dies meanwhile."""
+        """Send a write, which is applied even if its sender dies or the response is lost."""
         node, cluster, answered = self._node, self._cluster, self._expected()
         cluster.writes_in_flight += 1
 
@@ -293,5 +294,5 @@ def _arrive(arrived: "asyncio.Future[None]") -> None:
 
 
 def store_of(tree: SimTree) -> MetadataStore:
-    """What a program has of the metadata store: the managers that ship."""
+    """Return the production metadata managers on a program's session."""
     return MetadataStore(_URI, tree, DEFAULT_LAYOUT)

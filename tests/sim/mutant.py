@@ -1,4 +1,4 @@
-"""What a known defect is: a patch that only tests can apply."""
+"""Defines mutants, which are patches that reintroduce known defects."""
 
 import inspect
 from collections.abc import Callable, Iterator
@@ -12,9 +12,10 @@ from unittest.mock import patch
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """`profile`: the one that finds it fastest; None: any seed may. It must be found within `seeds_max`.
+    """A known defect, which the simulator must detect within `seeds_max` seeds.
 
-    `fast`: that takes a second or two, so it is tried in every run of the tests.
+    `profile` is the profile that detects it soonest, or None for any. A `fast` mutant needs only a second or
+    two, so every test run includes it.
     """
 
     name: str
@@ -27,9 +28,9 @@ class Mutant:
 
 @contextmanager
 def edited(owner: type | ModuleType, name: str, *edits: tuple[str, str]) -> Iterator[None]:
-    """A method or function that ships, with pieces of its text exchanged.
+    """Patch a production function by replacing fragments of its source.
 
-    Raises AssertionError if they are not there.
+    Raises AssertionError unless each fragment occurs exactly once.
     """
     method = getattr(owner, name)
     source = dedent(inspect.getsource(method))

@@ -1,7 +1,7 @@
-"""Known defects, put back on purpose: proof that the simulator would find them.
+"""Known defects, reintroduced to prove that the simulator detects them.
 
-M: of Apache BookKeeper, with the issue; R: of re-replication; C: of clients; S: found by this simulator;
-A: of autorecovery (autorecovery_mutants).
+A name's prefix gives the origin: M for Apache BookKeeper (with its issue), R for re-replication, C for the
+client, A for autorecovery (see `autorecovery_mutants`), and S for defects that this simulator found.
 """
 
 from collections.abc import Callable, Iterator
@@ -184,7 +184,7 @@ def _keeps_acks_of_replaced() -> Iterator[None]:
 
 @contextmanager
 def _fence_not_atomic() -> Iterator[None]:
-    """Two handles of one ledger, each with a lock: adds that are under way pass beside the fence."""
+    """Two handles of one ledger have separate locks, so that adds in flight bypass the fence."""
 
     def read(self: BookieNode, ledger_id: int, entry_id: int, key: bytes, answer: Any) -> None:
         self.world.after(self.sync_delay(), lambda: answer(self.read(ledger_id, entry_id)))
@@ -233,7 +233,7 @@ def _starts_empty() -> Iterator[None]:
 
 @contextmanager
 def _stranger_is_believed() -> Iterator[None]:
-    """A formatted bookie looks at no metadata: neither before its start nor at a ledger's first add."""
+    """A formatted bookie checks the metadata neither at its start nor at a ledger's first add."""
     with bookies_start_as_new(), writers_unchecked():
         yield
 
@@ -274,7 +274,7 @@ def _force_behind_close() -> Iterator[None]:
 
 @contextmanager
 def _deferred_survives_loss() -> Iterator[None]:
-    """A bookie that was lost between its early answer and the force counts on."""
+    """A bookie that crashed between a deferred acknowledgement and the force still counts."""
     failed = LedgerAdds.bookie_failed
 
     def ignoring(self: LedgerAdds, bookie_id: Any, error: Any) -> Any:
@@ -288,13 +288,13 @@ def _deferred_survives_loss() -> Iterator[None]:
 
 
 def _swaps_before_durable() -> AbstractContextManager[None]:
-    """A re-replication names the new bookie as soon as the copies are on their way."""
+    """A re-replication changes the ensemble while its adds are still in flight."""
     return edited(Rereplicator, "_copy", ("await self._stored_all", "pass"))
 
 
 @contextmanager
 def _readers_stay() -> Iterator[None]:
-    """A reader keeps to the bookies that it knew when it opened the ledger."""
+    """A reader keeps using the ensembles that it read when it opened the ledger."""
 
     async def stays(_self: LedgerReader, *_arguments: object) -> None:
         return None
@@ -304,18 +304,18 @@ def _readers_stay() -> Iterator[None]:
 
 
 def _unreadable_left_out() -> AbstractContextManager[None]:
-    """A re-replication goes on without the entries that it cannot copy."""
+    """A re-replication skips the entries that it cannot read."""
     copy = "await self._copy(await self._read(segment, batch), metadata.value, new)"
     return edited(Rereplicator, "_move", (copy, f"try: {copy}\n        except _LeftAloneError: pass"))
 
 
 def _fences_one() -> AbstractContextManager[None]:
-    """Whoever fences is content with the first bookie that answers."""
+    """Fencing completes with the first response."""
     return edited(LedgerRecovery, "fenced", ("if coverage is Coverage.COVERED else []", ""))
 
 
 def _young_segment_confirmed() -> AbstractContextManager[None]:
-    """A reader takes the first entry of the last segment for confirmed."""
+    """A reader treats the first entry of the last segment as confirmed."""
     last = "self.metadata.last_segment.first_entry_id"
     after = f"{last} - (len(self.metadata.segments) == 1)"
     return edited(LedgerReader, "_apply_metadata", (f"{last} - 1", after))
@@ -330,13 +330,13 @@ def _replicas_never_sent() -> AbstractContextManager[None]:
 
 
 def _joins_late() -> AbstractContextManager[None]:
-    """A bookie that joins a long recovery has no time of its own to answer."""
+    """A bookie that joins a long recovery inherits an expired timeout."""
     resent = "self._timeouts.resent_to([bookie_id], asyncio.get_running_loop().time())"
     return edited(RecoveryRun, "_send", (resent, "pass"))
 
 
 def _told_one_early() -> AbstractContextManager[None]:
-    """Whoever adds is told of one entry more than the machine has acknowledged."""
+    """The caller is notified of one more entry than the state machine has acknowledged."""
     appends = native.python_implementations["AppendQueue"]
     assert isinstance(appends, type)
     return edited(appends, "settle", ("last_entry_id > last:", "last_entry_id > last + 1:"))
@@ -344,7 +344,7 @@ def _told_one_early() -> AbstractContextManager[None]:
 
 @contextmanager
 def _fast_path_while_changing() -> Iterator[None]:
-    """Answers take the short path while bookies are replaced."""
+    """Responses take the fast path during an ensemble change."""
     law = "assert self._pending.ensemble == self._stored_ensemble"
     with edited(LedgerAdds, "stored_next", ("self.state is not _OPEN or ", ""), (law, "")):
         yield
@@ -352,7 +352,7 @@ def _fast_path_while_changing() -> Iterator[None]:
 
 @contextmanager
 def _unknown_is_success() -> Iterator[None]:
-    """A write of metadata without an answer is taken for done."""
+    """A metadata write without a response is treated as successful."""
     write = LedgerManager.write
 
     async def hopeful(self: LedgerManager, ledger_id: Any, metadata: Any, version: int) -> Any:
@@ -416,7 +416,7 @@ MUTANTS = [
 
 
 def holds(plan: Plan, mode: str = "a") -> bool:
-    """Whether the story of `plan` breaks nothing."""
+    """Return whether `plan` runs without a violation."""
     try:
         run(plan, mode=mode)
     except ViolationError:
@@ -425,14 +425,14 @@ def holds(plan: Plan, mode: str = "a") -> bool:
 
 
 def breaks(plan: Plan, mutant: Mutant, mode: str = "a") -> bool:
-    """Whether the mutant, and it alone, breaks something."""
+    """Return whether the plan causes a violation with the mutant, and none without it."""
     with mutant.patch():
         broken = not holds(plan, mode)
     return broken and holds(plan, mode)
 
 
 def seeds_needed(mutant: Mutant, mode: str = "a") -> int | None:
-    """How many seeds it takes until an invariant breaks; None: more than the budget."""
+    """Return how many seeds it takes to detect the mutant, or None if `seeds_max` is not enough."""
     with mutant.patch():
         for seed in range(mutant.seeds_max):
             if not holds(plan_of(seed, mutant.profile), mode):

@@ -1,7 +1,7 @@
 """Delays, loses, duplicates, reorders and truncates messages between programs and bookies.
 
-A link is one program's connection to one bookie. Between `cut` and `mend` nothing passes. In some cuts both
-ends notice; in a partition only the request timer does.
+A link is one program's connection to one bookie. It delivers nothing between `cut` and `heal`. Both ends
+notice a reset, but only a request timeout reveals a partition.
 """
 
 from collections.abc import Callable
@@ -29,11 +29,11 @@ class _Link:
     open: bool = True
     epochs: list[int] = field(
         default_factory=lambda: [0, 0]
-    )  # there and back: what was sent before a reset never arrives
+    )  # for each direction; a message that was sent before a reset never arrives
     arrived: list[int] = field(
         default_factory=lambda: [0, 0]
-    )  # when the last message arrives, there and back
-    delay_us: int = 0  # of this link, on top
+    )  # the arrival time of the last message in each direction
+    delay_us: int = 0  # an additional delay of this link
 
 
 class Network:
@@ -50,7 +50,7 @@ class Network:
         return found
 
     def send(self, program: str, bookie: str, back: int, deliver: Event) -> None:
-        """Carry a message to the bookie (`back` 0) or from it (1); `deliver` happens never, once or twice."""
+        """Send a message to the bookie, or from it if `back` is 1. `deliver` is called up to twice."""
         world, conditions, chance = self._world, self.conditions, self._random.random
         link = self._links.get((program, bookie)) or self.link(program, bookie)
         if not link.open or chance() < conditions.drop:
@@ -80,14 +80,14 @@ class Network:
         link.epochs = [epoch + 1 for epoch in link.epochs]
 
     def reset(self, bookie: str) -> None:
-        """The bookie died: what is on its way there is lost; its last answers may still arrive."""
+        """Drop the requests in flight to a crashed bookie. Its last responses may still arrive."""
         answers_lost = self._random.random() < 0.5
         for (_, name), link in self._links.items():
             if name == bookie:
                 link.epochs = [link.epochs[0] + 1, link.epochs[1] + answers_lost]
 
     def mend(self) -> None:
-        """Everything passes again, at once."""
+        """End all partitions and delays immediately."""
         self.conditions = Conditions(delay_us_max=200)
         for link in self._links.values():
             link.open = True

@@ -1,7 +1,7 @@
-"""Mode A: requests reach a bookie as Python objects. Each message is late, lost or doubled by itself.
+"""Carries requests as Python objects, each of which may be delayed, lost or duplicated (mode A).
 
-This is harder than TCP, which keeps an order and connections. Clients get these channels in place of those
-that ship. `byte_carrier` has the same interface with bytes.
+This is more hostile than TCP, which preserves order. These channels replace the client's production channels.
+`byte_carrier` has the same interface for encoded requests.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ Reply = Callable[[object], None]
 
 
 class ObjectChannel:
-    """A bookie's door, as client.channel.BookieChannel: the methods that client code calls."""
+    """A replacement for `BookieChannel`, with the methods that the client calls."""
 
     supports_batch_reads = True
 
@@ -35,7 +35,7 @@ class ObjectChannel:
         self.program = program
         self.bookie_id = bookie_id
         self.outstanding_bytes = 0
-        self.sent = False  # adds, since a connection would have been lost
+        self.sent = False  # whether adds were sent since the last simulated disconnect
         self._carrier = carrier
         self._node = carrier.cluster.bookies[bookie_id]
         self._sinks: dict[int, AddSink] = {}
@@ -90,7 +90,7 @@ class ObjectChannel:
             self.program.loop.hear(sink.add_failed, self.bookie_id, entry_id, error)
 
     def lost(self) -> None:
-        """As if there had been a connection."""
+        """Report a lost connection to the senders of adds."""
         self.sent = False
         for sink in list(self._sinks.values()):
             sink.channel_lost(self.bookie_id, BookieHandleNotAvailableError(f"{self.bookie_id} is down"))
@@ -98,7 +98,7 @@ class ObjectChannel:
     # -- requests ------------------------------------------------------------------------------------
 
     async def _ask(self, request: Callable[[BookieNode, Reply], None], timeout_ms: int = 0) -> Any:
-        """The answer; raises it, if it is an error, and RequestTimeoutError."""
+        """Send a request, and return its response. Raises an error response, or RequestTimeoutError."""
         future: asyncio.Future[Any] = self.program.loop.create_future()
 
         def settle(answer: object) -> None:
@@ -207,7 +207,7 @@ def _read_entries(ledger_id: int, entry_ids: Sequence[int], node: BookieNode, re
 
 
 class ObjectPool:
-    """The channels of one program, as client.pool.BookiePool."""
+    """A replacement for one program's `BookiePool`."""
 
     credentials = NO_CREDENTIALS
 
@@ -226,15 +226,15 @@ class ObjectPool:
         return channel
 
     async def close(self) -> None:
-        """There is nothing to end."""
+        """Do nothing, because there are no resources to release."""
 
 
 async def _learn_nothing(_bookie_ids: object) -> None:
-    """Objects have no addresses."""
+    """Do nothing, because these channels have no addresses."""
 
 
 class ObjectCarrier:
-    """Hands pools out, and tells senders of adds when a bookie is gone, as far as they notice."""
+    """Creates pools, and notifies the senders of adds if they can detect that a bookie has crashed."""
 
     def __init__(self, cluster: "Cluster") -> None:
         self.cluster = cluster
@@ -261,7 +261,7 @@ class ObjectCarrier:
                     self._unaware[channel] = None
 
     def cut(self, program: str, bookie_id: BookieId) -> None:
-        """Only timers notice."""
+        """Do nothing, because only timeouts reveal a partition."""
 
     def joined(self, program: str, bookie_id: BookieId) -> None:
         for channel in list(self._unaware):
@@ -270,7 +270,7 @@ class ObjectCarrier:
                 self.lose(channel)
 
     def killed(self, program: "Program") -> None:
-        """Nobody hears what it would be told."""
+        """Do nothing, because a killed program receives no events."""
 
     def heal(self) -> None:
         for channel in list(self._unaware):

@@ -1,6 +1,6 @@
-"""What must never happen: the invariants I1 to I19, which DESIGN.md lists.
+"""Checks the invariants I1 to I19, which DESIGN.md lists.
 
-The oracle sees everything at once: what programs were told, and what the metadata store and the disks hold.
+The oracle has a global view of the programs' results, the metadata store and the disks.
 """
 
 from typing import TYPE_CHECKING
@@ -21,7 +21,7 @@ _CHANGES = {MetadataState.OPEN: "change", MetadataState.IN_RECOVERY: "mark", Met
 
 
 class Oracle:
-    """`payloads`: what the writer added, by entry id; `outcomes`: what it was told, True for success."""
+    """The invariant checker. `payloads` and `outcomes` have each add's data and success, by entry id."""
 
     def __init__(self, cluster: "Cluster", metadata: LedgerMetadata) -> None:
         self._cluster = cluster
@@ -31,11 +31,11 @@ class Oracle:
         self.read: dict[int, bytes] = {}  # payloads that readers were given
         self.end: tuple[int, int] | None = None  # of the closed ledger: last entry, length
         self.latest = metadata
-        self.changed_at = self.closed_at = -1  # when the metadata was
-        self.forced: EntryId = INVALID_ENTRY_ID  # under deferred sync: what is promised
+        self.changed_at = self.closed_at = -1  # when the metadata was last changed, and closed
+        self.forced: EntryId = INVALID_ENTRY_ID  # the last forced entry, with deferred sync
         self.deferred = cluster.settings.deferred_sync
         self.advanced = cluster.settings.advanced
-        self.damaged: set[str] = set()  # bookies that lost or damaged something for good
+        self.damaged: set[str] = set()  # bookies that have permanently lost or corrupted data
         self.deleted = False
         self.fenced_behind: int | None = None  # the last entry added before a fence was complete
 
@@ -76,7 +76,7 @@ class Oracle:
         self._cluster.hook(f"{'swap' if swaps else _CHANGES[after.state]} applied")
 
     def _check_copied(self, after: LedgerMetadata, segment: Segment, index: int) -> None:
-        """The bookie that has come to `index` holds what belongs there."""
+        """Check that the new bookie at ensemble position `index` has that position's entries."""
         later = [s.first_entry_id for s in after.segments if s.first_entry_id > segment.first_entry_id]
         end = later[0] if later else after.last_entry_id + 1
         new = segment.ensemble[index]
@@ -91,7 +91,7 @@ class Oracle:
     # -- autorecovery ----------------------------------------------------------------------------
 
     def replaced(self, before: LedgerMetadata, locked_at: int) -> None:
-        """A worker changed the metadata. It had locked the ledger at `locked_at`, and looked at it since."""
+        """Check an ensemble change by a worker that locked the ledger at `locked_at`."""
         registrations = self._cluster.registrations
         assert registrations is not None
         for segment, index in _swaps(before, self.latest):
@@ -100,7 +100,7 @@ class Oracle:
             assert not there, f"I18: {old} was there all the time, and {segment.ensemble[index]} replaced it"
 
     def unmarked(self, looked_at: int) -> None:
-        """The mark was dropped, after a look at the ledger that began at `looked_at`."""
+        """Check the removal of the marker, after a check of the ledger that began at `checked_at`."""
         metadata, cluster = self.latest, self._cluster
         assert cluster.registrations is not None
         cluster.world.tell("metadata", "the ledger is not marked any more")
@@ -133,7 +133,7 @@ class Oracle:
             self._check_replicated(entry_id)
 
     def force_done(self, last: int) -> None:
-        """The writer was told that everything up to `last` is durable."""
+        """Check a force that has reported all entries up to `last` as durable."""
         if self.end is not None:
             assert last <= self.end[0], f"I4: {last} is durable, the ledger was closed at {self.end[0]}"
         for entry_id in range(self.forced + 1, last + 1):
@@ -155,19 +155,19 @@ class Oracle:
         )
 
     def fenced(self) -> None:
-        """Somebody was told that the writer is fenced: nothing that it adds from now on succeeds."""
+        """Record that fencing has completed, after which no new add may succeed."""
         if self.fenced_behind is None:
             self.fenced_behind = max(self.payloads, default=-1)
 
     def sent_by_writer(self, body: bytes) -> None:
-        """An add, or an explicit LAC."""
+        """Check the LAC that the writer sends with an add, or explicitly."""
         self.lac_sent(read_header(body).lac)
 
     def lac_sent(self, lac: int) -> None:
         assert lac <= self.promised, f"I5: LAC {lac} sent, {self.promised} is acknowledged and durable"
 
     def copy_sent(self, body: bytes) -> None:
-        """Of an entry that is confirmed."""
+        """Check the LAC of a confirmed entry that is sent as a new replica."""
         header = read_header(body)
         limit = self.promised if self.end is None else max(self.promised, self.end[0])
         assert header.lac <= limit, f"I5: LAC {header.lac} copied, {limit} is all that may be read"
@@ -175,7 +175,7 @@ class Oracle:
     # -- readers ---------------------------------------------------------------------------------
 
     def lac_given(self, lac: int, before: int) -> None:
-        """A reader was told that it may read up to `lac`."""
+        """Check a LAC that was returned to a reader."""
         assert lac >= before, f"I5: the LAC of a reader fell from {before} to {lac}"
         limit = self.promised if self.end is None else max(self.promised, self.end[0])
         assert lac <= limit, f"I5: a reader was given LAC {lac}; {limit} is all that may be read"
@@ -187,7 +187,7 @@ class Oracle:
     # -- the end of the story --------------------------------------------------------------------
 
     def check_end(self) -> None:
-        """All is healed and the ledger was recovered: it holds everything that was acknowledged."""
+        """Check that the recovered ledger has every acknowledged entry."""
         cluster, metadata = self._cluster, self.latest
         assert metadata.closed, f"I14: the ledger is {metadata.state.name}"
         end = int(metadata.last_entry_id)
@@ -209,7 +209,7 @@ class Oracle:
             assert entry_id <= end, f"I2: a reader was given entry {entry_id}, behind the end {end}"
 
     def lacking(self, end: int | None = None) -> list[tuple[BookieId, EntryId]]:
-        """Which bookies lack which entries before `end`; None: all of the closed ledger."""
+        """Return each bookie's missing entries before `end`, or in the entire closed ledger."""
         cluster, metadata = self._cluster, self.latest
         return [
             (segment.ensemble[index], entry_id)
@@ -225,9 +225,9 @@ def in_words(lacking: list[tuple[BookieId, EntryId]]) -> str:
 
 
 def _swaps(before: LedgerMetadata, after: LedgerMetadata) -> list[tuple[Segment, int]]:
-    """What a re-replication has changed: segments as they are now, and at which index; empty: it was none.
+    """Return the new segments and ensemble positions of a re-replication, or nothing for other changes.
 
-    It exchanges bookies of finished segments, and changes nothing else (I7).
+    A re-replication replaces bookies of closed segments, and changes nothing else (I7).
     """
     if before.closed:  # its segments may be split, so that readable entries move without the others
         starts = sorted({segment.first_entry_id for segment in (*before.segments, *after.segments)})

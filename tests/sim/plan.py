@@ -29,7 +29,7 @@ _IN_TIME_US = 100 * MS
 
 @dataclass(frozen=True, slots=True)
 class Act:
-    """At `at_us`: one of the verbs of story.py with its words."""
+    """An action at the time `at_us`, with a verb of `Simulation` and its arguments."""
 
     at_us: int
     verb: str
@@ -41,7 +41,7 @@ class Act:
 
 @dataclass(frozen=True, slots=True)
 class Trap:
-    """When `who` (a bookie, or `cluster`) comes to `hook` for the `count`th time, the verb happens."""
+    """An action that runs when `who` (a bookie, or `cluster`) reaches `hook` for the `count`th time."""
 
     who: str
     hook: str
@@ -67,7 +67,7 @@ class Plan:
 
     @property
     def calm(self) -> bool:
-        """Nothing fails, and everybody answers in time."""
+        """Whether the plan has no faults and no timeouts."""
         settings = self.settings
         timeout_us = settings.writer_timeout_us or settings.request_timeout_us
         conditions, troubles = settings.conditions, settings.troubles
@@ -80,7 +80,7 @@ class Plan:
         )
 
     def text(self) -> str:
-        """The plan as a scenario file holds it."""
+        """Format the plan as a scenario file."""
         shape = self.shape
         lines = [
             f"seed {self.seed}",
@@ -114,12 +114,12 @@ def _parts(settings: Settings) -> list[tuple[str, object, object]]:
 
 
 def _plain(part: object) -> list[str]:
-    """The names of its numbers and switches."""
+    """Return the names of the numeric and boolean fields."""
     return [f.name for f in fields(part) if isinstance(getattr(part, f.name), bool | int | float)]  # type: ignore[arg-type]
 
 
 def parse(text: str) -> Plan:
-    """A plan from its text. Raises ValueError, with the line, for what cannot be understood."""
+    """Parse a scenario. Raises a ValueError that quotes the first invalid line."""
     plan = Plan(0, Shape())
     for number, line in enumerate(text.splitlines(), 1):
         words = shlex.split(line, comments=True)

@@ -1,7 +1,7 @@
-"""The programs of a story: writer and recoverers, each with the client that ships. Readers are in `reader`.
+"""The simulated writer and recoverers, which use the production client. Readers are in `reader`.
 
-A program is a process: an event loop of its own, a session with the metadata store, channels to bookies.
-What its callers are told goes to the oracle.
+Each program is a process with its own event loop, metadata session and channels. It reports the results of
+its calls to the oracle.
 """
 
 import asyncio
@@ -38,10 +38,10 @@ _NEVER_MS = 1_000_000
 
 
 class Program:
-    """After `kill` it neither receives nor sends. While it is stopped it receives, and acts later."""
+    """A client process. While it is suspended, it queues its input. After `kill`, it does no I/O."""
 
-    timeout = "request_timeout_us"  # which of the settings; 0 there: as all others
-    pace = 1  # of its clock; see SimLoop
+    timeout = "request_timeout_us"  # the name of its setting, where 0 selects the common timeout
+    pace = 1  # see SimLoop
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster = cluster
@@ -69,13 +69,13 @@ class Program:
             read_timeout_ms=timeout_ms,
             speculative_read_timeout_ms=max(1, settings.speculative_us // MS),
             delay_ensemble_change=settings.delay_change,
-            explicit_lac_interval_ms=_NEVER_MS,  # but when a story says so
+            explicit_lac_interval_ms=_NEVER_MS,  # only the plan triggers explicit LACs
             recovery_window_entries=settings.window_entries,
             allow_shared_hosts=True,  # each bookie is a host, and lookups would shift every recorded seed
         )
 
     def _session(self) -> SimTree:
-        """With the metadata store."""
+        """Create the program's metadata session."""
         return SimTree(self.cluster, self.loop)
 
     @property
@@ -99,12 +99,12 @@ class Program:
         self.loop.go_on()
 
     def calls(self, call: Coroutine[Any, Any, None]) -> None:
-        """The program makes a call of the client, and acts on what comes of it."""
+        """Run a call of the client as a task of this program."""
 
         async def run() -> None:
             try:
                 await call
-            except Exception as error:  # of the oracle's, or a defect
+            except Exception as error:  # a violated invariant, or a defect
                 self.loop.fail(error)
             self.busy -= 1
 
@@ -114,7 +114,7 @@ class Program:
     def stepped(
         self, machine: Any, before: Any, event: str, arguments: tuple[Any, ...], actions: list[Any]
     ) -> None:
-        """A machine of the client took a step."""
+        """Observe a transition of one of the client's state machines."""
         coverage.note(self.world.covered, machine, before, event, arguments, actions)
         if event == "bookie_failed" and isinstance(arguments[1], RequestTimeoutError):
             waited_ms = (self.world.now - self._asked_at[arguments[0]]) * self.pace / MS
@@ -123,7 +123,7 @@ class Program:
             )
 
     def check_sent(self, bookie_id: BookieId, frames: bytes) -> None:
-        """Adds leave the program."""
+        """Check the adds that the program sends."""
         self._asked_at.setdefault(bookie_id, self.world.now)
         for (start, _), (_, body) in zip(frames_in(frames), entries_in(frames), strict=True):
             self.check_add(int.from_bytes(frames[start + 6 : start + 8], "big"), body)
@@ -138,7 +138,7 @@ class Program:
 
 
 def check_error(error: BkctlError | None) -> None:
-    """Whatever a call fails with, it is no broken law of the client's own."""
+    """Check that a call did not fail because of an internal invariant of the client."""
     assert not isinstance(error, UnexpectedConditionError), error
 
 
@@ -171,7 +171,7 @@ class Writer(Program):
 
     @property
     def closed(self) -> bool:
-        """It may be asked to add, and refuses."""
+        """Whether the handle rejects further adds."""
         return self.alive and not self.stopped and self.handle.closed
 
     @property
@@ -202,7 +202,7 @@ class Writer(Program):
         self.world.covered[f"cell writer {self.state.name} Add"] += 1
 
     def add_at(self, entry_id: int) -> None:
-        """An add whose id the caller chooses."""
+        """Add an entry with an explicit id."""
         self.loop.hear(self._add_at, entry_id, self._payload())
 
     def _add_at(self, entry_id: int, payload: bytes) -> None:
@@ -236,7 +236,7 @@ class Writer(Program):
         outcome.add_done_callback(told)
 
     def force(self) -> None:
-        """Make durable what is acknowledged now, on every bookie."""
+        """Make the acknowledged entries durable on every bookie."""
 
         async def force() -> None:
             handle, oracle = self.handle, self.cluster.oracle
@@ -252,11 +252,11 @@ class Writer(Program):
         self.calls(force())
 
     def tell_lac(self) -> None:
-        """The explicit LAC, as the handle's timer does it."""
+        """Send the explicit LAC, as the handle's timer would."""
         self.loop.hear(self.handle._explicit_lac._send_and_schedule)
 
     def add_in_vain(self) -> None:
-        """The handle takes no more."""
+        """Check that the handle rejects an add."""
         self._cover_add()
 
         def append() -> None:
@@ -288,11 +288,11 @@ class Writer(Program):
         self.calls(close())
 
     def check_add(self, flags: int, body: bytes) -> None:
-        if flags & RECOVERY_ADD:  # that a bookie is owed
+        if flags & RECOVERY_ADD:  # an entry that the bookie has missed
             self.cluster.oracle.copy_sent(body)
             return
         assert flags == 0
-        # What was acknowledged in this turn of the loop, its caller hears in the next one.
+        # The caller receives this iteration's acknowledgements in the next iteration.
         self.loop.call_soon(self.cluster.oracle.sent_by_writer, body)
 
 
@@ -303,7 +303,7 @@ class Recoverer(Program):
         super().__init__(cluster, name)
         self.fence_only = fence_only
         self.outcome: RecoveryReport | BkctlError | None = None
-        self._denied = False  # it got a negative answer to a read
+        self._denied = False  # whether a read got a negative response
         self._told_end = False
         self.world.tell(name, "begins")
         self.calls(self._recover())

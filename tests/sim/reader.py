@@ -15,7 +15,7 @@ _POLL_MS = 40
 
 
 def reads_singly(world: World) -> bool:
-    """One entry after the other, in a quarter of the seeds."""
+    """Return whether entries are read one at a time, as they are in a quarter of the seeds."""
     return world.seed % 4 == 1
 
 
@@ -30,7 +30,7 @@ class Reader(Program):
         self.handle: LedgerReader | None = None
 
     def step(self) -> None:
-        """Ask how far one may read, then read the next entries."""
+        """Read the LAC, and then the next entries."""
         self._try(self._step())
 
     def poll(self) -> None:
@@ -59,7 +59,7 @@ class Reader(Program):
         return self.handle
 
     def look(self) -> None:
-        """What the handle says is what its user believes, at any time."""
+        """Check the handle's LAC, on which an application may rely at any time."""
         if self.handle is not None and self.handle.last_add_confirmed != self.lac:
             lac = self.handle.last_add_confirmed
             self.world.tell(self.name, f"may read up to {lac}")

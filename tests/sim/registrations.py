@@ -1,6 +1,7 @@
-"""Which bookies the metadata store lists, as nodes that a session can watch.
+"""The bookies' registrations, as metadata nodes that a session can watch.
 
-A bookie that died is listed until its session ends. Writers, readers and recoverers ask `Cluster.listed`.
+A crashed bookie stays registered until its session expires. Writers, readers and recoverers use
+`Cluster.listed` instead.
 """
 
 from typing import TYPE_CHECKING
@@ -13,11 +14,15 @@ from tests.sim.world import MS
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
 
-_SESSION_US_MAX = 15 * MS  # that a dead bookie's lasts
+_SESSION_US_MAX = 15 * MS  # how long the session of a crashed bookie lasts
 
 
 class Registrations:
-    """`since`: when a bookie that is listed came, or one that is not listed left. `changed`: its list."""
+    """The registered bookies.
+
+    `since` has the time at which each bookie registered or unregistered, and `changed` that of its last mode
+    change.
+    """
 
     def __init__(self, cluster: "Cluster") -> None:
         self._cluster = cluster
@@ -37,12 +42,12 @@ class Registrations:
         return bookie_id in self._paths
 
     def was_writable(self, bookie_id: BookieId, since: int) -> bool:
-        """Whether it was listed so all the time since then."""
+        """Return whether the bookie has been registered as writable continuously since the given time."""
         path = self._paths.get(bookie_id, READONLY)
         return not path.startswith(READONLY) and self.changed[bookie_id] < since
 
     def look(self) -> None:
-        """Some bookies may have come, gone or changed."""
+        """Update the nodes from the current states of the bookies."""
         for name, node in self._cluster.bookies.items():
             if node.up and node.registered:
                 self._list(name, f"{READONLY if node.read_only else AVAILABLE}/{name}")

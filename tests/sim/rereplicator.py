@@ -1,8 +1,7 @@
 """A program that replaces a bookie in a ledger's closed segments, as a replication worker does.
 
-For each segment that names the bookie it reads what the bookie stored from the others, and adds that to a
-bookie outside of the ensemble. Once everything is durable there, it exchanges the two by compare-and-set. If
-anything cannot be read or stored, the segment stays as it is.
+For each segment, it copies the bookie's entries from the other replicas to a bookie outside the ensemble.
+Once they are durable, it changes the ensemble by compare-and-set. It skips a segment if a read or add fails.
 """
 
 import asyncio
@@ -38,17 +37,17 @@ _BATCH_ENTRIES = 10
 
 
 class _LeftAloneError(Exception):
-    """The segment cannot be helped."""
+    """The segment cannot be re-replicated."""
 
 
 class Rereplicator(Program):
-    """`outcome`: "done", "gave up" (of some segment), "deleted"; None while it works."""
+    """One re-replication. `outcome` is "done", "gave up" or "deleted", and None while it runs."""
 
     def __init__(self, cluster: Cluster, name: str, gone: BookieId) -> None:
         super().__init__(cluster, name)
         self.gone = gone
         self.outcome: str | None = None
-        self.swaps = 0  # of ensembles
+        self.swaps = 0  # ensemble changes
         self._reads = RangeReader(
             LEDGER_ID,
             cluster.schedule,
@@ -93,7 +92,7 @@ class Rereplicator(Program):
             self._end("gave up" if left_alone else "done")
 
     def _next(self, metadata: LedgerMetadata, left_alone: set[EntryId]) -> Segment | None:
-        """The end of an open ledger belongs to its writer, or to whoever recovers it."""
+        """Return the next segment to repair. The last segment of an open ledger is left to its writer."""
         finished = metadata.segments if metadata.closed else metadata.segments[:-1]
         for segment in finished:
             if self.gone in segment.ensemble and segment.first_entry_id not in left_alone:
@@ -117,7 +116,7 @@ class Rereplicator(Program):
         return await self._swap(metadata, segment, new)
 
     def _stored(self, metadata: LedgerMetadata, segment: Segment, index: BookieIndex) -> range:
-        """What lies between is copied, too, whether the index stores it or not, as upstream does."""
+        """Return the range of entries to copy. As upstream, it includes those of other ensemble positions."""
         first = segment.first_entry_id
         later = [s.first_entry_id for s in metadata.segments if s.first_entry_id > first]
         last = EntryId(later[0] - 1) if later else metadata.last_entry_id
@@ -132,10 +131,10 @@ class Rereplicator(Program):
         self._cover("entries read")
         return read.entries()
 
-    # -- copies ----------------------------------------------------------------------------------
+    # -- replicas --------------------------------------------------------------------------------
 
     async def _copy(self, entries: Sequence[Entry], metadata: LedgerMetadata, new: BookieId) -> None:
-        """Returns once they are durable there."""
+        """Copy entries to the new bookie, and wait until they are durable."""
         # Entries before the last segment are confirmed.
         lac = metadata.last_entry_id if metadata.closed else metadata.last_segment.first_entry_id - 1
         frames = []
@@ -176,7 +175,7 @@ class Rereplicator(Program):
             self._stored_all.set_exception(error)
 
     def check_add(self, flags: int, body: bytes) -> None:
-        assert flags & RECOVERY_ADD  # a fenced bookie takes nothing else (4163)
+        assert flags & RECOVERY_ADD  # a fenced bookie accepts only recovery adds (4163)
         self.cluster.oracle.copy_sent(body)
 
     # -- metadata --------------------------------------------------------------------------------
@@ -184,7 +183,7 @@ class Rereplicator(Program):
     async def _swap(
         self, metadata: Versioned[LedgerMetadata], segment: Segment, new: BookieId
     ) -> Versioned[LedgerMetadata]:
-        """The metadata in which `new` stands for whom is gone."""
+        """Replace the lost bookie with `new`, and return the resulting metadata."""
         while True:
             wanted = self._swapped(metadata.value, segment.first_entry_id, new)
             if wanted is None:
@@ -205,7 +204,7 @@ class Rereplicator(Program):
             return stored
 
     def _swapped(self, metadata: LedgerMetadata, first: EntryId, new: BookieId) -> LedgerMetadata | None:
-        """None: somebody else has replaced the bookie, or chosen the same one."""
+        """Return the changed metadata, or None if another worker has replaced the bookie or chosen `new`."""
         segments = list(metadata.segments)
         for number, segment in enumerate(segments):
             if segment.first_entry_id == first:

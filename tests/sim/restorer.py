@@ -1,6 +1,6 @@
-"""What a bookie does that lost its disks: it copies its entries back from the others, and leaves limbo.
+"""Runs the production integrity check, with which a wiped bookie restores its entries and leaves limbo.
 
-The check ships; its clock is faster than the world's. It ends with the life of its bookie.
+The check's clock runs faster than the world's. It stops when its bookie does.
 """
 
 from unittest.mock import patch
@@ -37,7 +37,7 @@ class Restorer(Program):
 
     @property
     def outlived(self) -> bool:
-        """Whether its bookie is no more, or not the same one."""
+        """Whether its bookie has stopped or restarted."""
         return self.node.life != self._life or not self.node.up
 
     async def _run(self) -> None:
@@ -53,7 +53,7 @@ class Restorer(Program):
             await check.run()
             self.world.covered["bookie whole again"] += 1
             self.world.tell(node.bookie_id, "has its entries again")
-        except Exception as error:  # of the oracle's, or a defect
+        except Exception as error:  # a violated invariant, or a defect
             self.loop.fail(error)
 
     def _session(self) -> SimTree:

@@ -1,7 +1,6 @@
-"""A session with the metadata store that others rely on, for its lock and its vote: it breaks, and it ends.
+"""A metadata session that holds locks and election nodes, and that can disconnect and expire.
 
-The store ends a session that gave no sign of life for some time. Its owner hears of that later, and may go on
-meanwhile.
+The store expires a session after missed heartbeats. Its owner is notified later, and may continue meanwhile.
 """
 
 import asyncio
@@ -27,19 +26,19 @@ T = TypeVar("T")
 
 
 class SimSession(SimTree):
-    """It sees the nodes of `registrations`, and tells the oracle what it does to marks and locks."""
+    """A session that sees `registrations`, and reports its changes of markers and locks to the oracle."""
 
     def __init__(self, cluster: "Cluster", loop: "SimLoop") -> None:
-        self._answers: list[asyncio.Future[Any]] = []  # that are expected, and some that came
+        self._answers: list[asyncio.Future[Any]] = []  # pending ones, and some completed ones
         self._silences = 0
         self._locked_at = 0
-        self._looked_at: dict[asyncio.Task[Any] | None, int] = {}  # when each task last read the mark
+        self._looked_at: dict[asyncio.Task[Any] | None, int] = {}  # when each task last read the marker
         super().__init__(cluster, loop)
 
-    # -- signs of life -------------------------------------------------------------------------------
+    # -- heartbeats ----------------------------------------------------------------------------------
 
     def silent(self) -> None:
-        """From now on the store hears nothing of it."""
+        """Stop sending heartbeats."""
         self._silences += 1
         silence, world = self._silences, self._node.world
 
@@ -53,7 +52,7 @@ class SimSession(SimTree):
         self._silences += 1
 
     def end(self) -> None:
-        """The store gives its locks and its vote away."""
+        """Expire the session, which releases its locks and its election node."""
         if self._session_id in self._store._sessions:
             self._node.world.covered["session ended"] += not self._loop.over
             self._store.end_session(self._session_id)
@@ -66,14 +65,14 @@ class SimSession(SimTree):
             self._lose("the metadata session expired")
 
     def part(self) -> None:
-        """The connection breaks."""
+        """Break the connection to the metadata store."""
         if self._state is SessionState.CONNECTED:
             self.silent()
             self.suspend()
             self._cut_off()
 
     def meet(self) -> None:
-        """The store can be reached again, perhaps too late."""
+        """Reconnect to the store. The session may have expired meanwhile."""
         if self._state is SessionState.SUSPENDED:
             self.heard()
             if self._session_id in self._store._sessions:
@@ -94,7 +93,7 @@ class SimSession(SimTree):
         else:
             await super().close()
 
-    # -- on the way ----------------------------------------------------------------------------------
+    # -- message delivery ----------------------------------------------------------------------------
 
     def _expected(self) -> "asyncio.Future[Any]":
         if self._loop.over or self._state is SessionState.SUSPENDED:
@@ -131,7 +130,7 @@ class SimSession(SimTree):
             super()._tell_events()
 
     async def _answered(self) -> None:
-        """On the way back; an event comes before what it tells of can be read."""
+        """Delay a response. A watch event arrives before its change can be read."""
         await self._travel()
         self._tell_events()
 

@@ -1,7 +1,7 @@
-"""Cuts a plan that breaks an invariant down to the steps that are needed for that.
+"""Reduces a failing plan to the steps that its violation needs.
 
-Acts and traps go first, in ever smaller groups, then entries, settings, bookies, and the digits of
-times. What is left is a scenario: `python -m tests.sim --shrink SEED [--mutants M03]`.
+It first removes actions and traps, in ever smaller groups. It then reduces entries, settings, bookies and the
+precision of times. The result is a scenario: `python -m tests.sim --shrink SEED [--mutants M03]`.
 """
 
 from collections.abc import Callable, Iterator
@@ -17,7 +17,7 @@ Fails = Callable[[Plan], bool]
 
 
 def shrink(plan: Plan, fails: Fails) -> Plan:
-    """The smallest plan found for which `fails` still holds. It must hold for `plan`."""
+    """Return the smallest variant found for which `fails` is true, as it must be for `plan`."""
     plan = _copy(plan)
     assert fails(plan), "this plan does not fail"
     size = None
@@ -103,7 +103,7 @@ def _plainer_settings(plan: Plan) -> Iterator[Plan]:
 
 
 def _fewer_bookies(plan: Plan) -> Iterator[Plan]:
-    """An idle bookie has to do with placement only."""
+    """Remove idle bookies, which affect only placement."""
     if plan.shape.bookies > plan.shape.ensemble_size:
         variant = _copy(plan)
         variant.shape = replace(plan.shape, bookies=plan.shape.bookies - 1)

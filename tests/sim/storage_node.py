@@ -1,7 +1,7 @@
-"""A bookie's whole storage on a simulated disk: journal, caches, entry logs, indexes, checkpoints.
+"""A bookie's storage layer on a simulated disk: journal, caches, entry logs, indexes and checkpoints.
 
-Every class is the one that ships. `step` does the work of the journal's thread. The storage threads do their
-work at once. So a run is the same every time, whatever the disk does.
+All classes are the production ones. `step` replaces the journal thread, and storage jobs run inline, so that
+every run is deterministic.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ KEY = bytes(range(20))
 
 
 class InlineExecutor(Executor):
-    """Does what it is told at once, in the caller's thread."""
+    """An executor that runs each job immediately in the caller's thread."""
 
     def submit(self, fn: Callable[..., Any], /, *arguments: Any, **named: Any) -> "Future[Any]":
         future: Future[Any] = Future()
@@ -62,14 +62,14 @@ class InlineExecutor(Executor):
 
 
 class SteppedJournal(Journal):
-    """No thread: `step` does what the thread would do with what is queued now."""
+    """A journal without a thread, whose queue is processed by `step`."""
 
     def start(self, now_ms: int, after_id: int = 0) -> None:
         ids = journal_ids(self._fs, self._settings.directory)
         self._open_file(max(ids[-1] if ids else now_ms, after_id) + 1)
 
     def step(self) -> None:
-        """Raises whatever ends the journal; a bookie leaves then."""
+        """Commit the queued records. Raises the errors that would stop the journal and its bookie."""
         if not self._queue.empty():
             appends, _ = self._take()
             try:
@@ -82,10 +82,10 @@ class SteppedJournal(Journal):
 
 
 class StorageNode:
-    """One life of a bookie on `disk`; `start` replays the journals as a start does.
+    """One incarnation of a bookie's storage on `disk`.
 
-    `acked`: (ledger id, entry id) -> entry, for every add that was answered; so for `fenced` and
-    `explicit_lacs`.
+    `acked` has every acknowledged entry, by ledger id and entry id. `fenced` and `explicit_lacs` have the
+    acknowledged fences and explicit LACs.
     """
 
     def __init__(
@@ -98,7 +98,10 @@ class StorageNode:
         journal_bytes_max: int = 2048,
         piece_bytes_min: int = 0,
     ) -> None:
-        """`piece_bytes_min`: with more than 0, one journal and one ledger directory, see journal_logs."""
+        """Create the node.
+
+        For a positive `piece_bytes_min` with one journal and directory, see `journal_logs`.
+        """
         self.disk = disk
         self.fs = SimFs(disk)
         self._journal_dirs = [Path(f"/journal-{number}/current") for number in range(journals)]
@@ -106,9 +109,9 @@ class StorageNode:
         self._entry_log = piece_bytes_min > 0
         self._ledger_dirs = [f"/ledgers-{number}" for number in range(ledgers)]
         self.acked: dict[tuple[int, int], bytes] = {}
-        self.sent: dict[tuple[int, int], list[bytes]] = {}  # every copy, in order
+        self.sent: dict[tuple[int, int], list[bytes]] = {}  # every version, in order
         self.fenced: set[int] = set()
-        self.deleting: set[int] = set()  # gone or not, until a checkpoint; then in `deleted`
+        self.deleting: set[int] = set()  # a checkpoint moves these to `deleted`
         self.deleted: set[int] = set()
         self.explicit_lacs: dict[int, bytes] = {}
         self.storage = LedgerStorage(
@@ -130,7 +133,7 @@ class StorageNode:
         return ledgers, SimLocationsIndex(self.disk, index_current / "locations")
 
     def start(self) -> None:
-        """Raises what a start raises."""
+        """Replay the journals. Raises the same errors as the start of a bookie."""
         for directory in self._journal_dirs:
             self.fs.mkdir(directory)
         self.storage.open()
@@ -170,10 +173,10 @@ class StorageNode:
     def _completed(self, tokens: list[Any]) -> None:
         self.bookie.completed(tokens)
 
-    # -- what a bookie is asked to do --------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
     def add(self, ledger_id: int, entry_id: int, payload: bytes) -> None:
-        """Acknowledged, or not, by the next `sync`."""
+        """Queue an add, which the next `sync` acknowledges."""
         entry = HEADER.pack(ledger_id, entry_id, entry_id - 1, 0) + payload
         self.sent.setdefault((ledger_id, entry_id), []).append(entry)
 
@@ -205,7 +208,7 @@ class StorageNode:
         asyncio.run(self._checkpointer.checkpoint())
 
     def end_journal_logs(self) -> None:
-        """As before a forced collection, and before a stop."""
+        """Close the journal files that serve as entry logs, as a forced collection or a shutdown does."""
 
         async def end() -> None:
             ending = asyncio.create_task(self._checkpointer.end_journal_logs())
@@ -216,7 +219,7 @@ class StorageNode:
         asyncio.run(end())
 
     def delete(self, *ledger_ids: int) -> None:
-        """Final, and in `deleted`, with a checkpoint."""
+        """Delete a ledger. The next checkpoint makes that durable."""
         for ledger_id in ledger_ids:
             self.deleting.add(ledger_id)
             self.bookie.delete_ledger(ledger_id)
@@ -224,9 +227,9 @@ class StorageNode:
         self.deleted.update(ledger_ids)
 
     def collect(self, ratio: float, *, end_newest: bool = False) -> None:
-        """Delete dead entry logs, and compact those of which less than `ratio` is alive.
+        """Delete unused entry logs, and compact those whose live share is below `ratio`.
 
-        `end_newest`: as on a full disk, also the one that is written to.
+        `end_newest` includes the current entry log, as on a full disk.
         """
         for number, directory in enumerate(self.storage.directories):
             current = self.storage.current_directories[number]
@@ -251,7 +254,7 @@ class StorageNode:
             for done in collector.compact(CompactionThreshold(ratio)):
                 assert not done.damaged
 
-    # -- what it holds -----------------------------------------------------------------------------
+    # -- contents ----------------------------------------------------------------------------------
 
     def read(self, ledger_id: int, entry_id: int) -> bytes | BookKeeperError | Exception:
         descriptor = self.storage.ledger(ledger_id)

@@ -9,7 +9,7 @@ Work = Callable[[StorageNode], None]
 
 
 def adds_and_fences(node: StorageNode) -> None:
-    """Pipelined adds of three ledgers, a fence, an explicit LAC; no checkpoint."""
+    """Pipeline adds to three ledgers, a fence and an explicit LAC, without a checkpoint."""
     for entry_id in range(6):
         for ledger_id in (1, 2, 3):
             node.add(ledger_id, entry_id, bytes([entry_id]) * 40)
@@ -22,7 +22,7 @@ def adds_and_fences(node: StorageNode) -> None:
 
 
 def checkpoints(node: StorageNode) -> None:
-    """Flushes, marks, journals and entry logs that are rotated and deleted, in the middle of adds."""
+    """Interleave adds with checkpoints, and with the rotation and deletion of journals and entry logs."""
     for entry_id in range(12):
         for ledger_id in (1, 2):
             node.add(ledger_id, entry_id, bytes([entry_id]) * 200)
@@ -39,7 +39,7 @@ def checkpoints(node: StorageNode) -> None:
 
 
 def overwrites(node: StorageNode) -> None:
-    """The same entry again after a checkpoint: what was answered last is what is read."""
+    """Add an entry again after a checkpoint. Reads must return the last acknowledged version."""
     for copy in range(3):
         for entry_id in range(3):
             node.add(1, entry_id, bytes([copy]) * 50)
@@ -48,7 +48,7 @@ def overwrites(node: StorageNode) -> None:
 
 
 def collections(node: StorageNode) -> None:
-    """Ledgers are deleted, dead logs too, sparse ones are compacted, while entries are added again."""
+    """Delete ledgers and unused logs, and compact sparse logs, while entries are added again."""
     for entry_id in range(8):
         for ledger_id in (1, 2, 3):
             node.add(ledger_id, entry_id, bytes([entry_id]) * 300)
@@ -71,7 +71,7 @@ def collections(node: StorageNode) -> None:
 
 
 def ended_logs(node: StorageNode) -> None:
-    """As `collections`, and what is written to is ended first, so that nothing dead is left."""
+    """Collect garbage after closing the current logs, so that none remains."""
     collections(node)
     node.add(5, 0, b"and one more")
     node.sync()
@@ -85,7 +85,7 @@ WORK: list[Work] = [adds_and_fences, checkpoints, overwrites, collections, ended
 
 
 def run_until(work: Work, operation: int, disk: Disk, **layout: int) -> StorageNode:
-    """Start on `disk` and work until its `operation`th change (from 0), at which power goes."""
+    """Run a workload on `disk`, and lose power at the change with the zero-based number `operation`."""
 
     def watch(_kind: str, _name: str) -> None:
         if disk.operations > operation:
@@ -103,7 +103,7 @@ def run_until(work: Work, operation: int, disk: Disk, **layout: int) -> StorageN
 
 
 def changes(work: Work, **layout: int) -> int:
-    """How many changes the work makes when nothing goes wrong."""
+    """Count the disk changes of a workload without faults."""
     disk = Disk()
     run_until(work, 1 << 60, disk, **layout)
     assert not disk.off
@@ -111,14 +111,14 @@ def changes(work: Work, **layout: int) -> int:
 
 
 def check(before: StorageNode, after: StorageNode, where: str) -> None:
-    """Everything that `before` had answered is there after the restart."""
+    """Check that everything that `before` has acknowledged has survived the restart."""
     for (ledger_id, entry_id), entry in before.acked.items():
         if ledger_id in before.deleting:
             continue
         found = after.read(ledger_id, entry_id)
         assert isinstance(found, bytes), f"{where}: entry {entry_id} of ledger {ledger_id} is lost: {found}"
         copies = before.sent[ledger_id, entry_id]
-        newer = copies[copies.index(entry) :]  # sent, not answered: may be there or not
+        newer = copies[copies.index(entry) :]  # unacknowledged versions may have survived too
         assert found in newer, f"{where}: entry {entry_id} of ledger {ledger_id} is an older copy"
     for ledger_id in before.deleted:
         assert after.storage.ledger(ledger_id) is None, f"{where}: ledger {ledger_id} is back"

@@ -1,4 +1,4 @@
-"""Carrying out a plan, and checking how it ends."""
+"""Runs a plan of the replication protocol, and checks the final state."""
 
 import re
 from collections import Counter
@@ -22,26 +22,26 @@ from tests.sim.restorer import Restorer
 from tests.sim.watching import watched
 from tests.sim.world import MS, S, World
 
-_PATIENCE_US = 60 * S  # until every call has returned: longer than what clients wait and try again
+_PATIENCE_US = 60 * S  # longer than all timeouts and retries of a client's call
 _LOOK_US = 20 * MS
 _ATTEMPTS_MAX = 5  # of a reader
-_BETWEEN_ATTEMPTS_US = 250 * MS  # it reads metadata again so long after it could not
+_BETWEEN_ATTEMPTS_US = 250 * MS  # after this time, a reader retries a failed metadata read
 
 
-_LAWS = re.compile(r"I\d+: |expect ")  # how broken ones begin
+_LAWS = re.compile(r"I\d+: |expect ")  # the start of a violation's message
 
 
 class ViolationError(AssertionError):
-    """An invariant or an expectation does not hold; the message tells how to see the story."""
+    """An invariant or expectation was violated."""
 
 
 class StoryError(Exception):
-    """The story came to no end, for another reason: a defect, or a mutant that does not fit."""
+    """The simulation failed for another reason, such as a defect or an outdated mutant."""
 
 
 @dataclass(slots=True)
 class Story:
-    """A plan being carried out. Verbs are methods `do_…`; they ignore whoever is not there."""
+    """A plan being run. Each verb is a method `do_…`, which does nothing if its subject does not exist."""
 
     plan: Plan
     world: World
@@ -74,7 +74,7 @@ class Story:
         self.cluster.hook = lambda name: self._at("cluster", name)
 
     def tell(self) -> None:
-        """From the first act to the last check. Raises AssertionError when an invariant is broken."""
+        """Run from the first action to the last check. Raises AssertionError for a violation."""
         for act in self.plan.acts:
             self.world.after(act.at_us, lambda act=act: self._do(act.verb, act.words))  # type: ignore[misc]
         last_at = max((act.at_us for act in self.plan.acts), default=0)
@@ -107,7 +107,7 @@ class Story:
     def _spring(self, trap: Trap, who: str) -> None:
         self.world.covered[f"trap {trap.hook} {trap.verb}"] += 1
         words = tuple(who if word == "it" else word for word in trap.words)
-        # Not inside the step that reached the hook, but before anything else happens.
+        # Run after the step that reached the hook, but before any other event.
         self.world.after(0, lambda: self._do(trap.verb, words))
 
     # -- verbs -----------------------------------------------------------------------------------
@@ -160,7 +160,7 @@ class Story:
         self.cluster.metadata.delete()
 
     def do_collect(self, bookie: str) -> None:
-        """Garbage collection: the ledger was deleted, or is closed and kept elsewhere."""
+        """Collect the ledger if it is deleted, or closed and stored on other bookies."""
         if self.cluster.oracle.deleted or (self._spare(bookie) and not self._replicates()):
             self._node(bookie).collect()
 
@@ -169,14 +169,14 @@ class Story:
         self.rereplicators.append(Rereplicator(self.cluster, name, BookieId(bookie)))
 
     def do_mend(self) -> None:
-        """One more process of autorecovery begins."""
+        """Start another autorecovery process."""
         self.cluster.metadata.bookies_changed = self._bookies_changed
         self.autorecovery_nodes.append(
             AutorecoveryNode(self.cluster, f"mender{len(self.autorecovery_nodes) + 1}")
         )
 
     def _bookies_changed(self) -> None:
-        """The metadata store hears of it. Who lost its disks looks for its entries."""
+        """Update the registrations, and start the integrity checks of wiped bookies."""
         self.cluster.list_bookies()
         for restorer in self.restorers:
             if restorer.outlived:
@@ -188,7 +188,7 @@ class Story:
                 self.restorers.append(Restorer(self.cluster, node))
 
     def do_part(self, name: str) -> None:
-        """Its connection to the metadata store breaks; a session that is silent for long ends."""
+        """Disconnect a process from the metadata store. Its session expires unless it reconnects in time."""
         self._on_autorecovery_node(name, AutorecoveryNode.part)
 
     def do_meet(self, name: str) -> None:
@@ -203,7 +203,7 @@ class Story:
                 action(node)
 
     def do_lose(self, bookie: str) -> None:
-        """It never comes back. Others are left for an ensemble, if one is still needed."""
+        """Lose a bookie permanently, provided that enough remain for any ensemble that is still needed."""
         retired, shape = self.cluster.retired, self.plan.shape
         spare = self.cluster.oracle.latest.closed or shape.bookies - len(retired) > shape.ensemble_size
         if spare and bookie not in retired and self._may_damage(bookie):
@@ -212,7 +212,7 @@ class Story:
             self.cluster.retire(BookieId(bookie))
 
     def do_retire(self, bookie: str) -> None:
-        """Switched off for good, once nothing that anybody is doing can need it any more."""
+        """Shut a bookie down permanently, once no operation in progress can need it."""
         recovering = any(program.alive and program.busy for program in self.recoverers)
         if self._spare(bookie) and not self._replicates() and not recovering:
             self.world.tell(bookie, "is switched off for good")
@@ -224,7 +224,7 @@ class Story:
         return latest.closed and not any(bookie in segment.ensemble for segment in latest.segments)
 
     def _replicates(self) -> bool:
-        """Whether somebody may hold the ledger's replication lock."""
+        """Return whether any process may hold the ledger's replication lock."""
         working = any(program.alive and program.busy for program in self.rereplicators)
         return working or self.cluster.writes_in_flight > 0 or self.cluster.metadata.locked
 
@@ -259,7 +259,7 @@ class Story:
         self._node(bookie).resume()
 
     def do_fill(self, bookie: str) -> None:
-        """Its disk is full: read-only from now on."""
+        """Fill a bookie's disk, which makes it read-only."""
         node = self._node(bookie)
         self.world.tell(bookie, "is read-only")
         node.read_only = node.bookie.read_only = True
@@ -273,7 +273,7 @@ class Story:
         node.read_only = node.bookie.read_only = False
 
     def do_expire(self, bookie: str) -> None:
-        """Its session with the metadata store ends: it is not found there and cannot ask, but goes on."""
+        """Expire a bookie's session. It keeps serving, but is unregistered and cannot read metadata."""
         self.world.covered["bookie session lost"] += 1
         self.world.tell(bookie, "loses its session")
         self._node(bookie).registered = False
@@ -292,7 +292,7 @@ class Story:
         self.cluster.network.link(program, bookie).delay_us = int(float(milliseconds) * MS)
 
     def _may_damage(self, bookie: str) -> bool:
-        """Fewer bookies than an ack quorum may lose what they hold; otherwise losses are no violation."""
+        """Return whether this bookie may lose data. Fewer bookies than an ack quorum may."""
         damaged = self.cluster.oracle.damaged
         if self._whole():
             damaged = {b for b in damaged if not self._spare(b)}
@@ -302,25 +302,25 @@ class Story:
         return True
 
     def _whole(self) -> bool:
-        """The closed ledger has all its copies, and nobody is about to move one."""
+        """Return whether the closed ledger is fully replicated, and no replica is about to move."""
         oracle = self.cluster.oracle
         return oracle.latest.closed and not self._replicates() and not oracle.lacking()
 
     def do_rot(self, bookie: str, entry_id: str) -> None:
-        """A bit of one of its entries flips."""
+        """Flip a bit in one of a bookie's entries."""
         if self._may_damage(bookie) and self._node(bookie).rot(int(entry_id)):
             self.world.covered["bit rot"] += 1
             self.world.tell(bookie, f"keeps entry {entry_id} badly")
 
     def do_wipe(self, bookie: str) -> None:
-        """Its disks are exchanged for empty ones, with the machine's name kept."""
+        """Replace a bookie's disks with empty ones, and keep its id."""
         if self._may_damage(bookie):
             self.world.covered["bookie wiped"] += 1
             self.world.tell(bookie, "lost its disks")
             self.cluster.wipe(BookieId(bookie))
 
     def do_format(self, bookie: str) -> None:
-        """Empty its disks; the fence is lost, too. Only if it has no entries and the end is known."""
+        """Format a bookie, which also erases its fence, if it has no entries and the ledger's end is known."""
         node, oracle = self._node(bookie), self.cluster.oracle
         holds = any(ledger_id == node.ledger_id for ledger_id, _ in node.durable_entries)
         if bookie in self.cluster.retired:
@@ -341,11 +341,11 @@ class Story:
     # -- the end ---------------------------------------------------------------------------------
 
     def _end(self) -> None:
-        """Everything is healed; then every call returns, the ledger can be closed, and all is there."""
+        """End all faults, and check that every call returns, the ledger closes and all entries are readable."""
         cluster, writer = self.cluster, self.writer
         self.read_before_healing = {reader.name: reader.given for reader in self.readers}
         cluster.heal()
-        self.world.run(self.world.now + cluster.settings.sync_us_max)  # slow syncs of before end
+        self.world.run(self.world.now + cluster.settings.sync_us_max)  # lets earlier slow syncs finish
         for program in self._programs():
             program.go_on()
         if writer.alive and not cluster.oracle.advanced:
@@ -369,7 +369,7 @@ class Story:
         self._complete()
 
     def _repair_all(self) -> None:
-        """Autorecovery makes the ledger whole again, if there are bookies enough."""
+        """Check that autorecovery fully replicates the ledger, if there are enough bookies."""
         cluster, oracle = self.cluster, self.cluster.oracle
         for node in self.autorecovery_nodes:
             node.meet()
@@ -378,14 +378,14 @@ class Story:
         assert cluster.registrations is not None
         up = sum(node.up for node in cluster.bookies.values())
         if up >= cluster.schedule.ensemble_size and not self._in_limbo():
-            if lacking := oracle.lacking():  # of bookies that are there: `ledger verify` finds that
+            if lacking := oracle.lacking():  # on running bookies, where `ledger verify` would find them
                 cluster.metadata.mark({bookie_id for bookie_id, _ in lacking})
             self._wait(self._mended, "the ledger stays marked, or lacks copies", law="I19")
         for program in (*self.autorecovery_nodes, *self.restorers):
             program.kill()
 
     def _in_limbo(self) -> bool:
-        """For good: mode C does not play how bookies leave it."""
+        """Return whether limbo is permanent, because mode C does not simulate how bookies leave it."""
         return self.mode == "c" and any(self._node(bookie).in_limbo for bookie in self._named())
 
     def _mended(self) -> bool:
@@ -411,7 +411,7 @@ class Story:
         held = [reader for reader in self.readers if reader.alive]
         fresh = [Reader(self.cluster, f"last reader {number}") for number in (1, 2)]
         for reader in (*fresh, *held):
-            reader.given = 0  # whoever holds the ledger since long finds all of it, too (F29)
+            reader.given = 0  # a reader with an old handle must also get every entry (F29)
             for _ in range(_ATTEMPTS_MAX):
                 reader.step()
                 self._returned(reader)
@@ -423,7 +423,7 @@ class Story:
             )
 
     def _complete(self) -> None:
-        """Every entry gets all its copies, if no bookie lost any and the programs that owe them live."""
+        """Check that missed entries are resent, if no bookie has lost data and their senders are running."""
         oracle, writer = self.cluster.oracle, self.writer
         knowing = all(program.alive for program in (writer, *self.recoverers))
         if not knowing or oracle.damaged or not all(node.up for node in self.cluster.bookies.values()):
@@ -439,7 +439,7 @@ class Story:
 
 
 def run(plan: Plan, *, trace: bool = False, mode: str = "a") -> Story:
-    """Carry `plan` out. Raises ViolationError, StoryError."""
+    """Run `plan`. Raises ViolationError for a violation, and SimulationError for any other failure."""
     world = World(plan.seed, trace=trace)
     bookies = SimLoop(world)
     failures: list[BaseException] = []

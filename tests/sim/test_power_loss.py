@@ -59,7 +59,7 @@ def test_nothing_answered_is_lost_by_a_power_loss(work: Work, layout: dict[str, 
 
 
 def collected_again(loss: Loss) -> None:
-    """Power is lost at each change of a collection; the next collection goes on from there."""
+    """Lose power at each change of a garbage collection, and check that the next one resumes the work."""
     count = changes(collections)
     for operation in range(count + 1):
         disk = Disk()
@@ -181,7 +181,7 @@ def changes_of_start(disk: Disk) -> int:
 
 
 async def _flush_first_directory(self: Checkpointer, _room_again: object) -> None:
-    """M19 (3329): the checkpoint of one directory moves the mark of all."""
+    """M19 (3329): the checkpoint of one directory advances the log mark of all."""
     directory = self._storage.directories[0]
     if directory.flushing is not None:
         directory.flush()
@@ -191,7 +191,7 @@ async def _flush_first_directory(self: Checkpointer, _room_again: object) -> Non
 
 
 def _flush_without_ledgers(self: DirectoryStorage) -> None:
-    """The mark moves although fences and keys of ledgers were not made durable."""
+    """The log mark advances although the fences and master keys are not durable."""
     frozen = self._frozen
     if frozen is not None:
         frozen.ledgers.changed.clear()

@@ -1,6 +1,6 @@
-"""Known defects of the protocol as stories, as far as the simulator can show them.
+"""Runs scenarios that reproduce known defects of the protocol.
 
-A scenario ends as it says. With its defect put back (`finds`) it ends in another way.
+Each scenario meets its expectations, and fails with the mutants that its `finds` line names.
 """
 
 from pathlib import Path
@@ -30,7 +30,7 @@ def test_a_scenario_ends_as_it_says(path: Path) -> None:
 @pytest.mark.parametrize("mode", MODES[1:])
 @pytest.mark.parametrize("path", SCENARIOS, ids=_name)
 def test_a_scenario_breaks_nothing_in_bytes_and_on_disks(path: Path, mode: str) -> None:
-    """Messages take other times there, so it may end otherwise."""
+    """Only invariants are checked, because the delays differ in these modes and may change the outcome."""
     plan = parse(path.read_text())
     plan.expect.clear()
     run(plan, mode=mode)

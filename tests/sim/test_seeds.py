@@ -1,4 +1,4 @@
-"""No invariant breaks in a hostile world, from many seeds; and known defects are found."""
+"""Checks that random faults violate no invariant, and that known defects are detected."""
 
 import os
 import subprocess
@@ -61,7 +61,7 @@ def test_the_stories_are_worth_telling() -> None:
 
 @pytest.mark.long
 def test_every_cell_of_the_state_tables_is_reached() -> None:
-    """By the scenarios and some seeds; so is every hook and every fault."""
+    """The scenarios and a few seeds also reach every hook and every fault."""
     covered: Counter[str] = Counter()
     for path in Path(__file__).parent.glob("scenarios/*.txt"):
         covered.update(run(parse(path.read_text())).world.covered)
@@ -108,7 +108,7 @@ print(run(parse(sys.argv[1]), trace=True).world.fingerprint())
 
 
 def test_another_process_gives_the_same_story() -> None:
-    """Where the order of a set of names matters, a seed that failed would not fail again."""
+    """A failing seed would not be reproducible if it depended on the order of a set of strings."""
     plan = ["seed 1", "shape 9/9/5 of 9", "ensemble b0 b1 b2 b3 b4 b5 b6 b7 b8", "at 10 add 9"]
     plan += [f"at 5 cut writer b{number}" for number in range(4)]
     told = {
@@ -126,7 +126,7 @@ def test_another_process_gives_the_same_story() -> None:
 
 @pytest.mark.parametrize("seed", range(0, 40, 4))
 def test_a_plan_survives_as_text(seed: int) -> None:
-    """So a seed that failed can be kept as a scenario."""
+    """This allows a failing seed to be kept as a scenario."""
     plan = plan_of(seed)
     again = parse(plan.text())
     assert again.text() == plan.text()

@@ -1,6 +1,7 @@
-"""Subclasses of the client's state machines that report every step to the simulator.
+"""Subclasses of the client's state machines that report every transition to the simulator.
 
-They work as shipped. The simulator counts the cells of the state tables, and may add a fault after a step.
+Their behaviour is unchanged. The simulator counts the cells of the state tables, and may inject a fault after
+a transition.
 """
 
 import asyncio
@@ -40,7 +41,7 @@ def _cover(cell: str) -> None:
 
 
 class _Stepping:
-    """`stepped` of the loop hears of every step of the machine, after its actions were carried out."""
+    """A mixin that reports each transition to the loop's `stepped`, after its actions have run."""
 
     def _machine_now(self) -> Any:
         raise NotImplementedError
@@ -62,7 +63,7 @@ class _Stepping:
 
 
 class _WatchedAdds(LedgerAdds):
-    """The short path, in half of the seeds, and half of these in C; `_Stepping` sees the other one."""
+    """Takes the fast path in half of the seeds, and its C form in half of those."""
 
     def add_next(self, payloads: list[bytes]) -> bytes | None:
         return super().add_next(payloads) if takes_fast_path(_loop().world) else None
@@ -158,7 +159,7 @@ def _watched_moved(*arguments: Any) -> tuple[BookieId, ...] | None:
 
 
 class _Chance:
-    """Of workers, in place of the module random."""
+    """A seeded replacement for the workers' `random` module."""
 
     @staticmethod
     def shuffle(items: list[Any]) -> None:
@@ -174,19 +175,19 @@ _WATCHED = (
         channel,
         "note_stored",
         native.python_implementations["note_stored"],
-    ),  # it calls `stored_next`, which may go on in C
+    ),  # it calls `stored_next`, which may continue in C
     (ranges, "SegmentRead", _WatchedRead),
     (dispatcher, "DirectReader", _WatchedLoneReads),
     (reader, "LacCoverage", _WatchedCoverage),
     (reader, "changed_ensemble", _watched_moved),
 )
-# These go together. In C they know nothing of `_WatchedAdds`.
+# These must be replaced together, because their C forms bypass `_WatchedAdds`.
 _APPENDS = [(writer, "AppendQueue"), (batcher, "pack_batch"), (channel, "settle_appends")]
 
 
 @contextmanager
 def watched(world: World) -> Iterator[None]:
-    """What a client makes by itself is watched, too."""
+    """Instrument the state machines that a client creates internally."""
     patches = [patch.object(*which) for which in _WATCHED]
     if not (takes_fast_path(world) and world.seed % 4 == 0):
         patches += [

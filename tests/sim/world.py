@@ -1,7 +1,7 @@
-"""Virtual time and chance: one heap of events, one root seed.
+"""Virtual time and randomness, from one event queue and one root seed.
 
-Times are whole microseconds. Each concern draws from a stream of its own, so that taking one fault
-out of a story leaves what the others draw as it was.
+Times are integer microseconds. Each concern has its own random stream, so that removing one fault from a plan
+does not change the other draws.
 """
 
 import hashlib
@@ -27,13 +27,13 @@ US, MS, S = 1, 1_000, 1_000_000  # in microseconds
 
 
 class World:
-    """`trace`: every line of the story is kept, as (time, actor, text)."""
+    """The clock and event queue of a simulation. With `trace`, it records (time, actor, text) tuples."""
 
     def __init__(self, seed: int, *, trace: bool = False) -> None:
         self.seed = seed
         self.now = 0
         self.trace: list[tuple[int, str, str]] | None = [] if trace else None
-        self.failure: BaseException | None = None  # of something that no caller would see
+        self.failure: BaseException | None = None  # an exception that no caller would receive
         self.loops: list[Any] = []  # of processes
         self.covered: Counter[str] = Counter()  # hooks that fired, cells of state tables that were entered
         self._events: list[tuple[int, int, Callable[[], None]]] = []
@@ -43,12 +43,12 @@ class World:
         return random.Random(f"{self.seed}/{concern}")
 
     def after(self, delay_us: int, event: Callable[[], None]) -> None:
-        """`event` happens in `delay_us` microseconds; of two at one time, the first asked for is first."""
+        """Schedule `event` in `delay_us` microseconds. Simultaneous events run in the order of scheduling."""
         self._sequence += 1
         heapq.heappush(self._events, (self.now + delay_us, self._sequence, event))
 
     def run(self, until: int, events_max: int = 200_000) -> None:
-        """Until nothing happens before `until`. Raises AssertionError when it never becomes quiet (I14)."""
+        """Run all events up to `until`. Raises AssertionError if there are too many (I14)."""
         events = self._events
         for _ in range(events_max):
             if not events or events[0][0] > until:
@@ -69,18 +69,18 @@ class World:
             self.trace.append((self.now, actor, text))
 
     def fingerprint(self) -> bytes:
-        """Of everything that happened, and of how many events it took."""
+        """Return a hash of the trace, the coverage counters and the number of events."""
         told = f"{self.story()}\n{self.now} {self._sequence} {sorted(self.covered.items())}"
         return hashlib.sha256(told.encode()).digest()
 
     def story(self) -> str:
-        """The trace as text, one line an event."""
+        """Format the trace with one line for each event."""
         return "\n".join(f"{at / 1000:10.3f} ms  {actor:<12} {text}" for at, actor, text in self.trace or [])
 
 
 @contextmanager
 def sealed(clock_s: int) -> Iterator[None]:
-    """Whoever asks real chance or a real socket raises AssertionError; real clocks stand at `clock_s`."""
+    """Freeze the real clocks at `clock_s`, and make real randomness and sockets raise AssertionError."""
     with ExitStack() as stack:
         for name, ticks in _CLOCKS.items():
             now = type(getattr(time, name)())(clock_s * ticks)

@@ -6,36 +6,36 @@ from typing import NamedTuple
 
 _OPERATIONS = {1: "create", 15: "create", 2: "delete", 3: "exists", 4: "get", 5: "set"}
 _TRANSACTIONS = (14, 22)  # of writes, and of reads
-_FAILED = -1  # in the place of the operation's code
+_FAILED = -1  # replaces the operation code
 
 
 class Request(NamedTuple):
-    """`operation`: create, delete, exists, get or set. Of a transaction it is the first one."""
+    """A parsed request. `operation` is create, delete, exists, get or set; for a transaction, its first."""
 
     operation: str
     path: str
 
 
 class ZooKeeperProxy:
-    """Transparent as it is."""
+    """A proxy that forwards everything unless a subclass intervenes."""
 
     def __init__(self, server: str) -> None:
         self._host, _, port = server.rpartition(":")
         self._port = int(port)
 
     async def asked(self, request: Request) -> bool:
-        """Whether the server gets it; else the connection ends."""
+        """Return True to forward the request, or False to close the connection."""
         return True
 
     async def answered(self, request: Request, *, done: bool) -> bool:
-        """Whether the client hears of it; else the connection ends."""
+        """Return True to forward the response, or False to close the connection."""
         return True
 
     async def left(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One end has gone. `reader` and `writer` are the connection to the server."""
+        """Handle the disconnect of either side. `reader` and `writer` are the connection to the server."""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """For `asyncio.start_server`."""
+        """Serve one connection, as a callback of `asyncio.start_server`."""
         try:
             server_reader, server_writer = await asyncio.open_connection(self._host, self._port)
         except OSError:
@@ -103,6 +103,6 @@ class ZooKeeperProxy:
 
 
 async def _frame(reader: asyncio.StreamReader) -> bytes:
-    """With its length. Raises IncompleteReadError: the connection has ended."""
+    """Read a frame with its length prefix. Raises IncompleteReadError if the connection has ended."""
     head = await reader.readexactly(4)
     return head + await reader.readexactly(int.from_bytes(head, "big"))

@@ -122,7 +122,7 @@ class _DiskThread(_Thread):
         return fn(*arguments)
 
     def tick(self) -> None:
-        """No job lasts as long as a tick."""
+        """Do nothing, because no job lasts as long as a tick."""
 
     def abandon(self) -> None:
         self.closed = True

@@ -226,7 +226,10 @@ class Faults:
         self.renewed[machine] = machine.volumes
 
     def roll_back(self, machine: Machine, which: str, ledgers: list[Ledger]) -> int:
-        """Mount volumes of the snapshot, and return how many. See `MountStory.do_rollback` for `which`."""
+        """Mount volumes of the snapshot, and return how many.
+
+        See `MountSimulation.do_rollback` for `which`.
+        """
         saved = self._snapshots.pop(machine)
         chosen = [volume for volume in saved if which == "all" or which in volume.path]
         chosen = chosen or self._subset(saved, len(saved) - (which == "some"))

@@ -1,4 +1,4 @@
-"""Defects of scrubbing, repair, offline directories and startup, each of which the stories must find."""
+"""Defects of scrubbing, repair, offline directories and startup, each of which the simulations must find."""
 
 import asyncio
 from contextlib import suppress

@@ -101,7 +101,7 @@ class Oracle:
         self._store.begin_session(self._changed)
 
     def require(self, condition: object, message: str) -> None:
-        """End the story unless the condition holds. Unlike an exception, no process can catch this."""
+        """End the simulation unless the condition holds. Unlike an exception, no process can catch this."""
         if not condition:
             self._world.failure = self._world.failure or AssertionError(message)
 

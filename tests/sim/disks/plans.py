@@ -1,4 +1,4 @@
-"""The rounds of a story about disks, generated from seeds or parsed from text.
+"""The rounds of a simulation about disks, generated from seeds or parsed from text.
 
 In a round, `A`, `B`, `C` and `R` are its new ledgers, and `P` is the ledger that the previous round has left.
 `A.0` is the first bookie in the ensemble with which `A` was created. A fault ends with a phase and a number,
@@ -36,7 +36,7 @@ class Phase(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The cluster of a story. All but the first two numbers are switches.
+    """The cluster of a simulation. All but the first two numbers are switches.
 
     A single directory shares its disk with the journal, whose files then become entry logs. It never fails.
     """

@@ -453,7 +453,7 @@ class Story:
                     )
 
     def _take_offline(self, machine: Machine, number: int) -> bool:
-        """The command arrives as a request, so that it never interrupts the bookie's own code."""
+        """Send the command as a request, so that it never interrupts the bookie's own code."""
 
         def arrive() -> None:
             if machine.server is not None:
@@ -474,7 +474,7 @@ class Story:
                 self.world.covered[f"stale disk reappears in a {state} bookie"] += reappeared
 
     def do_crash(self, word: str, how: str, *when: str) -> None:
-        """`kill` the process, or cut the `power`. After a `tear`, any of the unsynced pages survive."""
+        """Crash by a `kill` or a `power` loss. After a `tear`, any of the unsynced pages survive."""
         for machine in self._named(word):
             loss = self.chance.choice(list(Loss)) if how != "kill" else None
             self._inject(machine, "crash", when, partial(machine.crash, loss, tear=how == "tear"))

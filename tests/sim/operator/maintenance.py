@@ -1,4 +1,4 @@
-"""Stories in which operators take replicas out of service, beside live writers and each other.
+"""Simulations in which operators take replicas out of service, beside live writers and each other.
 
 Two more invariants hold here. No permitted operation makes an acknowledged entry unreadable or ends a writer
 (I24), and every possible repair finishes (I25). A fault excuses the operations that were checked before it.
@@ -133,7 +133,7 @@ class MaintenanceStory(Story):
             self._with_admin("maintain", partial(maintain, bookie))
 
     def do_roll(self, prepare_ms: str, down_ms: str, mode: str = "resume") -> None:
-        """As `cluster rolling-restart`. The times are those of the first bookie."""
+        """Restart all bookies, as `cluster rolling-restart` does. The times apply to the first bookie."""
 
         async def roll(admin: BookKeeperAdmin) -> None:
             self._delays_s[asyncio.get_running_loop()] = int(prepare_ms) / 1000, int(down_ms) / 1000

@@ -1,4 +1,4 @@
-"""Known defects of the operations, each of which the stories must find when it is put back."""
+"""Known defects of the operations, each of which the simulations must find when it is put back."""
 
 from typing import Any
 from unittest.mock import AsyncMock, patch

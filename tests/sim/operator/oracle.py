@@ -19,7 +19,7 @@ from tests.sim.operator.bookie import SimBookie
 from tests.sim.operator.processes import Machines
 from tests.sim.oracle import _LEGAL, _in_words
 
-NAME_KEY = "name"  # of the custom metadata; it tells ledgers with the same id apart
+NAME_KEY = "name"  # a key of the custom metadata, which distinguishes ledgers with the same id
 
 
 @dataclass(slots=True, eq=False)
@@ -47,7 +47,7 @@ class Ledger:
         return f"<entry {entry_id} of {self.name}>".encode()
 
     def is_readable(self, entry_id: int) -> bool:
-        """Whether the entry must be readable once every bookie that still exists is running."""
+        """Return whether the entry must be readable once every bookie that still exists is running."""
         promised = self.protected and self.required is None and entry_id < self.acknowledged
         return promised and entry_id not in self.unreadable
 
@@ -61,7 +61,7 @@ def _write_set(metadata: LedgerMetadata, entry_id: int) -> list[BookieId]:
 
 
 class Oracle:
-    """Watches every change of ledger metadata, and looks into the bookies."""
+    """Watches every change of ledger metadata, and inspects the bookies' storage."""
 
     def __init__(self, machines: Machines, bookies: Sequence[SimBookie]) -> None:
         self._world = machines.world
@@ -76,7 +76,7 @@ class Oracle:
         self._bookies[bookie.bookie_id] = bookie
 
     def has(self, bookie_id: BookieId, ledger: Ledger, entry_id: int) -> bool:
-        """Whether the bookie has an intact replica of the entry."""
+        """Return whether the bookie has an intact replica of the entry."""
         entry = self._bookies[bookie_id].entry(ledger.ledger_id, entry_id)
         return entry is not None and entry.endswith(ledger.payload(entry_id))
 
@@ -179,7 +179,7 @@ class Oracle:
         return {name: ledger.acknowledged for name, ledger in self.ledgers.items()}
 
     def went_back(self, acknowledged: dict[str, int], *, versions_too: bool) -> None:
-        """The store was replaced: by a snapshot (`versions_too`), or by an empty one for a restore."""
+        """Record that the store was replaced by a snapshot (`versions_too`), or emptied for a restore."""
         for ledger in self.ledgers.values():
             then = acknowledged.get(ledger.name, 0)
             ledger.required = then if ledger.required is None else min(then, ledger.required)
@@ -205,12 +205,12 @@ class Oracle:
                 ledger.destroyed |= {e for e in range(ledger.sent) if self.has(bookie.bookie_id, ledger, e)}
 
     def returned(self, ledger: Ledger, deletions: int) -> None:
-        """A command that began after so many deletions reports that it has brought the ledger back."""
+        """Record that a command, which began after the given number of deletions, has restored the ledger."""
         self._world.covered["ledger returned"] += 1
         ledger.protected = ledger.deleted_at <= deletions
 
     def released(self, ledger_ids: Collection[int]) -> None:
-        """The operator gives up the ledgers with these ids that the store does not know."""
+        """Record that the operator gives up the ledgers with these ids that the store does not know."""
         self._world.covered["retained ledgers released"] += 1
         for ledger in self.ledgers.values():
             if ledger.ledger_id in ledger_ids and not ledger.exists:
@@ -237,7 +237,7 @@ class Oracle:
                 self.fault(bookie, ledger, named | ledger.unreadable)
 
     def fault(self, bookie: SimBookie, ledger: Ledger, entry_ids: Collection[int]) -> None:
-        """The bookie is about to lose its replicas of these entries."""
+        """Record that the bookie is about to lose its replicas of these entries."""
         others = [bookie_id for bookie_id in self._bookies if bookie_id != bookie.bookie_id]
         # A garbage collection in progress may have verified the replica a moment ago.
         collecting = any(other.collecting for other in self._bookies.values())

@@ -1,4 +1,4 @@
-"""The steps of a story in the operator's world, generated from a seed or parsed from text.
+"""The steps of a simulation in the operator's world, generated from a seed or parsed from text.
 
 Each profile is a sequence of commands that is known to be dangerous. The generator drops some of its steps,
 adds random ones, lets steps overlap, and holds processes in the middle of their work.
@@ -42,9 +42,10 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """`lost_replies`: the share of metadata writes whose reply is lost.
+    """The steps of one simulation.
 
-    `maintenance`: the steps are those of `MaintenanceStory`.
+    `lost_replies` is the share of metadata writes whose response is lost. With `maintenance`, the steps are
+    those of `MaintenanceSimulation`.
     """
 
     seed: int
@@ -210,7 +211,7 @@ class _Generator:
 
 
 class _MaintenanceGenerator(_Generator):
-    """Its operators stop a bookie only with permission, so its stories have stricter invariants."""
+    """Its operators stop a bookie only with permission, so its simulations have stricter invariants."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)

@@ -38,7 +38,7 @@ class Store(MemoryStore):
 
 
 class Machines:
-    """What all processes of a story share: the store, the listening ports and the random delays."""
+    """What all processes of a simulation share: the store, the listening ports and the random delays."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -62,8 +62,8 @@ class Machines:
 class Process(SimLoop):
     """An event loop with sockets and metadata sessions.
 
-    A story can hold a process's metadata traffic at a chosen message, run other commands meanwhile, and then
-    release it. That reaches narrow races much more often than random delays do.
+    A simulation can hold a process's metadata traffic at a chosen message, run other commands meanwhile, and
+    then release it. That reaches narrow races much more often than random delays do.
     """
 
     def __init__(self, machines: Machines, name: str) -> None:
@@ -85,7 +85,7 @@ class Process(SimLoop):
         return super().call_soon(context.run, callback, *args)
 
     def call(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Run a coroutine. It may fail with an error of bkctl's; any other exception ends the story."""
+        """Run a coroutine. It may fail with an error of bkctl's; any other exception ends the simulation."""
 
         async def run() -> None:
             try:

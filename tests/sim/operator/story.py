@@ -48,7 +48,7 @@ from tests.sim.operator.processes import URI, Machines, Process, Session, Snapsh
 from tests.sim.world import MS, S, World
 
 _EPOCH_S = 1_800_000_000
-_STEP_US_MAX = 3 * S  # after that the next step begins, and the command goes on beside it
+_STEP_US_MAX = 3 * S  # after that the next step begins, and the command continues beside it
 _END_US_MAX = 120 * S
 _POLL_US = 10 * MS
 _SESSION_S = 0.2  # by then the sessions of all killed processes have ended
@@ -228,7 +228,7 @@ class Story:
             self._with_client("accept-loss", partial(self._accept_loss, ledger))
 
     async def _accept_loss(self, ledger: Ledger, client: BookKeeper) -> None:
-        """As `ledger accept-loss`, with `--lost-bookie` for the bookies that are gone for good."""
+        """Run `ledger accept-loss`, with `--lost-bookie` for the permanently lost bookies."""
         members = ledger_bookies((await client.metadata.ledgers.read(ledger.ledger_id)).value)
         gone = members.intersection(bookie.bookie_id for bookie in self.bookies if bookie.retired)
         async with replication_components(client, ReplicationThrottle(0)) as parts:
@@ -258,7 +258,7 @@ class Story:
     # -- commands on bookies -------------------------------------------------------------------------
 
     def do_move(self, word: str) -> None:
-        """As `bookie recover`."""
+        """Move a bookie's replicas, as `bookie recover` does."""
         if leaving := frozenset(bookie.bookie_id for bookie in self._bookies(word)):
             self._with_client("move", partial(self._move, leaving))
 
@@ -273,7 +273,7 @@ class Story:
         self.world.covered[f"move {outcome}"] += 1
 
     def do_rebalance(self, name: str, target: str) -> None:
-        """As `cluster rebalance`, when it has planned to move one replica of this ledger."""
+        """Move one replica of this ledger, as `cluster rebalance` does."""
         ledger = self._ledger(name)
         if ledger is None or ledger.metadata is None or not ledger.metadata.closed:
             return
@@ -292,7 +292,7 @@ class Story:
             self._with_client("decommission", partial(self._decommission, bookie))
 
     async def _decommission(self, bookie: SimBookie, client: BookKeeper) -> None:
-        """As `bookie decommission`, with a plan from before the first ledger: the run must not rely on it."""
+        """Run `bookie decommission` with a plan that predates all ledgers, on which it must not rely."""
         plan = decommission.DecommissionPlan(bookie.bookie_id, AffectedLedgers())
         if (await BookKeeperAdmin.from_client(client).decommission(plan, grace_s=self.grace_s)).removed:
             self.world.covered["bookie decommissioned"] += 1
@@ -362,7 +362,7 @@ class Story:
         self._snapshot = self.machines.store.snapshot(), self.oracle.acknowledged_now()
 
     def do_rollback(self) -> None:
-        """The store comes back from the snapshot. Bookies keep running; all other clients are stopped."""
+        """Restore the store from the snapshot. Bookies keep running, and all other clients are stopped."""
         if self._snapshot is not None:
             self._stop_clients()
             self.machines.replace_store(self._snapshot[0])
@@ -375,7 +375,7 @@ class Story:
             self.do_sleep("30")
 
     def do_accept_store(self) -> None:
-        """As `gc accept-store`, which lets the bookies start that have found the store older."""
+        """Run `gc accept-store`, so that the bookies that have detected an older store can start."""
         self._command("accept-store", self._accept_store())
 
     async def _accept_store(self) -> None:
@@ -386,7 +386,7 @@ class Story:
                 self.world.covered["older store accepted"] += 1
 
     def do_release_retained(self) -> None:
-        """As `gc release`: the operator gives up the ledgers that an older store does not know."""
+        """Run `gc release`, which gives up the ledgers that an older store does not know."""
         for bookie in self.bookies:
             if bookie.server is not None and bookie.process is not None:
                 retained = bookie.server.guard.history.retained.tolist()
@@ -418,7 +418,7 @@ class Story:
                     self.world.covered["entry corrupted"] += 1
 
     def do_lose(self, word: str) -> None:
-        """The bookie and its disks are gone for good."""
+        """Destroy the bookie and its disks permanently."""
         for bookie in self._bookies(word):
             self._wipe(bookie)
             bookie.retired = True
@@ -440,7 +440,7 @@ class Story:
             process.release()
 
     def do_expire(self) -> None:
-        """The sessions of the held processes expire, or else the session of the last command."""
+        """Expire the sessions of the held processes, or else the session of the last command."""
         for process in [p for p in self.machines.processes if p.held] or self._commands[-1:]:
             process.expire()
 
@@ -493,7 +493,7 @@ class Story:
                     await self._read(client, ledger)
 
     def _can_accept_loss(self) -> bool:
-        """Whether every bookie that still exists is running, and there is one."""
+        """Return whether every bookie that still exists is running, and there is one."""
         left = [bookie.server is not None for bookie in self.bookies if not bookie.retired]
         return bool(left) and all(left)
 
@@ -533,7 +533,7 @@ class Story:
 
 @contextmanager
 def simulated_surroundings(world: World) -> Iterator[None]:
-    """Replace the clocks, chance and the store's driver."""
+    """Replace the clocks, the random sources and the store's driver."""
     chance = random.getstate()
     random.seed(world.seed)
     with ExitStack() as patches:

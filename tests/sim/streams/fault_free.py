@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 def play(program: Callable[[LogNamespace], Awaitable[T]], story: Story | None = None) -> T:
-    """What `program` returns. Raises what it raises."""
+    """Run `program`, and return its result or raise its exception."""
     story = story or Story(1)
     results: list[T] = []
     errors: list[Exception] = []

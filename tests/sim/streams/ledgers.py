@@ -1,7 +1,7 @@
-"""Ledgers as the code of streams sees them: the replication below them is played elsewhere.
+"""A model of ledgers for the streams library, without the replication protocol.
 
-They keep its promises and no others. What was acknowledged stays. A recovery fences, and may keep or drop
-what was on its way. Readers see an entry once a later one, or the close, tells them of it.
+It gives only the protocol's guarantees. Acknowledged entries persist. A recovery fences the ledger, and may
+keep or drop the entries in flight. Readers see an entry once a later entry or the close confirms it.
 """
 
 import asyncio
@@ -27,8 +27,8 @@ _POLL_US = 2 * MS
 
 @dataclass(slots=True)
 class _Ledger:
-    entries: list[Entry] = field(default_factory=list)  # on enough bookies, or on their way there
-    stored: int = -1  # the last one that is on enough bookies
+    entries: list[Entry] = field(default_factory=list)  # stored on an ack quorum, or in flight
+    stored: int = -1  # the last entry that an ack quorum stores
     visible: int = -1
     fenced: bool = False
     closed: bool = False
@@ -36,14 +36,14 @@ class _Ledger:
 
 
 class LedgerWorld:
-    """The bookies of one story."""
+    """The bookies of one simulation."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.random = world.stream("ledgers")
         self.ledgers: dict[int, _Ledger] = {}
         self.made = 0
-        self.absence = 0.0  # how often no bookie answers a reader
+        self.absence = 0.0  # the probability that no bookie responds to a reader
 
     def delay(self) -> int:
         slow = self.random.random() < 0.05
@@ -57,7 +57,7 @@ class LedgerWorld:
 
 
 class SimClient:
-    """What the code of streams uses of a BookKeeper, for one process."""
+    """One process's replacement for `BookKeeper`, with the methods that streams use."""
 
     def __init__(self, ledgers: LedgerWorld, loop: SimLoop) -> None:
         self._ledgers = ledgers
@@ -79,7 +79,7 @@ class SimClient:
         return SimWriter(self._ledgers, self._loop, LedgerId(self._ledgers.made), ledger)
 
     async def open_ledger(self, ledger_id: LedgerId, _password: bytes = b"") -> "SimReader":
-        """Fences the ledger, and closes it."""
+        """Fence and close the ledger."""
         await self.travel()
         ledger = self._ledgers.find(ledger_id)
         ledger.fenced = True
@@ -126,7 +126,7 @@ class SimWriter:
         self._next_id = 0
         self._confirmed = -1
         self._failed = False
-        self._arrival = self._answer = 0  # times: neither adds nor answers overtake one another
+        self._arrival = self._answer = 0  # the latest times, which keep adds and responses in order
 
     def append(self, payload: bytes) -> "asyncio.Future[Any]":
         return self._add([payload], lambda first, _last: first)

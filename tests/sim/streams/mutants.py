@@ -17,7 +17,7 @@ from tests.sim.streams.story import run
 
 
 class Mutant(NamedTuple):
-    """It must be found within `seeds_max`."""
+    """A known defect, which the simulator must detect within `seeds_max` seeds."""
 
     name: str
     defect: str
@@ -80,7 +80,7 @@ MUTANTS = [
 
 
 def seeds_needed(mutant: Mutant) -> int | None:
-    """How many stories it takes to find the defect; None: it goes unnoticed."""
+    """Return how many seeds it takes to detect the mutant, or None if `seeds_max` is not enough."""
     with mutant.patch():
         for seed in range(mutant.seeds_max):
             try:

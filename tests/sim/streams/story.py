@@ -50,7 +50,7 @@ _CLOCK_S = 1_800_000_000
 
 
 class Process:
-    """One program with a session, and the namespace as it sees it."""
+    """A program with its own session and namespace handle."""
 
     def __init__(self, story: "Story") -> None:
         self.loop = SimLoop(story.world)
@@ -82,7 +82,7 @@ class Story:
         self.covered = self.world.covered
         self.given: dict[bytes, list[bytes]] = {}  # by writer
         self.acked: dict[bytes, Dlsn] = {}
-        self.together: list[list[bytes]] = []  # all or none
+        self.together: list[list[bytes]] = []  # atomic batches
         self.readers: list[list[LogRecord]] = []
         self.calm = False
         self.cut_at = Dlsn(1, 0, 0)
@@ -131,7 +131,7 @@ class Story:
             await writer.abandon()
 
     def _append(self, writer: LogWriter, who: bytes, given: list[bytes], chance: Any) -> None:
-        """A record, or some that belong together."""
+        """Append a record or an atomic batch."""
         count = chance.choice((1, 1, 1, 3))
         payloads = [b"%s/%d" % (who, len(given) + n) for n in range(count)]
         atomic = count > 1 and chance.random() < 0.5
@@ -150,7 +150,7 @@ class Story:
         outcome.add_done_callback(settled)
 
     async def read(self, process: Process) -> None:
-        """Follow the stream; at times begin again where the reader was."""
+        """Tail the stream, and sometimes reopen the reader at its position."""
         seen: list[LogRecord] = []
         self.readers.append(seen)
         chance = process.loop.world.stream(f"reader {len(self.readers)}")
@@ -171,7 +171,7 @@ class Story:
                         break
 
     async def truncate(self, process: Process) -> None:
-        """Cut off what both readers have read."""
+        """Truncate the records that both readers have read."""
         await process.logs.create(NAME)
         while not self.calm:
             await _sleep(self.random.random() * 200)
@@ -181,7 +181,7 @@ class Story:
                 self.covered["truncated"] += 1
 
     async def end(self, process: Process) -> None:
-        """All is calm now."""
+        """Write the last record, after the faults have ended."""
         while True:
             try:
                 writer = await process.logs.writer(NAME, take_over=True)
@@ -191,7 +191,7 @@ class Story:
             except BkctlError:
                 await _sleep(10)
 
-    # -- what happens to them ------------------------------------------------------------------------
+    # -- faults --------------------------------------------------------------------------------------
 
     def trouble(self, process: Process) -> None:
         if self.calm:
@@ -212,7 +212,7 @@ class Story:
         return process
 
     def java(self) -> None:
-        """A writer of Java's finds the stream free, deletes an empty segment, and uses its number again."""
+        """Imitate a Java writer that locks the stream, deletes an empty segment and reuses its number."""
         if not self.calm:
             self.world.after(int(self.random.random() * 40 * MS), self.java)
         lock, segments = self.store.find(_PATHS.lock), self.store.find(_PATHS.segments)
@@ -234,7 +234,7 @@ class Story:
             self.world.after(delay, lambda n=name, s=segment: self._delete(n, s))
 
     def _delete(self, name: str, segment: LogSegment) -> None:
-        """Meanwhile another writer may have sent it away."""
+        """Delete the segment, unless another writer has taken over meanwhile."""
         del self.ledgers.ledgers[segment.ledger_id]
         if self.store.find(_PATHS.segment(name)) is not None:
             self.store.delete(DeleteOp(_PATHS.segment(name), ANY_VERSION))
@@ -243,7 +243,7 @@ class Story:
                 self.world.after(1 + int(self.random.random() * 2 * MS), lambda: self._reuse(segment))
 
     def _begin(self, number: int) -> None:
-        """It begins a segment, and dies before it writes a record."""
+        """Start a segment, and exit before writing a record."""
         self.ledgers.made += 1
         self.ledgers.ledgers[self.ledgers.made] = _Ledger()
         segment = LogSegment(LedgerId(self.ledgers.made), number, _CLOCK_S * 1000)
@@ -298,7 +298,7 @@ class Story:
     # -- the end -------------------------------------------------------------------------------------
 
     def tell(self) -> None:
-        """Raises AssertionError: a law is broken."""
+        """Run from the first action to the last check. Raises AssertionError for a violation."""
         for _ in range(2):
             reader = self.start(self.read)
             self.world.after(int(self.random.random() * _TROUBLE_US), reader.tree.expire)
@@ -322,7 +322,7 @@ class Story:
             assert loop.failure is None, loop.failure
 
     def abandon(self) -> None:
-        """After a failure: end what still runs."""
+        """Stop the processes that are still running after a failure."""
         for loop in self.world.loops:
             with suppress(Exception):
                 loop.end()
@@ -365,7 +365,7 @@ async def _sleep(ms: float) -> None:
 
 
 def run(seed: int) -> Story:
-    """Raises AssertionError: a law is broken."""
+    """Run one seed. Raises AssertionError if an invariant is violated."""
     story = Story(seed)
     with ExitStack() as stack:
         stack.enter_context(sealed(_CLOCK_S))

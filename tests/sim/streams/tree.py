@@ -1,6 +1,7 @@
-"""A session with the metadata store, for one process of a story about streams.
+"""The metadata session of one process in the simulation of streams.
 
-Requests and replies take their time, and some are lost. A process that is killed keeps its nodes for a while.
+Requests and responses are delayed, and some are lost. The ephemeral nodes of a killed process remain until
+its session expires.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,7 +14,7 @@ from bkctl.metadata.drivers.session import Change
 from tests.sim.event_loop import SimLoop
 from tests.sim.world import MS, World
 
-_LOST = 0.01  # of requests, and as many replies
+_LOST = 0.01  # the share of requests, and of responses
 _TIMEOUT_US = 30 * MS
 
 T = TypeVar("T")
@@ -27,17 +28,17 @@ class LogTree(MemoryTree):
         self._random = world.stream("metadata")
         self._events: list[Change] = []
 
-    # -- life and death ------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------
 
     def killed(self) -> None:
-        """The store notices that later."""
+        """Expire the session of a killed process after a delay."""
         self._watches.clear()
         self._listeners.clear()
         session_id = self._session_id
         self._world.after(_TIMEOUT_US, lambda: self._store.end_session(session_id))
 
     def expire(self) -> None:
-        """The process was away for too long, and hears of it now."""
+        """Expire the session, and notify its process."""
         self._events.clear()
         self._store.end_session(self._session_id)
         self._loop.hear(self._lose, "the metadata session expired")
@@ -46,7 +47,7 @@ class LogTree(MemoryTree):
     def _begin_again(self) -> None:
         self._loop.create_task(self.reopen())
 
-    # -- on the way ----------------------------------------------------------------------------------
+    # -- message delivery ----------------------------------------------------------------------------
 
     async def _travel(self) -> None:
         arrived = self._loop.create_future()
@@ -74,7 +75,7 @@ class LogTree(MemoryTree):
         self._fire(events)
 
     async def _answered(self, answer: T) -> T:
-        """An event comes before what it tells of can be read."""
+        """Delay a response. A watch event arrives before its change can be read."""
         await self._travel()
         self._tell()
         return answer
@@ -92,7 +93,7 @@ class LogTree(MemoryTree):
     # -- writes --------------------------------------------------------------------------------------
 
     async def _write(self, write: Callable[[], T]) -> T:
-        """What was sent is written also when whoever sent it dies, or hears of no answer."""
+        """Send a write, which is applied even if its sender dies or the response is lost."""
         self._require_session()
         session_id, answered = self._session_id, self._loop.create_future()
 
