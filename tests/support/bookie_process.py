@@ -68,13 +68,13 @@ class BookieProcess:
         for ledger_directory in numbered(directory, "ledgers", ledgers):
             self.arguments += ["-l", str(ledger_directory)]
         # SQLite ends a killed bookie's session at once, so a long timeout only protects against stalls.
-        patient = ["zkTimeout=120000"] if uri.startswith("sqlite:") else []
+        long_session = ["zkTimeout=120000"] if uri.startswith("sqlite:") else []
         small = (
             "journalPreAllocSizeMB=4",
             "dbStorage_writeCacheMaxSizeMb=64",
             "bkctl.reserveFileBytes=65536",
         )
-        for setting in (*small, *patient, *settings):
+        for setting in (*small, *long_session, *settings):
             self.arguments += ["--set", setting]
         self.process: subprocess.Popen[bytes] | None = None
         self.address = ""
