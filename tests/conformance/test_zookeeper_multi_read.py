@@ -94,7 +94,7 @@ class Interrupting(ZooKeeperProxy):
 
     interrupted = False
 
-    async def answered(self, request: Request, *, done: bool) -> bool:
+    async def on_response(self, request: Request, *, done: bool) -> bool:
         if request == Request("get", "/multi-reconnect/16") and not self.interrupted:
             self.interrupted = True
             return False

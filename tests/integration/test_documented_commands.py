@@ -26,7 +26,7 @@ from bkctl.config.bookie import load_bookie_settings
 from bkctl.metadata.store import MetadataStore
 from bkctl.monitoring.health_codes import EXPLANATIONS
 from tests.support.bookie_process import BookieProcess
-from tests.support.command_line import PATIENCE_S
+from tests.support.command_line import COMMAND_TIMEOUT_S
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -255,7 +255,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         try:
             machines.start()
             assert main(["context", "add", "machines", machines.uri]) == 0
-            patience = f"readEntryTimeoutSec={PATIENCE_S:.0f}"  # tolerates a busy machine
+            patience = f"readEntryTimeoutSec={COMMAND_TIMEOUT_S:.0f}"  # tolerates a busy machine
             assert main(["context", "set", "machines", patience]) == 0
             asyncio.run(add_topic(machines.uri))
             yield machines
@@ -280,7 +280,7 @@ def printed_by(command: str) -> tuple[int, str]:
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
-        timeout=PATIENCE_S,
+        timeout=COMMAND_TIMEOUT_S,
         check=False,
     )
     return ended.returncode, ended.stdout.decode()

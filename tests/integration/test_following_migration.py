@@ -18,7 +18,7 @@ from bkctl.metadata.migration_target import UNFINISHED_PATH
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
 from tests.support.bookie_process import BookieProcess
-from tests.support.command_line import PATIENCE_S, CommandLine
+from tests.support.command_line import COMMAND_TIMEOUT_S, CommandLine
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
 from tests.support.ports import free_port
@@ -136,6 +136,6 @@ async def test_a_bookie_autorecovery_a_client_and_commands_follow(
                 reader = await client.open_ledger(writer.ledger_id)
                 assert len([entry async for entry in reader.entries(0, 0)]) == 1
         autorecovery.terminate()
-        _, said = await asyncio.to_thread(autorecovery.communicate, timeout=PATIENCE_S)
+        _, said = await asyncio.to_thread(autorecovery.communicate, timeout=COMMAND_TIMEOUT_S)
         assert (autorecovery.returncode, b"Traceback" in said) == (0, False)
         assert "Traceback" not in bookie.log.read_text()

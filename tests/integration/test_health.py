@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.bookie_process import BookieProcess
-from tests.support.command_line import PATIENCE_S, CommandLine, interrupted
+from tests.support.command_line import COMMAND_TIMEOUT_S, CommandLine, interrupted
 from tests.support.polling import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -107,7 +107,7 @@ def test_a_closed_pipe_ends_the_event_stream_even_if_nothing_happens(
     assert process.stdout is not None
     assert process.stdout.readline().startswith(b"TIME")
     process.stdout.close()
-    assert process.wait(PATIENCE_S) == 141
+    assert process.wait(COMMAND_TIMEOUT_S) == 141
 
 
 def test_status_is_watched_until_ctrl_c(bkctl: CommandLine, uri: str, cluster: list[BookieProcess]) -> None:

@@ -15,7 +15,7 @@ from bkctl.formats.ledger_path import ManagerType, ledger_path
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.types import BookieId
 from tests.support.bookie_process import BookieProcess
-from tests.support.command_line import PATIENCE_S, CommandLine
+from tests.support.command_line import COMMAND_TIMEOUT_S, CommandLine
 from tests.support.polling import eventually_async
 from tests.support.pulsar_migration import PARTICIPANTS, TARGET, cluster_at, uri
 
@@ -98,7 +98,7 @@ async def test_a_bookie_and_autorecovery_live_through_a_failed_and_a_completed_m
             await vanish_and_collect(second.ledger_id)
             assert await deleted() == 1
 
-        _, said = await asyncio.to_thread(autorecovery.communicate, timeout=PATIENCE_S)
+        _, said = await asyncio.to_thread(autorecovery.communicate, timeout=COMMAND_TIMEOUT_S)
         assert (autorecovery.returncode, TARGET.encode() in said) == (4, True)
         assert list(await health(bkctl, uri)) == ["METADATA_MIGRATED"]
         assert TARGET in bookie.log.read_text()

@@ -18,7 +18,7 @@ from bkctl.monitoring.recording import Recording
 from bkctl.tui.actions import actions_on
 from tests.integration.terminal import Terminal
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
-from tests.support.command_line import COMMAND, PATIENCE_S
+from tests.support.command_line import COMMAND, COMMAND_TIMEOUT_S
 from tests.support.polling import eventually
 from tests.unit.tui import recorded
 
@@ -66,7 +66,7 @@ def writer(cluster: list[BookieProcess], uri: str) -> "Iterator[subprocess.Popen
     finally:
         stop.set()
         thread.join()
-        process.communicate(timeout=PATIENCE_S)
+        process.communicate(timeout=COMMAND_TIMEOUT_S)
 
 
 def environment(tmp_path: Path, **changes: str) -> dict[str, str]:
@@ -289,7 +289,7 @@ def test_a_terminal_that_is_closed_ends_the_view(recording: Path, tmp_path: Path
         terminal.press(key)
         programs = psutil.Process(terminal.pid).children(recursive=True)
         assert programs
-    _, alive = psutil.wait_procs(programs, timeout=PATIENCE_S)
+    _, alive = psutil.wait_procs(programs, timeout=COMMAND_TIMEOUT_S)
     assert not alive
 
 

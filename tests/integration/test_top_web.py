@@ -15,7 +15,7 @@ import pytest
 
 from tests.integration.browser import Browser
 from tests.support.bookie_process import BookieProcess
-from tests.support.command_line import COMMAND, PATIENCE_S, gone
+from tests.support.command_line import COMMAND, COMMAND_TIMEOUT_S, gone
 from tests.support.polling import eventually_async
 from tests.unit.tui import recorded
 
@@ -44,7 +44,7 @@ def serving(*arguments: str) -> Iterator[tuple[subprocess.Popen[bytes], str]]:
         finally:
             if process.poll() is None:
                 process.kill()
-            process.communicate(timeout=PATIENCE_S)
+            process.communicate(timeout=COMMAND_TIMEOUT_S)
 
 
 def views(server: subprocess.Popen[bytes]) -> list[psutil.Process]:
@@ -92,20 +92,20 @@ def test_a_browser_shows_the_cluster_and_takes_keys(
 
             (left,) = views(server)
             server.send_signal(signal.SIGINT)
-            assert await asyncio.to_thread(server.wait, PATIENCE_S) == 130
+            assert await asyncio.to_thread(server.wait, COMMAND_TIMEOUT_S) == 130
             await eventually_async(lambda: gone([left]))
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(COMMAND_TIMEOUT_S):
                 while "-closed" not in await other.evaluate("document.body.className"):
                     await asyncio.sleep(0.1)
 
         played(story, tmp_path)
-        output, errors = server.communicate(timeout=PATIENCE_S)
+        output, errors = server.communicate(timeout=COMMAND_TIMEOUT_S)
         assert (output, errors) == (b"", b"")
 
 
 async def until_picture(screenshot: Callable[[], Awaitable[bytes]], wanted: Callable[[bytes], bool]) -> bytes:
     """Wait for a matching screenshot, because the browser renders asynchronously."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(COMMAND_TIMEOUT_S):
         while not wanted(picture := await screenshot()):
             await asyncio.sleep(0.1)
     return picture
@@ -147,7 +147,7 @@ def test_only_its_own_page_may_ask(tmp_path: Path) -> None:
         listening = {c.laddr.ip for c in psutil.Process(server.pid).net_connections() if c.status == "LISTEN"}
         assert listening == {"127.0.0.1"}
         server.send_signal(signal.SIGTERM)
-        assert server.wait(PATIENCE_S) == 143
+        assert server.wait(COMMAND_TIMEOUT_S) == 143
 
 
 def status_of(url: str, headers: dict[str, str]) -> int:
@@ -164,7 +164,9 @@ def test_a_port_that_is_taken_is_reported_in_one_line(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         command = [*COMMAND, "top", "--replay", str(path), "--web", "--port", str(port)]
-        result = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+        result = subprocess.run(
+            command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
+        )
     assert (result.returncode, result.stdout) == (1, "")
     assert "address already in use" in result.stderr
     assert result.stderr.count("\n") == 1

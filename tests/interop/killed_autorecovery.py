@@ -68,7 +68,7 @@ class Doom(ZooKeeperProxy):
     def arm(self, moment: Moment, kill: Callable[[], None]) -> None:
         self._kill, self._moment = kill, moment
 
-    async def asked(self, request: Request) -> bool:
+    async def on_request(self, request: Request) -> bool:
         moment = self._moment
         if request.operation == moment.operation and re.search(moment.path, request.path):
             await self._turn.acquire()
@@ -79,7 +79,7 @@ class Doom(ZooKeeperProxy):
                 self._turn.release()
         return not self.fulfilled.is_set()
 
-    async def answered(self, request: Request, *, done: bool) -> bool:
+    async def on_response(self, request: Request, *, done: bool) -> bool:
         if _VOTE.search(request.path):
             self.voted.set()
         if request is self._under_way:
@@ -94,7 +94,7 @@ class Doom(ZooKeeperProxy):
             self._kill()
             self.fulfilled.set()
 
-    async def left(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def on_disconnect(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await self._expired.wait()
         with contextlib.suppress(OSError):
             writer.write(_CLOSE_SESSION)

@@ -119,7 +119,7 @@ class _Interruption(ZooKeeperProxy):
 
     done = False
 
-    async def asked(self, request: Request) -> bool:
+    async def on_request(self, request: Request) -> bool:
         cuts = request.path == "/cut" and not self.done
         self.done = self.done or cuts
         return not cuts

@@ -20,7 +20,7 @@ from tests.sim.session import SimSession
 
 
 class AutorecoveryNode(Program):
-    pace = 30
+    clock_rate = 30
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         choice = cluster.world.stream("menders").choice
@@ -33,7 +33,7 @@ class AutorecoveryNode(Program):
         )
         cluster.list_bookies()
         super().__init__(cluster, name)
-        self.world.tell(name, "begins")
+        self.world.log(name, "begins")
 
         async def opened(*_uri: str, **_named: int) -> MetadataStore:
             return self.store
@@ -45,7 +45,7 @@ class AutorecoveryNode(Program):
             patch.multiple(service, open_store=opened, client_over=lambda _store: self.client),
             patch.object(components, "BookiePool", pool),
         ):
-            self.loop.hear(self.loop.create_task, self._run())
+            self.loop.post_event(self.loop.create_task, self._run())
 
     async def _run(self) -> None:
         try:
@@ -63,27 +63,27 @@ class AutorecoveryNode(Program):
 
     def kill(self) -> None:
         if self.alive:
-            self.session.silent()
+            self.session.stop_heartbeats()
         super().kill()
 
     def stop(self) -> None:
         if not self.stopped:
-            self.session.silent()
+            self.session.stop_heartbeats()
         super().stop()
 
-    def go_on(self) -> None:
+    def unsuspend(self) -> None:
         if self.stopped and self.alive:
-            self.session.heard()
-        super().go_on()
+            self.session.resume_heartbeats()
+        super().unsuspend()
 
-    def part(self) -> None:
+    def disconnect(self) -> None:
         """Break the connection to the metadata store."""
-        self.world.tell(self.name, "is cut off from the metadata store")
-        self.loop.hear(self.session.part)
+        self.world.log(self.name, "is partitioned from the metadata store")
+        self.loop.post_event(self.session.disconnect)
 
-    def meet(self) -> None:
-        self.loop.hear(self.session.meet)
+    def reconnect(self) -> None:
+        self.loop.post_event(self.session.reconnect)
 
     def check_add(self, flags: int, body: bytes) -> None:
         assert flags & RECOVERY_ADD
-        self.cluster.oracle.copy_sent(body)
+        self.cluster.oracle.replica_sent(body)

@@ -175,8 +175,8 @@ class _HookedBookie(Bookie):
 
     def _taken(self, recovery: bool, entry_ids: Sequence[int]) -> None:
         node = self.node
-        assert recovery or not node.fence_answered or node.metadata.is_final(max(entry_ids)), (
-            f"I4: {node.bookie_id} takes an add after it told of its fence"
+        assert recovery or not node.fence_acknowledged or node.metadata.is_final(max(entry_ids)), (
+            f"I4: {node.bookie_id} accepts an add after it has acknowledged a fence"
         )
         node.hook("recovery added" if recovery else "added", node)
 
@@ -184,27 +184,27 @@ class _HookedBookie(Bookie):
         node = self.node
 
         def durable() -> None:
-            node.fence_answered.add(ledger_id)
+            node.fence_acknowledged.add(ledger_id)
             then()
-            node.hook("fence answered", node)
+            node.hook("fence acknowledged", node)
 
         descriptor = super().fence(ledger_id, master_key, durable)
         node.hook("fenced", node)
         return descriptor
 
 
-class _HonestReads(ReadProcessor):
+class _CheckedReads(ReadProcessor):
     node: "BookieNode"
 
-    def read(self, peer: Any, ledger_id: int, entry_id: int, answer: Any) -> None:
+    def read(self, peer: Any, ledger_id: int, entry_id: int, respond: Any) -> None:
         if ledger_id != self.node.ledger_id:  # clients probe a bookie's features with another ledger id
-            super().read(peer, ledger_id, entry_id, answer)
+            super().read(peer, ledger_id, entry_id, respond)
             return
         held = self.node.holds(entry_id)  # the read may miss an entry that arrives meanwhile
 
         def check(result: bytes | BookKeeperError) -> None:
             self.node.check_negative(entry_id, result, held=held)
-            answer(result)
+            respond(result)
 
         super().read(peer, ledger_id, entry_id, check)
 
@@ -236,28 +236,28 @@ class BookieNode:
         self.lost: set[tuple[int, int]] = set()  # entries that it had before it was wiped
         self.lost_at = -1  # the time of the wipe
         self.trace = LossAction.NOTHING  # what the wipe means for the ledger under test
-        self.whole = False  # whether it has restored the lost entries
-        self._whole_on_disk = False
+        self.restored = False  # whether it has restored the lost entries
+        self._restored_on_disk = False
         self.collected = False  # it deleted the ledger
-        self.life = 0  # counts starts
+        self.incarnation = 0  # counts starts
         self._requests: RequestProcessor | None = None
         self.hook: Callable[[str, BookieNode], None] = lambda _name, _node: None
         self.leave: Callable[[], None] = self.crash  # called when the process exits by itself
-        self.fence_answered: set[int] = set()  # ledgers for which a fencing read has completed
+        self.fence_acknowledged: set[int] = set()  # ledgers for which a fencing read has completed
         self._random = world.stream(f"disk {bookie_id}")
         self._waiting: list[Callable[[], None]] = []  # while paused
         self._boot(b"")
 
     def _boot(self, journal: bytes) -> None:
-        self.life += 1
+        self.incarnation += 1
         self._requests = None
         self.journal = SimJournal(self, journal)
         self.storage = _Storage()
         self.bookie = self.make_bookie()
         self.bookie.read_only = self.read_only
         apply_loss_action(self.storage, self.ledger_id, self.trace)
-        self.whole = self._whole_on_disk
-        if self.whole and (descriptor := self.storage.ledger(self.ledger_id)) is not None:
+        self.restored = self._restored_on_disk
+        if self.restored and (descriptor := self.storage.ledger(self.ledger_id)) is not None:
             descriptor.directory.clear_limbo(descriptor)
         if journal:
             scan = journal_format.scan_records(journal, 0, _VERSION, at_end_of_file=True)
@@ -272,41 +272,45 @@ class BookieNode:
             [self.journal],  # type: ignore[list-item]  # stands for the real one
             queued_bytes_max=_QUEUED_BYTES_MAX,
             request_checkpoint=self.request_checkpoint,
-            fence_check=FenceCheck(self._ask, held_bytes_max=_QUEUED_BYTES_MAX)
+            fence_check=FenceCheck(self._look_up, held_bytes_max=_QUEUED_BYTES_MAX)
             if self.check_first_adds
             else None,
         )
         bookie.node = self
         return bookie
 
-    def _ask(self, ledger_id: LedgerId, then: VerdictCallback) -> None:
+    def _look_up(self, ledger_id: LedgerId, then: VerdictCallback) -> None:
         """Look up the ledger's metadata, as the server does for a first add."""
-        life, waiting = self.life, True
+        incarnation, waiting = self.incarnation, True
 
-        def answer(verdict: AddVerdict) -> None:
+        def respond(verdict: AddVerdict) -> None:
             nonlocal waiting
-            if self.life == life and waiting:
+            if self.incarnation == incarnation and waiting:
                 waiting = False
                 self.run(lambda: then(verdict))
 
-        def answered(current: Versioned[LedgerMetadata] | None) -> None:
-            answer(decide_verdict(ledger_id, None if current is None else current.value, self.bookie_id))
+        def on_metadata(current: Versioned[LedgerMetadata] | None) -> None:
+            respond(decide_verdict(ledger_id, None if current is None else current.value, self.bookie_id))
 
         def ask() -> None:
             if self.registered:
-                self.metadata.read(answered, lambda: self.world.after(5 * MS, ask))
+                self.metadata.read(on_metadata, lambda: self.world.after(5 * MS, ask))
 
         def late() -> None:
             descriptor = self.storage.ledger(ledger_id)
-            if waiting and life == 1 and (descriptor is None or not (descriptor.fenced or descriptor.limbo)):
-                self.world.covered["first add taken early"] += 1
-                answer(ACCEPT_ALL)  # no ledger is older than the first incarnation
+            if (
+                waiting
+                and incarnation == 1
+                and (descriptor is None or not (descriptor.fenced or descriptor.limbo))
+            ):
+                self.world.covered["first add accepted early"] += 1
+                respond(ACCEPT_ALL)  # no ledger is older than the first incarnation
 
         self.world.covered["first add checked"] += 1
         ask()
         self.world.after(15 * MS, late)
         self.world.after(
-            60 * MS, lambda: answer(AddVerdict(WriteError("the metadata store does not answer")))
+            60 * MS, lambda: respond(AddVerdict(WriteError("the metadata store does not respond")))
         )
 
     def request_checkpoint(self) -> None:
@@ -314,15 +318,15 @@ class BookieNode:
 
     async def flush(self) -> None:
         """Make the current state of the ledgers and their entries durable."""
-        whole, synced = self.whole, asyncio.Event()
+        restored, synced = self.restored, asyncio.Event()
         self.journal.append((), synced.set)
         await synced.wait()
-        self._whole_on_disk = whole
+        self._restored_on_disk = restored
 
     @property
     def in_limbo(self) -> bool:
         """Whether it may have lost entries of the ledger."""
-        return self.trace is not LossAction.NOTHING and not self.whole
+        return self.trace is not LossAction.NOTHING and not self.restored
 
     def accept(self, gone: Callable[["Connection"], None]) -> "Connection":
         """Return the server's end of a new connection (modes B and C)."""
@@ -332,7 +336,7 @@ class BookieNode:
         from bkctl.server.requests.rejection_log import RejectionLog
 
         if self._requests is None:
-            reads = _HonestReads(self.bookie)
+            reads = _CheckedReads(self.bookie)
             reads.node = self
             v3 = RequestProcessorV3(self.bookie, reads, lambda: (1 << 40, 1 << 39))
             self._requests = RequestProcessor(self.bookie, reads, v3, batch_read_bytes_max=_FRAME_BYTES_MAX)
@@ -355,7 +359,7 @@ class BookieNode:
     def crash(self) -> None:
         """Lose power. A random prefix of the unsynced writes survives."""
         if self.up:
-            self.world.tell(self.bookie_id, "crashes")
+            self.world.log(self.bookie_id, "crashes")
             self.world.covered["bookie crash"] += 1
             self.up = False
             keep = self._random.choice((0.0, self._random.random(), 1.0))
@@ -379,10 +383,10 @@ class BookieNode:
 
     def accept_empty(self) -> None:
         """Start with the empty disks, and put the ledger in limbo if its metadata requires that."""
-        life = self.life
+        incarnation = self.incarnation
 
         def found(current: Versioned[LedgerMetadata] | None) -> None:
-            if self.wiped and not self.up and self.life == life:
+            if self.wiped and not self.up and self.incarnation == incarnation:
                 self.start_empty(
                     LossAction.NOTHING if current is None else loss_action_for(current.value, self.bookie_id)
                 )
@@ -390,20 +394,20 @@ class BookieNode:
         self.metadata.read(found)
 
     def start_empty(self, trace: LossAction) -> None:
-        self.world.tell(self.bookie_id, f"starts with empty disks, {trace.value}")
+        self.world.log(self.bookie_id, f"starts with empty disks, {trace.value}")
         self.world.covered[f"bookie starts empty, {trace.value}"] += 1
         self.lost.update(self.durable_entries)
         self.wiped, self.up, self.paused = False, True, False
-        self.fence_answered.clear()
+        self.fence_acknowledged.clear()
         self.trace = trace
-        self._whole_on_disk = False
+        self._restored_on_disk = False
         self._boot(b"")
         self.metadata.bookies_changed()
 
     def collect(self) -> None:
         """Delete the ledger, as garbage collection would."""
         if self.up and self.storage.ledger(self.ledger_id) is not None:
-            self.world.tell(self.bookie_id, "deletes the ledger")
+            self.world.log(self.bookie_id, "deletes the ledger")
             self.world.covered["bookie collects"] += 1
             self.collected = True
             self.bookie.delete_ledger(self.ledger_id)
@@ -413,7 +417,7 @@ class BookieNode:
 
     def restart(self) -> None:
         if not self.up and not self.wiped:
-            self.world.tell(self.bookie_id, "is back")
+            self.world.log(self.bookie_id, "is back")
             self.up = self.registered = True
             self.paused = False
             self._boot(self.journal.synced)
@@ -436,11 +440,11 @@ class BookieNode:
 
     # -- requests --------------------------------------------------------------------------------
 
-    def add(self, frames: bytes, answer: Callable[[int, BookKeeperError | None], None]) -> None:
+    def add(self, frames: bytes, respond: Callable[[int, BookKeeperError | None], None]) -> None:
         """Process complete v2 add frames, and call `respond(entry id, error or None)` once for each."""
         buffer = bytearray(frames)
         view = memoryview(buffer)
-        peer = _Peer(answer)
+        peer = _Peer(respond)
         for start, end in list(frames_in(frames)):
             if start < peer.taken:
                 continue
@@ -448,10 +452,10 @@ class BookieNode:
                 peer.taken = self.bookie.process_adds(peer, buffer, view, start, len(buffer))
                 assert peer.taken > start, "the write cache of a simulated bookie is full"
             except FenceCheckPendingError as first:
-                self._hold(peer, first.ledger_id, partial(self.add, frames[start:end], answer))
+                self._hold(peer, first.ledger_id, partial(self.add, frames[start:end], respond))
                 peer.taken = end
             except BookKeeperError as error:
-                answer(HEADER.unpack_from(buffer, start + v2.ADD_PREFIX.size)[1], error)
+                respond(HEADER.unpack_from(buffer, start + v2.ADD_PREFIX.size)[1], error)
                 peer.taken = end
 
     def _hold(self, peer: "_Peer", ledger_id: LedgerId, again: Callable[[], None]) -> None:
@@ -462,16 +466,16 @@ class BookieNode:
         self,
         key: bytes,
         entries: Sequence[tuple[int, bytes]],
-        answer: Callable[[int, BookKeeperError | None], None],
+        respond: Callable[[int, BookKeeperError | None], None],
     ) -> None:
         """Add entries with deferred sync, and acknowledge them before they are durable."""
         for entry_id, body in entries:
-            self._add_one_deferred(key, entry_id, body, answer)
+            self._add_one_deferred(key, entry_id, body, respond)
 
     def _add_one_deferred(
-        self, key: bytes, entry_id: int, body: bytes, answer: Callable[[int, BookKeeperError | None], None]
+        self, key: bytes, entry_id: int, body: bytes, respond: Callable[[int, BookKeeperError | None], None]
     ) -> None:
-        peer = _Peer(answer)
+        peer = _Peer(respond)
         try:
             taken = self.bookie.add_entry(
                 peer,
@@ -484,9 +488,9 @@ class BookieNode:
             )
             assert taken, "the write cache of a simulated bookie is full"
         except FenceCheckPendingError as first:
-            self._hold(peer, first.ledger_id, partial(self._add_one_deferred, key, entry_id, body, answer))
+            self._hold(peer, first.ledger_id, partial(self._add_one_deferred, key, entry_id, body, respond))
         except BookKeeperError as error:
-            answer(entry_id, error)
+            respond(entry_id, error)
 
     def read(self, ledger_id: int, entry_id: int) -> bytes | BookKeeperError:
         """Read an entry, or the last one for LAST_ENTRY. The response is the entry or an error."""
@@ -505,16 +509,16 @@ class BookieNode:
         entry = descriptor.directory.cached(key) if entry_id >= 0 else None
         return missing_entry_error(descriptor, entry_id) if entry is None else entry
 
-    def list_entries(self, ledger_id: int, answer: Callable[[Availability | BookKeeperError], None]) -> None:
+    def list_entries(self, ledger_id: int, respond: Callable[[Availability | BookKeeperError], None]) -> None:
         """List the stored entries, as `Reads.availability` reports them."""
         try:
             descriptor = self.bookie.ledger(ledger_id)
             check_not_limbo(descriptor)
         except BookKeeperError as error:
-            answer(error)
+            respond(error)
             return
         found = Availability.of(descriptor.directory.load_entry_ids(ledger_id).tolist())
-        self.bookie.force(ledger_id, lambda: answer(found))
+        self.bookie.force(ledger_id, lambda: respond(found))
 
     def holds(self, entry_id: int) -> bool:
         entries = self.durable_entries
@@ -522,24 +526,24 @@ class BookieNode:
             return (self.ledger_id, entry_id) in entries
         return any(ledger_id == self.ledger_id for ledger_id, _ in entries)
 
-    def check_negative(self, entry_id: int, answer: bytes | BookKeeperError, *, held: bool) -> None:
+    def check_negative(self, entry_id: int, respond: bytes | BookKeeperError, *, held: bool) -> None:
         """Check that the bookie does not deny an entry that it stores or may have lost."""
         if held and not self.collected:
-            assert not isinstance(answer, NEGATIVE), f"I12: {self.bookie_id} denies {entry_id}: {answer}"
+            assert not isinstance(respond, NEGATIVE), f"I12: {self.bookie_id} denies {entry_id}: {respond}"
         if self.in_limbo and not self.collected:
-            assert not isinstance(answer, NEGATIVE), (
-                f"B4: {self.bookie_id} may have lost {entry_id}: {answer}"
+            assert not isinstance(respond, NEGATIVE), (
+                f"B4: {self.bookie_id} may have lost {entry_id}: {respond}"
             )
 
     def fencing_read(
-        self, ledger_id: int, entry_id: int, key: bytes, answer: Callable[[bytes | BookKeeperError], None]
+        self, ledger_id: int, entry_id: int, key: bytes, respond: Callable[[bytes | BookKeeperError], None]
     ) -> None:
         """Fence the ledger, and respond to the read once the fence is durable."""
 
         try:
-            self.bookie.fence(ledger_id, key, lambda: answer(self.read(ledger_id, entry_id)))
+            self.bookie.fence(ledger_id, key, lambda: respond(self.read(ledger_id, entry_id)))
         except BookKeeperError as error:
-            answer(error)
+            respond(error)
 
     def lac(self, ledger_id: int) -> int | BookKeeperError:
         """Report the highest LAC that this bookie knows."""
@@ -568,30 +572,30 @@ class BookieNode:
         ledger_id: int,
         previous_lac: int,
         timeout_us: int,
-        answer: Callable[[tuple[int, bytes | None] | BookKeeperError], None],
+        respond: Callable[[tuple[int, bytes | None] | BookKeeperError], None],
     ) -> None:
         """Wait for a LAC beyond `previous_lac`, a fence or the timeout, as the v3 handler does."""
-        life = self.life
+        incarnation = self.incarnation
 
-        def answer_now() -> None:
-            if self.life != life or not self.up:
+        def respond_now() -> None:
+            if self.incarnation != incarnation or not self.up:
                 return
             lac = self.lac(ledger_id)
             if isinstance(lac, BookKeeperError):
-                answer(lac)
+                respond(lac)
                 return
             entry = self.read(ledger_id, previous_lac + 1) if lac > previous_lac else None
-            answer((lac, entry if isinstance(entry, bytes) else None))
+            respond((lac, entry if isinstance(entry, bytes) else None))
 
         lac = self.lac(ledger_id)
         if isinstance(lac, BookKeeperError) or lac > previous_lac:
-            answer_now()
+            respond_now()
             return
         waiters, waits = self.bookie.lac_waiters, [True]
 
         def wake(_advanced: bool) -> None:
             waits.clear()
-            self.world.after(0, answer_now)
+            self.world.after(0, respond_now)
 
         def expire() -> None:
             if waits:
@@ -603,15 +607,15 @@ class BookieNode:
         self.world.after(timeout_us, expire)
 
     def write_lac(
-        self, ledger_id: int, lac: int, key: bytes, body: bytes, answer: Callable[[object], None]
+        self, ledger_id: int, lac: int, key: bytes, body: bytes, respond: Callable[[object], None]
     ) -> None:
         try:
-            self.bookie.write_lac(ledger_id, lac, key, body, lambda: answer(None))
+            self.bookie.write_lac(ledger_id, lac, key, body, lambda: respond(None))
         except BookKeeperError as error:
-            answer(error)
+            respond(error)
 
-    def force(self, ledger_id: int, answer: Callable[[object], None]) -> None:
-        self.bookie.force(ledger_id, lambda: answer(None))
+    def force(self, ledger_id: int, respond: Callable[[object], None]) -> None:
+        self.bookie.force(ledger_id, lambda: respond(None))
 
     def rot(self, entry_id: int) -> bool:
         """Flip a bit of a stored entry, and return whether the entry exists."""
@@ -645,22 +649,22 @@ class _Peer:
     closed = False
     version2 = True
 
-    def __init__(self, answer: Callable[[int, BookKeeperError | None], None]) -> None:
-        self._answer = answer
+    def __init__(self, respond: Callable[[int, BookKeeperError | None], None]) -> None:
+        self._respond = respond
         self.taken = 0
 
     def send(self, data: bytes) -> None:
         for start in range(0, len(data), v2.RESPONSE.size):
             _, _, rc, _, entry_id = v2.RESPONSE.unpack_from(data, start)
-            self._answer(entry_id, None if rc == 0 else error_from_rc(rc, WriteError, "add"))
+            self._respond(entry_id, None if rc == 0 else error_from_rc(rc, WriteError, "add"))
 
     def drop(self) -> None:
         raise AssertionError("a bookie dropped a simulated connection")
 
     async def writable(self) -> None:
-        raise AssertionError("not asked in a simulation")
+        raise AssertionError("not supported in a simulation")
 
     def pause(self, reason: str) -> None:
-        raise AssertionError(f"a simulated bookie has no room: {reason}")
+        raise AssertionError(f"a simulated bookie is full: {reason}")
 
     def resume(self, reason: str) -> None: ...

@@ -110,10 +110,10 @@ class ByteCarrier:
         network, node = self.cluster.network, self.cluster.bookies[bookie_id]
         await asyncio.sleep(self.random.random() * network.conditions.delay_us_max / 1e6)
         if not network.link(program.name, bookie_id).open:
-            self.world.covered["connect into a cut link"] += 1
+            self.world.covered["connect during a partition"] += 1
             await program.loop.create_future()
         if not node.up:
-            raise ConnectionRefusedError(f"nobody listens at {host}")
+            raise ConnectionRefusedError(f"no bookie listens at {host}")
         connection = SimConnection(self, program, bookie_id)
         self._connections[connection] = None
         client, server = connection.ends
@@ -134,9 +134,9 @@ class ByteCarrier:
         ]
 
     def crashed(self, bookie_id: BookieId) -> None:
-        answers_lost = self.random.random() < 0.5
+        responses_lost = self.random.random() < 0.5
         for connection in self._of(None, bookie_id):
-            connection.crashed(answers_lost)
+            connection.crashed(responses_lost)
 
     def cut(self, program: str, bookie_id: BookieId) -> None:
         for connection in self._of(program, bookie_id):

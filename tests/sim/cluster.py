@@ -19,7 +19,7 @@ from bkctl.types import (
     Segment,
 )
 from tests.sim.bookie_node import BookieNode
-from tests.sim.metadata_node import MetadataNode, Troubles
+from tests.sim.metadata_node import FaultRates, MetadataNode
 from tests.sim.network import Conditions, Network
 from tests.sim.object_carrier import ObjectCarrier
 from tests.sim.oracle import Oracle
@@ -64,7 +64,7 @@ class Settings:
     payload_bytes_max: int = 20
     check_first_adds: bool = False  # a bookie setting; the protocol is safe without it
     conditions: Conditions = field(default_factory=Conditions)
-    troubles: Troubles = field(default_factory=Troubles)
+    fault_rates: FaultRates = field(default_factory=FaultRates)
     sync_us_max: int = 3 * MS
 
 
@@ -116,7 +116,7 @@ class Cluster:
         self.writes_in_flight = 0  # to the metadata store
         self.oracle = Oracle(self, metadata)
         self.metadata = MetadataNode(
-            world, LEDGER_ID, metadata, settings.troubles, self.oracle.metadata_changed
+            world, LEDGER_ID, metadata, settings.fault_rates, self.oracle.metadata_changed
         )
         for node in self.bookies.values():
             node.metadata = self.metadata
@@ -148,12 +148,12 @@ class Cluster:
         """Start maintaining a metadata node for each registered bookie."""
         if self.registrations is None:
             self.registrations = Registrations(self)
-        self.registrations.look()
+        self.registrations.refresh()
 
     def heal(self) -> None:
         """End all faults: every bookie runs and is writable, and no message times out."""
-        self.network.mend()
-        self.metadata.troubles = Troubles(delay_us_max=_HEALED_US)
+        self.network.heal()
+        self.metadata.fault_rates = FaultRates(delay_us_max=_HEALED_US)
         for bookie in self.bookies.values():
             bookie.hook = lambda _name, _node: None
             bookie.sync_us_max = _HEALED_US

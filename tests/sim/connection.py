@@ -72,7 +72,7 @@ class SimConnection:
         self._carrier = carrier
         self._random = carrier.random
         self._node = carrier.cluster.bookies[bookie_id]
-        self._life = self._node.life
+        self._incarnation = self._node.incarnation
         self.ends = (SimTransport(self, 0), SimTransport(self, 1))
         self._sent = (bytearray(), bytearray())  # from each side, not yet delivered
         self._delivered = [0, 0]  # bytes
@@ -81,7 +81,7 @@ class SimConnection:
 
     def carry(self, side: int, data: bytes) -> None:
         """Send `data` from `side` in random fragments."""
-        network, chance = self._carrier.cluster.network, self._random.random
+        network, rng = self._carrier.cluster.network, self._random.random
         conditions, link = network.conditions, network.link(self.program.name, self.bookie_id)
         self._sent[side].extend(data)
         total = self._delivered[side] + len(self._sent[side])
@@ -89,18 +89,18 @@ class SimConnection:
             self.stuck = True
             return
         stalled = 0
-        if chance() < conditions.drop:
+        if rng() < conditions.drop:
             self.world.covered["network drop"] += 1
-            if chance() < 0.5:
-                self.break_(int(chance() * conditions.delay_us_max))
+            if rng() < 0.5:
+                self.break_(int(rng() * conditions.delay_us_max))
                 return
-            stalled = int(chance() * conditions.slow_us_max)
-        for number in range(pieces := 1 + int(chance() * _PIECES_MAX)):
-            delay = stalled + link.delay_us + int(chance() * conditions.delay_us_max)
-            if chance() < conditions.slow:
-                delay += int(chance() * conditions.slow_us_max)
+            stalled = int(rng() * conditions.slow_us_max)
+        for number in range(pieces := 1 + int(rng() * _PIECES_MAX)):
+            delay = stalled + link.delay_us + int(rng() * conditions.delay_us_max)
+            if rng() < conditions.slow:
+                delay += int(rng() * conditions.slow_us_max)
             at = self._last_at[side] = max(self._last_at[side], self.world.now + delay)
-            upto = total if number == pieces - 1 else total - int(chance() * len(data))
+            upto = total if number == pieces - 1 else total - int(rng() * len(data))
             self.world.after(at - self.world.now, lambda upto=upto: self._arrive(side, upto))  # type: ignore[misc]
 
     def _arrive(self, side: int, upto: int) -> None:
@@ -111,7 +111,7 @@ class SimConnection:
             if side == 0:
                 self._node.run(lambda: self.deliver(0))
             else:
-                self.program.loop.hear(self.deliver, 1)
+                self.program.loop.post_event(self.deliver, 1)
 
     def deliver(self, side: int) -> None:
         """Deliver the bytes that have arrived from `side`."""
@@ -119,7 +119,7 @@ class SimConnection:
         count = self._arrived[side] - self._delivered[side]
         if count <= 0 or end.closing or not end.reading or end.protocol is None:
             return
-        if side == 0 and (self._node.life != self._life or not self._node.up):
+        if side == 0 and (self._node.incarnation != self._incarnation or not self._node.up):
             return
         data = bytes(self._sent[side][:count])
         del self._sent[side][:count]
@@ -142,13 +142,13 @@ class SimConnection:
         for side in (0, 1):
             self._lose(side, delay_us)
 
-    def crashed(self, answers_lost: bool) -> None:
+    def crashed(self, responses_lost: bool) -> None:
         """Break the connection after a crash of the bookie, whose last responses may still arrive."""
         self.ends[1].closing = True
         if self.stuck:
             return
         delay = max(0, self._last_at[1] - self.world.now) + int(self._random.random() * MS)
-        if answers_lost:
+        if responses_lost:
             self.stuck = True
             delay = int(self._random.random() * MS)
         self._lose(0, delay)
@@ -157,13 +157,13 @@ class SimConnection:
         end = self.ends[side]
 
         def lost() -> None:
-            if not getattr(end, "told", False):
-                end.told = True  # type: ignore[attr-defined]
+            if not getattr(end, "notified", False):
+                end.notified = True  # type: ignore[attr-defined]
                 end.closing = True
                 self._carrier.forget(self)
                 if side == 0 and end.protocol is not None:
-                    self.program.loop.hear(end.protocol.connection_lost, None)
-                elif end.protocol is not None and self._node.life == self._life:
+                    self.program.loop.post_event(end.protocol.connection_lost, None)
+                elif end.protocol is not None and self._node.incarnation == self._incarnation:
                     end.protocol.connection_lost(None)
 
         if delay_us == 0:

@@ -19,14 +19,15 @@ from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.recovery import LedgerRecovery, RecoveryState
 
 HOOKS = (
-    "added", "recovery added", "synced", "fenced", "fence answered", "metadata sent", "metadata answered",
-    "mark sent", "mark applied", "mark answered", "change sent", "change applied", "change answered",
-    "close sent", "close applied", "close answered", "swap sent", "swap applied", "swap answered",
-    "first negative", "last recovery add", "copies durable",
+    "added", "recovery added", "synced", "fenced", "fence acknowledged",
+    "metadata sent", "metadata completed",
+    "mark sent", "mark applied", "mark completed", "change sent", "change applied", "change completed",
+    "close sent", "close applied", "close completed", "swap sent", "swap applied", "swap completed",
+    "first negative", "last recovery add", "replicas durable",
 )  # fmt: skip
 FAULTS = (
     "bookie crash", "bookie wiped", "bit rot", "bookie collects", "network drop", "metadata conflict",
-    "metadata reply lost", "metadata request lost", "first add checked", "first add taken early",
+    "metadata reply lost", "metadata request lost", "first add checked", "first add accepted early",
     "bookie formatted",
     "bookie starts empty, nothing", "bookie starts empty, limbo", "bookie starts empty, fenced",
     "bookie retired", "bookie session lost", "bookies not listed", "reader follows its entries",
@@ -43,7 +44,7 @@ WRITER = [
     "CHANGING CasOk, moved", "CHANGING CasOk, more have failed",
     "CHANGING CasConflict, OPEN, still needed", "CHANGING CasConflict, OPEN, done already",
     "CHANGING CasConflict, IN_RECOVERY", "CHANGING CasConflict, CLOSED",
-    "CHANGING metadata fails", "CHANGING no bookie, goes on", "CHANGING no bookie, gives up",
+    "CHANGING metadata fails", "CHANGING no bookie, continues", "CHANGING no bookie, gives up",
     "OPEN Close", "CHANGING Close", "CLOSING CasOk", "CLOSING CasConflict, CLOSED there",
     "CLOSING CasConflict, CLOSED elsewhere", "CLOSING CasConflict, not closed", "CLOSING metadata fails",
     "CLOSING reply",
@@ -65,12 +66,12 @@ RECOVERY = [
 ]  # fmt: skip
 READ = [
     "reply, verified", "reply, bad digest", "reply, negative", "reply, unknown", "next replica asked",
-    "nobody left, failed", "SpecTimer, next asked", "SpecTimer, nobody left",
+    "no replica left, failed", "SpecTimer, next asked", "SpecTimer, no replica left",
 ]  # fmt: skip
 LAC_READ = ["OK", "negative", "unknown", "covered", "all in, not covered"]
 REPLICATION = [
     "done", "nothing to do", "deleted", "gave up", "entries read", "copies stored", "an entry cannot be read",
-    "a copy cannot be stored", "no bookie is left", "CasOk", "CasConflict, still needed",
+    "a replica cannot be stored", "no bookie is left", "CasOk", "CasConflict, still needed",
     "CasConflict, done already", "metadata fails",
 ]  # fmt: skip
 TABLES = {
@@ -82,15 +83,15 @@ TABLES = {
 }
 
 UNREACHABLE = {
-    "writer EUA": "every program of a story has the ledger's password; tests/unit/quorum/test_adds.py",
+    "writer EUA": "every program has the ledger's password; tests/unit/quorum/test_adds.py",
     "writer CLOSED and WITHDRAWN reply": "the handle has left its bookies; tests/unit/quorum/test_adds.py",
     "writer bookies unknown": "a writer waits for the metadata store; tests/unit/quorum/test_adds.py",
     "writer IllegalOp": "a bookie of protocol version 2 only; tests/unit/quorum/test_adds.py",
-    "writer QuorumTimeout": "the writer's watch, not the machine's; tests/unit/client/test_writer.py",
-    "recovery FENCING EUA": "every program of a story has the password; tests/unit/quorum/test_recovery.py",
-    "read parallel": "readers of stories read sequentially; tests/unit/quorum/test_reads.py",
-    "read reply after the end": "the reader asks no more; tests/unit/quorum/test_reads.py",
-    "LAC read reply after the end": "the reader asks no more; tests/unit/quorum/test_lac.py",
+    "writer QuorumTimeout": "handled outside the state machine; tests/unit/client/test_writer.py",
+    "recovery FENCING EUA": "every program has the password; tests/unit/quorum/test_recovery.py",
+    "read parallel": "readers of simulations read sequentially; tests/unit/quorum/test_reads.py",
+    "read reply after the end": "the reader sends no further request; tests/unit/quorum/test_reads.py",
+    "LAC read reply after the end": "the reader sends no further request; tests/unit/quorum/test_lac.py",
     "LAC read EUA": "reading a LAC needs no password; tests/unit/quorum/test_lac.py",
 }
 
@@ -142,7 +143,7 @@ def _of_writer(
             if arguments[0] or state != "CHANGING":
                 return None
             gave_up = machine.state.name not in ("OPEN", "CHANGING")
-            return "CHANGING no bookie, " + ("gives up" if gave_up else "goes on")
+            return "CHANGING no bookie, " + ("gives up" if gave_up else "continues")
         case "replacements_unknown" if state in ("CHANGING", "CLOSING"):
             return f"{state} bookies unknown"
         case "metadata_written" if state == "CHANGING":
@@ -222,11 +223,11 @@ def _of_entry_read(
     return "REWRITING " + ("read OK" if kind == "OK" else kind)
 
 
-def _kind(answer: Any) -> str:
-    if isinstance(answer, NEGATIVE):
+def _kind(response: Any) -> str:
+    if isinstance(response, NEGATIVE):
         return "negative"
-    assert not isinstance(answer, UnauthorizedAccessError)
-    return "unknown" if isinstance(answer, BookKeeperError) else "OK"
+    assert not isinstance(response, UnauthorizedAccessError)
+    return "unknown" if isinstance(response, BookKeeperError) else "OK"
 
 
 def table(covered: Counter[str]) -> list[tuple[str, int]]:

@@ -89,7 +89,7 @@ class DiskJournal(SteppedJournal):
             self.group = ()
 
 
-class _Nobody:
+class _NullRequester:
     """A requester that ignores its responses."""
 
     closed = False
@@ -106,9 +106,9 @@ class DiskBookieNode(BookieNode):
     """A bookie on a simulated disk. `entries` has its durable entries, by ledger id and entry id."""
 
     def _boot(self, _journal: bytes) -> None:
-        self.life += 1
+        self.incarnation += 1
         self._requests = None
-        if self.life == 1:
+        if self.incarnation == 1:
             self.neighbour = self.ledger_id + 1
             self.deleted_neighbours: set[int] = set()
             self._new_disk()
@@ -211,7 +211,7 @@ class DiskBookieNode(BookieNode):
         wanted = list(self.entries)
         for ids, found in zip(wanted, directory.load_entries(wanted), strict=True):
             assert isinstance(found, bytes), f"B5: {self.bookie_id} lost the durable entry {ids}: {found}"
-        for ledger_id in self.fence_answered if self.life > 1 else ():
+        for ledger_id in self.fence_acknowledged if self.incarnation > 1 else ():
             descriptor = directory.ledgers.get(ledger_id)
             fenced = descriptor is not None and descriptor.fenced
             assert fenced or self.storage.fenced_and_deleted(ledger_id), f"B2: {self.bookie_id} unfenced"
@@ -234,7 +234,7 @@ class DiskBookieNode(BookieNode):
 
     def crash(self) -> None:
         if self.up:
-            self.world.tell(self.bookie_id, "loses power")
+            self.world.log(self.bookie_id, "loses power")
             self.world.covered["bookie crash"] += 1
             self.up = False
             loss = self._random.choice(list(Loss))
@@ -246,7 +246,7 @@ class DiskBookieNode(BookieNode):
 
     def restart(self) -> None:
         if not self.up and not self.wiped:
-            self.world.tell(self.bookie_id, "is back")
+            self.world.log(self.bookie_id, "is back")
             self.up = self.registered = True
             self.paused = False
             self._boot(b"")
@@ -281,7 +281,13 @@ class DiskBookieNode(BookieNode):
         for entry_id in range(2):
             body = HEADER.pack(self.neighbour, entry_id, -1, 0) + bytes(100)
             self.bookie.add_entry(
-                _Nobody(), NEIGHBOURS_KEY, body, b"", recovery=True, high_priority=True, deferred_sync=False
+                _NullRequester(),
+                NEIGHBOURS_KEY,
+                body,
+                b"",
+                recovery=True,
+                high_priority=True,
+                deferred_sync=False,
             )
         old = self.neighbour - self._random.randint(1, 2)
         if old > self.ledger_id and self.storage.ledger(old) is not None:
@@ -290,22 +296,22 @@ class DiskBookieNode(BookieNode):
             self.deleted_neighbours.add(old)
 
     async def _checkpoints(self) -> None:
-        life, bookie = self.life, self.bookie
-        while self.life == life and self.up and self._checkpoint_wanted:
+        incarnation, bookie = self.incarnation, self.bookie
+        while self.incarnation == incarnation and self.up and self._checkpoint_wanted:
             self._checkpoint_wanted = False
             try:
                 await self._checkpointer.checkpoint(bookie.resume_writers)
                 self.world.covered["checkpoint"] += 1
             except OSError:  # the next run retries
                 self.world.covered["checkpoint fails"] += 1
-            if self.life == life and self.up:
+            if self.incarnation == incarnation and self.up:
                 self.hook("checkpoint", self)
                 if self.background and self._random.random() < _COLLECTION:
                     if self._random.random() < _FORCED:
                         with suppress(OSError):  # the next run retries
                             await self._checkpointer.end_journal_logs(bookie.resume_writers)
                     self._collect_logs()
-        if self.life == life:
+        if self.incarnation == incarnation:
             self._checkpointing = None
 
     def _collect_logs(self) -> None:
@@ -335,10 +341,10 @@ class DiskBookieNode(BookieNode):
             self.world.covered["collection fails"] += 1
 
     def _checkpoint_later(self) -> None:
-        life = self.life
+        incarnation = self.incarnation
 
         def now() -> None:
-            if self.life == life and self.up and self.background:
+            if self.incarnation == incarnation and self.up and self.background:
                 if self._random.random() < _NEIGHBOURS:
                     self._write_neighbours()
                 self.request_checkpoint()

@@ -17,7 +17,7 @@ from tests.sim.world import S, World
 Connect = Callable[[Callable[[], Any], str], Awaitable[Any]]
 
 _ROUNDS_MAX = 100  # until every task has ended
-_TURNS_MAX = 10_000  # the limit for one process at one instant
+_ITERATIONS_MAX = 10_000  # the limit for one process at one instant
 
 
 class _Handle:
@@ -64,9 +64,9 @@ class SimLoop(asyncio.AbstractEventLoop):
     can take part in a simulation that lasts milliseconds.
     """
 
-    def __init__(self, world: World, pace: int = 1) -> None:
+    def __init__(self, world: World, clock_rate: int = 1) -> None:
         self.world = world
-        self.pace = pace
+        self.clock_rate = clock_rate
         self.connect: Connect | None = None
         self.stepped: Callable[..., None] = lambda *_: None  # see watching
         # A task's exception, which may have left its callers waiting.
@@ -77,21 +77,21 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._tasks: list[_Task] = []  # including finished ones
         self._ready: deque[_Handle] = deque()
         self._overdue: list[_Handle] = []  # timers, while stopped
-        self._turn_due = False
+        self._iteration_due = False
         self._number = hash((world.seed, len(world.loops)))
         world.loops.append(self)
 
     # -- time and callbacks --------------------------------------------------------------------------
 
     def time(self) -> float:
-        return self.world.now / S * self.pace
+        return self.world.now / S * self.clock_rate
 
     def call_soon(self, callback: Callable[..., Any], *args: Any, context: Any = None) -> Any:
         handle = _Handle(self, callback, args)
         self._ready.append(handle)
-        if not self._turn_due:
-            self._turn_due = True
-            self.world.after(0, self._turn)
+        if not self._iteration_due:
+            self._iteration_due = True
+            self.world.after(0, self._iterate)
         return handle
 
     call_soon_threadsafe = call_soon
@@ -101,7 +101,7 @@ class SimLoop(asyncio.AbstractEventLoop):
 
     def call_later(self, delay: float, callback: Callable[..., Any], *args: Any, context: Any = None) -> Any:
         handle = _Handle(self, callback, args)
-        delay_us = delay * S / self.pace
+        delay_us = delay * S / self.clock_rate
         self.world.after(max(1, math.ceil(delay_us - 1e-3)) if delay > 0 else 0, handle)  # never too early
         return handle
 
@@ -110,29 +110,29 @@ class SimLoop(asyncio.AbstractEventLoop):
         if self._stopped:
             self._overdue.append(handle)
         elif not self.over:
-            self._hear(handle)
+            self._handle_event(handle)
 
-    def hear(self, callback: Callable[..., Any], *args: Any) -> None:
+    def post_event(self, callback: Callable[..., Any], *args: Any) -> None:
         """Schedule the callback of an external event, such as data on a socket."""
         if not self.over:
-            self._hear(_Handle(self, callback, args))
+            self._handle_event(_Handle(self, callback, args))
 
-    def _hear(self, handle: _Handle) -> None:
+    def _handle_event(self, handle: _Handle) -> None:
         self._ready.append(handle)
-        if not self._turn_due:
-            self._turn()
+        if not self._iteration_due:
+            self._iterate()
 
-    def _turn(self) -> None:
+    def _iterate(self) -> None:
         """Run iterations until no callback is ready."""
         if self._stopped or self.over:
-            self._turn_due = False
+            self._iteration_due = False
             return
-        self._turn_due = True
+        self._iteration_due = True
         ready = self._ready
         outer = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
         try:
-            for _ in range(_TURNS_MAX):
+            for _ in range(_ITERATIONS_MAX):
                 for _ in range(len(ready)):
                     handle = ready.popleft()
                     if not handle.gone:
@@ -140,12 +140,12 @@ class SimLoop(asyncio.AbstractEventLoop):
                 if not ready:
                     break
             else:
-                raise AssertionError("I14: a process is busy for ever")
+                raise AssertionError("I14: a process is busy forever")
         except Exception as error:
             self.fail(error)
         finally:
             asyncio._set_running_loop(outer)
-            self._turn_due = False
+            self._iteration_due = False
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -162,13 +162,13 @@ class SimLoop(asyncio.AbstractEventLoop):
     def stop(self) -> None:
         self._stopped = True
 
-    def go_on(self) -> None:
+    def unsuspend(self) -> None:
         if self._stopped:
             self._stopped = False
             self._ready.extend(self._overdue)
             self._overdue.clear()
-            if not self._turn_due:
-                self._turn()
+            if not self._iteration_due:
+                self._iterate()
 
     def end(self) -> None:
         """Terminate the process. Its tasks are cancelled to avoid warnings, and have no further effect."""
@@ -225,11 +225,11 @@ class SimLoop(asyncio.AbstractEventLoop):
         except Exception as error:
             settle, result = future.set_exception, error
 
-        def answer() -> None:
+        def response() -> None:
             if not future.done():
                 settle(result)
 
-        self.world.after(int(self._random.random() * 500), lambda: self.hear(answer))
+        self.world.after(int(self._random.random() * 500), lambda: self.post_event(response))
         return future
 
     async def create_connection(  # type: ignore[override]

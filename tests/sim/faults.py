@@ -3,22 +3,22 @@
 import random
 from itertools import pairwise
 
-from tests.sim.metadata_node import Troubles
+from tests.sim.metadata_node import FaultRates
 from tests.sim.plan import Act, Plan, Trap
 from tests.sim.world import MS
 
-HOOKS = ("added", "recovery added", "synced", "fenced", "fence answered", "checkpoint")
+HOOKS = ("added", "recovery added", "synced", "fenced", "fence acknowledged", "checkpoint")
 CLUSTER_HOOKS = (
-    "change sent", "change applied", "change answered", "mark applied", "mark answered", "first negative",
+    "change sent", "change applied", "change completed", "mark applied", "mark completed", "first negative",
     "last recovery add", "close sent", "close applied",
 )  # fmt: skip
 DISK_HOOKS = ("mark written", "log rolled", "compaction renamed", "journal linked")  # in mode C only
 PROGRAMS = ("writer", "recoverer1", "recoverer2", "rereplicator1")
-STORY_US = 120 * MS
+DURATION_US = 120 * MS
 
 
 def moment(rng: random.Random, low: float = 0.0, high: float = 1.0) -> int:
-    return int(STORY_US * rng.uniform(low, high))
+    return int(DURATION_US * rng.uniform(low, high))
 
 
 def any_bookie(rng: random.Random, plan: Plan) -> str:
@@ -66,7 +66,7 @@ def lossy(rng: random.Random, plan: Plan) -> None:
 
 
 def metadata(rng: random.Random, plan: Plan) -> None:
-    plan.settings.troubles = Troubles(
+    plan.settings.fault_rates = FaultRates(
         lost_request=rng.choice((0.0, 0.05, 0.2)),
         lost_reply=rng.choice((0.0, 0.1, 0.5)),
         slow=rng.choice((0.0, 0.1, 0.4)),
@@ -81,7 +81,7 @@ def kill_program(rng: random.Random, plan: Plan) -> None:
 def stop_program(rng: random.Random, plan: Plan) -> None:
     program, at = rng.choice(("writer", "recoverer1")), moment(rng)
     plan.acts.append(Act(at, "stop", (program,)))
-    plan.acts.append(Act(at + moment(rng, 0.1, 1.0), "go_on", (program,)))
+    plan.acts.append(Act(at + moment(rng, 0.1, 1.0), "unsuspend", (program,)))
 
 
 def full(rng: random.Random, plan: Plan) -> None:
@@ -107,7 +107,7 @@ def metadata_trap(rng: random.Random, plan: Plan) -> None:
             ("recover", ()),
         )
     )
-    hook = rng.choice(("metadata sent", "metadata answered"))
+    hook = rng.choice(("metadata sent", "metadata completed"))
     plan.traps.append(Trap("cluster", hook, rng.randint(1, 3), verb, words))
 
 
@@ -129,7 +129,7 @@ def cluster_trap(rng: random.Random, plan: Plan) -> None:
 def priorities(rng: random.Random, plan: Plan) -> None:
     """Delay all messages of a few senders from random times on, so that they arrive last."""
     times = sorted(moment(rng, 0, 0.9) for _ in range(rng.randint(3, 5)))
-    for at, until in pairwise([*times, STORY_US]):
+    for at, until in pairwise([*times, DURATION_US]):
         program = rng.choice(PROGRAMS)
         for bookie in range(plan.shape.bookies):
             words = (program, f"b{bookie}")

@@ -28,7 +28,7 @@ from tests.sim.faults import (
     stop_program,
     trap,
 )
-from tests.sim.metadata_node import Troubles
+from tests.sim.metadata_node import FaultRates
 from tests.sim.network import Conditions
 from tests.sim.plan import Act, Plan, Trap
 from tests.sim.world import MS
@@ -38,7 +38,7 @@ SHAPES = (
     (5, 3, 2), (5, 5, 3), (6, 2, 2), (6, 3, 2), (1, 1, 1),
 )  # fmt: skip
 # The share of seeds with this profile. The same share of the other seeds also runs autorecovery.
-_MENDED, _MENDED_SHARE = "mended", 0.1
+_AUTORECOVERY, _AUTORECOVERY_SHARE = "autorecovery", 0.1
 
 Profile = Callable[[random.Random, Plan], None]
 
@@ -46,10 +46,10 @@ Profile = Callable[[random.Random, Plan], None]
 def plan_of(seed: int, profile: str | None = None) -> Plan:
     """Generate the plan of `seed`. Without `profile`, the seed selects one."""
     rng, autorecovery_rng = random.Random(f"{seed}/plan"), random.Random(f"{seed}/mending")
-    weights = [4 if name == "generic" else 1 for name in PROFILES if name != _MENDED]
-    name = profile or rng.choices([name for name in PROFILES if name != _MENDED], weights)[0]
-    if profile is None and autorecovery_rng.random() < _MENDED_SHARE:
-        name = _MENDED
+    weights = [4 if name == "generic" else 1 for name in PROFILES if name != _AUTORECOVERY]
+    name = profile or rng.choices([name for name in PROFILES if name != _AUTORECOVERY], weights)[0]
+    if profile is None and autorecovery_rng.random() < _AUTORECOVERY_SHARE:
+        name = _AUTORECOVERY
     size = rng.choice(SHAPES)
     plan = Plan(seed, Shape(*size, bookies=size[0] + rng.randint(1, 3)), profile=name)
     _base(rng, plan)
@@ -58,7 +58,7 @@ def plan_of(seed: int, profile: str | None = None) -> Plan:
     plan.settings.check_first_adds = random.Random(f"{seed}/first adds").random() < 0.5
     _vary(random.Random(f"{seed}/variety"), plan)
     _sessions(random.Random(f"{seed}/sessions"), plan)
-    if name == _MENDED or (name != "calm" and autorecovery_rng.random() < _MENDED_SHARE):
+    if name == _AUTORECOVERY or (name != "calm" and autorecovery_rng.random() < _AUTORECOVERY_SHARE):
         _add_autorecovery(autorecovery_rng, plan)
     plan.acts.sort(key=lambda act: act.at_us)
     return plan
@@ -86,15 +86,15 @@ def _base(rng: random.Random, plan: Plan) -> None:
         verb = rng.choice(("read", "read", "poll"))
         plan.acts += [Act(moment(rng), verb, (str(number + 1),)) for _ in range(rng.randint(1, 4))]
     if rng.random() < 0.2:
-        plan.acts += [Act(moment(rng), "tell_lac") for _ in range(2)]
+        plan.acts += [Act(moment(rng), "send_lac") for _ in range(2)]
 
 
 def _vary(rng: random.Random, plan: Plan) -> None:
     """Vary any profile a little: sizes of entries, timers of single programs, other hooks."""
-    settings, chance = plan.settings, rng.random()
-    if chance < 0.05:
+    settings, probability = plan.settings, rng.random()
+    if probability < 0.05:
         settings.payload_bytes_max = rng.choice((0, 1))
-    elif chance < 0.08 and len(plan.acts) < 20:
+    elif probability < 0.08 and len(plan.acts) < 20:
         settings.payload_bytes_max = 700
     if rng.random() < 0.15:
         settings.writer_timeout_us = rng.choice((0, 10, 150, 1000)) * MS
@@ -126,18 +126,22 @@ def _sessions(rng: random.Random, plan: Plan) -> None:
 
 def _add_autorecovery(rng: random.Random, plan: Plan) -> None:
     """Add at least two autorecovery processes, which are disconnected, suspended or killed."""
-    names = [f"mender{number + 1}" for number in range(rng.choice((2, 2, 3)))]
-    plan.acts += [Act(moment(rng, 0, 0.3), "mend") for _ in names]
+    names = [f"autorecovery{number + 1}" for number in range(rng.choice((2, 2, 3)))]
+    plan.acts += [Act(moment(rng, 0, 0.3), "autorecover") for _ in names]
     last_at = max(act.at_us for act in plan.acts)
     for _ in range(rng.choice((0, 0, 1, 2, 3))):
         name, at = rng.choice(names), rng.randint(0, last_at)
-        first, last = rng.choice((("part", "meet"), ("stop", "go_on"), ("end_session", ""), ("kill", "mend")))
+        first, last = rng.choice(
+            (("disconnect", "reconnect"), ("stop", "unsuspend"), ("end_session", ""), ("kill", "autorecover"))
+        )
         plan.acts.append(Act(at, first, (name,)))
         if last:
-            plan.acts.append(Act(at + rng.randint(0, 80 * MS), last, () if last == "mend" else (name,)))
+            plan.acts.append(
+                Act(at + rng.randint(0, 80 * MS), last, () if last == "autorecover" else (name,))
+            )
     if rng.random() < 0.3:
-        hook = rng.choice(("swap sent", "swap applied", "swap answered", "mark applied", "close applied"))
-        verb = rng.choice(("kill", "stop", "part", "end_session"))
+        hook = rng.choice(("swap sent", "swap applied", "swap completed", "mark applied", "close applied"))
+        verb = rng.choice(("kill", "stop", "disconnect", "end_session"))
         plan.traps.append(Trap("cluster", hook, rng.randint(1, 2), verb, (rng.choice(names),)))
 
 
@@ -177,12 +181,12 @@ def _crash_at_fence(rng: random.Random, plan: Plan) -> None:
     count = rng.randint(1, 2 + window)
     for bookie in range(plan.shape.bookies):
         if rng.random() < 0.8:
-            plan.traps.append(Trap(f"b{bookie}", "fence answered", count, "crash", ("it",)))
+            plan.traps.append(Trap(f"b{bookie}", "fence acknowledged", count, "crash", ("it",)))
         plan.acts.append(Act(at + rng.randint(5 * MS, 50 * MS), "restart", (f"b{bookie}",)))
     plan.acts += [Act(at + rng.randint(5 * MS, 90 * MS), "add", ("1",)) for _ in range(4)]
 
 
-def _deaf_fence(rng: random.Random, plan: Plan) -> None:
+def _missed_fence(rng: random.Random, plan: Plan) -> None:
     """The fence does not reach several bookies of a striped ensemble."""
     size = rng.choice(((4, 2, 1), (4, 2, 2), (6, 2, 2), (6, 3, 2), (5, 3, 2)))
     plan.shape = Shape(*size, bookies=size[0] + 1)
@@ -202,7 +206,7 @@ def _two_failures(rng: random.Random, plan: Plan) -> None:
     at = moment(rng, 0.05, 0.5)
     for bookie in rng.sample(range(plan.shape.bookies), rng.randint(2, 3)):
         plan.acts.append(Act(at + rng.randint(0, 8 * MS), "crash", (f"b{bookie}",)))
-    plan.settings.troubles = Troubles(slow=0.3, slow_us_max=40 * MS)
+    plan.settings.fault_rates = FaultRates(slow=0.3, slow_us_max=40 * MS)
     plan.acts += [Act(at + rng.randint(0, 20 * MS), "add", (str(rng.randint(1, 3)),)) for _ in range(4)]
     if rng.random() < 0.5:
         plan.acts.append(Act(moment(rng, 0.5), "recover"))
@@ -225,7 +229,7 @@ def _failing_recovery(rng: random.Random, plan: Plan) -> None:
 
 def _silent_metadata(rng: random.Random, plan: Plan) -> None:
     """Replies of the metadata store are lost, while bookies fail and recoverers race."""
-    plan.settings.troubles = Troubles(
+    plan.settings.fault_rates = FaultRates(
         lost_request=0.15, lost_reply=0.5, lost_listing=0.15, slow=0.3, slow_us_max=60 * MS
     )
     crash(rng, plan)
@@ -246,7 +250,7 @@ def _tailing(rng: random.Random, plan: Plan) -> None:
     for number in range(rng.randint(1, 3)):
         words = (str(number + 1),)
         plan.acts += [Act(moment(rng), rng.choice(("poll", "poll", "read")), words) for _ in range(6)]
-    plan.acts += [Act(moment(rng), "tell_lac") for _ in range(4)]
+    plan.acts += [Act(moment(rng), "send_lac") for _ in range(4)]
     if rng.random() < 0.6:
         plan.acts.append(Act(moment(rng, 0.3), "recover"))
     for _ in range(rng.randint(0, 3)):
@@ -331,7 +335,7 @@ def _formatted(rng: random.Random, plan: Plan) -> None:
         if rng.random() < 0.8:
             plan.acts.append(Act(at + rng.randint(0, 50 * MS), "format", (f"b{bookie}",)))
     later = at + rng.randint(20 * MS, 90 * MS)
-    plan.acts.append(Act(later, "go_on", ("writer",)))
+    plan.acts.append(Act(later, "unsuspend", ("writer",)))
     plan.acts += [Act(later + rng.randint(0, 30 * MS), "add", (str(rng.randint(1, 3)),)) for _ in range(3)]
     for _ in range(rng.randint(0, 2)):
         rng.choice((crash, pause, cut, slow, metadata))(rng, plan)
@@ -366,7 +370,7 @@ def _replicated(rng: random.Random, plan: Plan) -> None:
             plan.acts.append(Act(at + rng.randint(0, 20 * MS), "replicate", (any_bookie(rng, plan),)))
         if rng.random() < 0.2:
             verb = rng.choice(("kill", "stop"))
-            hook = rng.choice(("swap sent", "swap applied", "swap answered", "copies durable"))
+            hook = rng.choice(("swap sent", "swap applied", "swap completed", "replicas durable"))
             plan.traps.append(Trap("cluster", hook, number + 1, verb, (f"rereplicator{number + 1}",)))
     for bookie in gone:
         verb = rng.choice(("retire", "retire", "collect"))
@@ -378,7 +382,7 @@ def _replicated(rng: random.Random, plan: Plan) -> None:
         rng.choice((crash, pause, cut, slow, lossy, metadata, full, kill_program))(rng, plan)
 
 
-def _owed(rng: random.Random, plan: Plan) -> None:
+def _missed_entries(rng: random.Random, plan: Plan) -> None:
     """Bookies miss entries that an ack quorum stores, and there are few or no spare bookies."""
     size = rng.choice(((3, 3, 2), (3, 3, 1), (4, 2, 1), (5, 3, 2), (5, 5, 3)))
     plan.shape = Shape(*size, bookies=size[0] + rng.choice((0, 0, 1)))
@@ -401,7 +405,7 @@ def _owed(rng: random.Random, plan: Plan) -> None:
         rng.choice((_deferred, _advanced))(rng, plan)
 
 
-def _mended(rng: random.Random, plan: Plan) -> None:
+def _autorecovery(rng: random.Random, plan: Plan) -> None:
     """Bookies fail one by one, temporarily or permanently, and autorecovery re-replicates their entries."""
     size = rng.choice(
         ((1, 1, 1), (2, 2, 2), (3, 3, 2), (3, 2, 2), (4, 2, 2), (4, 2, 1), (5, 3, 2), (5, 5, 3))
@@ -424,7 +428,7 @@ def _mended(rng: random.Random, plan: Plan) -> None:
     plan.acts += [Act(rng.randint(0, at), "read", (rng.choice(("1", "2")),)) for _ in range(3)]
     for _ in range(rng.choice((0, 0, 1, 2))):
         rng.choice((pause, cut, slow, lossy, metadata, full, kill_program))(rng, plan)
-    plan.settings.troubles.delay_us_max = rng.choice((300, 1 * MS, 3 * MS))
+    plan.settings.fault_rates.delay_us_max = rng.choice((300, 1 * MS, 3 * MS))
 
 
 def _leave(rng: random.Random, plan: Plan, at: int) -> None:
@@ -464,7 +468,7 @@ PROFILES: dict[str, Profile] = {
     "generic": _generic,
     "lost fence": _lost_fence,
     "crash at fence": _crash_at_fence,
-    "deaf fence": _deaf_fence,
+    "deaf fence": _missed_fence,
     "two failures": _two_failures,
     "failing recovery": _failing_recovery,
     "silent metadata": _silent_metadata,
@@ -477,7 +481,7 @@ PROFILES: dict[str, Profile] = {
     "wiped": _wiped,
     "formatted": _formatted,
     "re-replicated": _replicated,
-    "owed copies": _owed,
+    "missed entries": _missed_entries,
     "calm": _calm,
-    _MENDED: _mended,
+    _AUTORECOVERY: _autorecovery,
 }

@@ -50,7 +50,7 @@ T = TypeVar("T")
 
 
 @dataclass(slots=True)
-class Troubles:
+class FaultRates:
     """The probabilities of faults, per request."""
 
     lost_request: float = 0.0  # the request is not applied, and the caller cannot know that
@@ -69,12 +69,12 @@ class MetadataNode:
         world: World,
         ledger_id: LedgerId,
         metadata: LedgerMetadata,
-        troubles: Troubles,
+        fault_rates: FaultRates,
         observe: Callable[[LedgerMetadata, LedgerMetadata | None], None],
     ) -> None:
         self.world = world
         self.random = world.stream("metadata")
-        self.troubles = troubles
+        self.fault_rates = fault_rates
         self.path = ledger_path(ROOT, DEFAULT_LAYOUT.manager, ledger_id)
         self.mark_path = underreplication.ledger_path(ROOT, ledger_id)
         self.lock_path = underreplication.lock_path(ROOT, ledger_id)
@@ -87,10 +87,10 @@ class MetadataNode:
         self.store.begin_session(self._changed)
 
     def delay(self) -> int:
-        troubles = self.troubles
-        delay = int(self.random.random() * troubles.delay_us_max)
-        if self.random.random() < troubles.slow:
-            delay += int(self.random.random() * troubles.slow_us_max)
+        fault_rates = self.fault_rates
+        delay = int(self.random.random() * fault_rates.delay_us_max)
+        if self.random.random() < fault_rates.slow:
+            delay += int(self.random.random() * fault_rates.slow_us_max)
         return delay
 
     def _changed(self, changes: Sequence[Change]) -> None:
@@ -139,15 +139,15 @@ class MetadataNode:
         failed: Callable[[], None] | None = None,
     ) -> None:
         """Read the metadata at some instant before the response. If `failed` is given, the read may fail."""
-        if failed is not None and self.random.random() < self.troubles.lost_request:
+        if failed is not None and self.random.random() < self.fault_rates.lost_request:
             self.world.after(self.delay(), failed)
             return
 
-        def answer() -> None:
+        def response() -> None:
             current = self.current
             self.world.after(self.delay(), lambda: then(current))
 
-        self.world.after(self.delay(), answer)
+        self.world.after(self.delay(), response)
 
     def is_final(self, entry_id: int) -> bool:
         """Return whether the entry is a permanent part of the ledger, or the ledger is deleted."""
@@ -171,7 +171,7 @@ class SimTree(MemoryTree):
     async def _request(self) -> None:
         """Delay a request to the store, or lose it."""
         self._require_session()
-        lost = self._node.random.random() < self._node.troubles.lost_request
+        lost = self._node.random.random() < self._node.fault_rates.lost_request
         await self._travel(1 + lost)
         if lost:
             self._node.world.covered["metadata request lost"] += 1
@@ -180,7 +180,7 @@ class SimTree(MemoryTree):
     async def _travel(self, ways: int = 1) -> None:
         node, arrived = self._node, self._expected()
         delay = sum(1 + node.delay() for _ in range(ways))
-        node.world.after(delay, lambda: self._loop.hear(_arrive, arrived))
+        node.world.after(delay, lambda: self._loop.post_event(_arrive, arrived))
         await arrived
 
     def _expected(self) -> "asyncio.Future[Any]":
@@ -192,9 +192,9 @@ class SimTree(MemoryTree):
             self._watches and changes and changes[0].path == self._node.path
         ):  # it reads none of autorecovery's nodes
             self._events.extend(changes)
-            self._node.world.after(self._node.delay(), lambda: self._loop.hear(self._tell_events))
+            self._node.world.after(self._node.delay(), lambda: self._loop.post_event(self._deliver_events))
 
-    def _tell_events(self) -> None:
+    def _deliver_events(self) -> None:
         events, self._events = self._events, []
         self._fire(events)
 
@@ -205,7 +205,7 @@ class SimTree(MemoryTree):
             return await self._registration(path)
         node = await super().get(path, watcher)
         await self._travel()
-        self._tell_events()  # an event arrives before its change can be read
+        self._deliver_events()  # an event arrives before its change can be read
         return node
 
     async def _registration(self, path: str) -> Node:
@@ -227,7 +227,7 @@ class SimTree(MemoryTree):
         else:
             names = self._cluster.listed(read_only=path == READONLY)
         await self._travel()
-        if self._node.random.random() < self._node.troubles.lost_listing:
+        if self._node.random.random() < self._node.fault_rates.lost_listing:
             self._node.world.covered["bookies not listed"] += 1
             raise MetadataUnreachableError("the bookies could not be listed")
         return names, _NOTHING
@@ -240,8 +240,8 @@ class SimTree(MemoryTree):
         cluster.hook("metadata sent")
         cluster.hook(f"{what} sent")
         stat = await self._write(self._change(SetOp(path, data, version)))
-        cluster.hook("metadata answered")
-        cluster.hook(f"{what} answered")
+        cluster.hook("metadata completed")
+        cluster.hook(f"{what} completed")
         return stat
 
     def _change(self, operation: SetOp) -> Callable[[], Stat]:
@@ -253,34 +253,34 @@ class SimTree(MemoryTree):
 
     async def _write(self, write: Callable[[], T]) -> T:
         """Send a write, which is applied even if its sender dies or the response is lost."""
-        node, cluster, answered = self._node, self._cluster, self._expected()
+        node, cluster, pending = self._node, self._cluster, self._expected()
         cluster.writes_in_flight += 1
 
         def arrive() -> None:
-            answer: T | MetadataStoreError
-            if node.random.random() < node.troubles.lost_request:
+            response: T | MetadataStoreError
+            if node.random.random() < node.fault_rates.lost_request:
                 node.world.covered["metadata request lost"] += 1
-                answer = MetadataUnreachableError("the request to the metadata store was lost")
+                response = MetadataUnreachableError("the request to the metadata store was lost")
             else:
                 try:
-                    answer = write()
+                    response = write()
                 except MetadataStoreError as error:
                     node.world.covered["metadata conflict"] += isinstance(error, BadVersionError)
-                    answer = error
-                if node.random.random() < node.troubles.lost_reply:
+                    response = error
+                if node.random.random() < node.fault_rates.lost_reply:
                     node.world.covered["metadata reply lost"] += 1
-                    answer = MetadataUnreachableError("the reply of the metadata store was lost")
-            node.world.after(1 + node.delay(), lambda: reply(answer))
+                    response = MetadataUnreachableError("the reply of the metadata store was lost")
+            node.world.after(1 + node.delay(), lambda: reply(response))
 
-        def reply(answer: T | MetadataStoreError) -> None:
+        def reply(response: T | MetadataStoreError) -> None:
             cluster.writes_in_flight -= 1
-            self._loop.hear(lambda: answered.done() or answered.set_result(answer))
+            self._loop.post_event(lambda: pending.done() or pending.set_result(response))
 
         node.world.after(1 + node.delay(), arrive)
-        answer: T | MetadataStoreError = await answered
-        if isinstance(answer, MetadataStoreError):
-            raise answer
-        return answer
+        response: T | MetadataStoreError = await pending
+        if isinstance(response, MetadataStoreError):
+            raise response
+        return response
 
 
 @cache

@@ -40,7 +40,7 @@ from tests.sim.mutant import Mutant, edited
 from tests.sim.plan import Plan
 from tests.sim.programs import Recoverer
 from tests.sim.rereplicator import Rereplicator
-from tests.sim.story import ViolationError, run
+from tests.sim.simulation import ViolationError, run
 
 
 def _reads_without_fence() -> AbstractContextManager[None]:
@@ -136,8 +136,8 @@ def _lac_not_frozen() -> Iterator[None]:
 
 @contextmanager
 def _coverage_counted() -> Iterator[None]:
-    def covers(self: RoundRobinSchedule, answered: object) -> bool:
-        return len(answered) >= self.write_quorum_size - self.ack_quorum_size + 1  # type: ignore[arg-type]
+    def covers(self: RoundRobinSchedule, responded: object) -> bool:
+        return len(responded) >= self.write_quorum_size - self.ack_quorum_size + 1  # type: ignore[arg-type]
 
     with patch.object(RoundRobinSchedule, "covers_ensemble", covers):
         yield
@@ -148,7 +148,7 @@ def _any_error_is_negative() -> Iterator[None]:
     failed = RecoveryRead.failed
 
     def read_failed(self: RecoveryRead, index: object, _error: object) -> None:
-        failed(self, index, NoSuchEntryError("taken for a negative"))  # type: ignore[arg-type]
+        failed(self, index, NoSuchEntryError("treated as a negative response"))  # type: ignore[arg-type]
 
     with patch.object(RecoveryRead, "failed", read_failed):
         yield
@@ -186,8 +186,8 @@ def _keeps_acks_of_replaced() -> Iterator[None]:
 def _fence_not_atomic() -> Iterator[None]:
     """Two handles of one ledger have separate locks, so that adds in flight bypass the fence."""
 
-    def read(self: BookieNode, ledger_id: int, entry_id: int, key: bytes, answer: Any) -> None:
-        self.world.after(self.sync_delay(), lambda: answer(self.read(ledger_id, entry_id)))
+    def read(self: BookieNode, ledger_id: int, entry_id: int, key: bytes, response: Any) -> None:
+        self.world.after(self.sync_delay(), lambda: response(self.read(ledger_id, entry_id)))
         self.world.after(4 * self.sync_delay(), lambda: self.bookie.fence(ledger_id, key, lambda: None))
 
     with patch.object(BookieNode, "fencing_read", read):
@@ -232,7 +232,7 @@ def _starts_empty() -> Iterator[None]:
 
 
 @contextmanager
-def _stranger_is_believed() -> Iterator[None]:
+def _accepts_stale_writer() -> Iterator[None]:
     """A formatted bookie checks the metadata neither at its start nor at a ledger's first add."""
     with bookies_start_as_new(), writers_unchecked():
         yield
@@ -306,7 +306,7 @@ def _readers_stay() -> Iterator[None]:
 def _unreadable_left_out() -> AbstractContextManager[None]:
     """A re-replication skips the entries that it cannot read."""
     copy = "await self._copy(await self._read(segment, batch), metadata.value, new)"
-    return edited(Rereplicator, "_move", (copy, f"try: {copy}\n        except _LeftAloneError: pass"))
+    return edited(Rereplicator, "_move", (copy, f"try: {copy}\n        except _SegmentSkippedError: pass"))
 
 
 def _fences_one() -> AbstractContextManager[None]:
@@ -335,7 +335,7 @@ def _joins_late() -> AbstractContextManager[None]:
     return edited(RecoveryRun, "_send", (resent, "pass"))
 
 
-def _told_one_early() -> AbstractContextManager[None]:
+def _acknowledges_one_early() -> AbstractContextManager[None]:
     """The caller is notified of one more entry than the state machine has acknowledged."""
     appends = native.python_implementations["AppendQueue"]
     assert isinstance(appends, type)
@@ -345,8 +345,8 @@ def _told_one_early() -> AbstractContextManager[None]:
 @contextmanager
 def _fast_path_while_changing() -> Iterator[None]:
     """Responses take the fast path during an ensemble change."""
-    law = "assert self._pending.ensemble == self._stored_ensemble"
-    with edited(LedgerAdds, "stored_next", ("self.state is not _OPEN or ", ""), (law, "")):
+    assertion = "assert self._pending.ensemble == self._stored_ensemble"
+    with edited(LedgerAdds, "stored_next", ("self.state is not _OPEN or ", ""), (assertion, "")):
         yield
 
 
@@ -377,39 +377,41 @@ MUTANTS = [
         "failing recovery",
         2000,
     ),
-    Mutant("M06", "a fencing read is answered too early", _negative_before_durable, "crash at fence", 3000),
+    Mutant("M06", "a fencing read completes too early", _negative_before_durable, "crash at fence", 3000),
     Mutant("M07", "journals a fence without its key", _fence_without_key, "crash at fence", 3000),
-    Mutant("M08", "one negative answer suffices (2908)", _one_negative_suffices, None, 500, True),
+    Mutant("M08", "one negative response suffices (2908)", _one_negative_suffices, None, 500, True),
     Mutant("M09", "acknowledges before the sync", _acks_before_sync, None, 100, True),
     Mutant("M10", "a bookie starts with its disks lost", _starts_empty, "wiped", 500, True),
     Mutant("M11", "fence and add are not atomic (4701)", _fence_not_atomic, "lost fence", 3000),
     Mutant(
-        "M12", "a formatted bookie believes any writer (4812)", _stranger_is_believed, "formatted", 500, True
+        "M12", "a formatted bookie accepts any writer (4812)", _accepts_stale_writer, "formatted", 500, True
     ),
     Mutant(
         "M13", "the fence is deleted with the ledger (4462)", _forgets_fence_of_deleted, "deleted", 1000, True
     ),
     Mutant("M14", "the LAC of a recovery advances", _lac_not_frozen, None, 1000, True),
     Mutant("M15", "coverage is counted, not windowed", _coverage_counted, "deaf fence", 500, True),
-    Mutant("M16", "any error counts as a negative answer", _any_error_is_negative, None, 2000),
+    Mutant("M16", "any error counts as a negative response", _any_error_is_negative, None, 2000),
     Mutant("M17", "a close overwrites an end (BOOKKEEPER-584)", _close_overwrites, None, 1000, True),
-    Mutant("M18", "answers of a replaced bookie count on", _keeps_acks_of_replaced, None, 1000, True),
+    Mutant("M18", "responses of a replaced bookie still count", _keeps_acks_of_replaced, None, 1000, True),
     Mutant(
-        "R01", "replaced before the copies are durable", _swaps_before_durable, "re-replicated", 500, True
+        "R01", "replaced before the replicas are durable", _swaps_before_durable, "re-replicated", 500, True
     ),
-    Mutant("R02", "a reader keeps to replaced bookies", _readers_stay, "re-replicated", 1000, True),
-    Mutant("R03", "replaced without what is unreadable", _unreadable_left_out, "re-replicated", 2000),
+    Mutant("R02", "a reader keeps using replaced bookies", _readers_stay, "re-replicated", 1000, True),
+    Mutant("R03", "unreadable entries are skipped", _unreadable_left_out, "re-replicated", 2000),
     Mutant("C01", "a fence by one bookie", _fences_one, "deaf fence", 500, True),
     Mutant("C02", "an unconfirmed entry may be read", _young_segment_confirmed, None, 1000, True),
-    Mutant("C03", "a close leaves copies behind", _close_does_not_linger, "calm", 1000, True),
+    Mutant("C03", "a close abandons adds in flight", _close_does_not_linger, "calm", 1000, True),
     Mutant(
-        "C04", "a bookie that joins a recovery is late at once", _joins_late, "failing recovery", 500, True
+        "C04", "a bookie that joins a recovery times out at once", _joins_late, "failing recovery", 500, True
     ),
-    Mutant("C05", "a caller is told too early", _told_one_early, None, 100, True),
-    Mutant("C06", "an unknown write is taken for done", _unknown_is_success, "silent metadata", 500, True),
-    Mutant("C07", "copies that are owed are never sent", _replicas_never_sent, "owed copies", 200, True),
-    Mutant("C08", "the short path acknowledges during a change", _fast_path_while_changing, None, 1000, True),
-    Mutant("S01", "a force succeeds behind the close", _force_behind_close, "deferred", 1000, True),
+    Mutant("C05", "a caller is notified too early", _acknowledges_one_early, None, 100, True),
+    Mutant(
+        "C06", "an unknown write is treated as successful", _unknown_is_success, "silent metadata", 500, True
+    ),
+    Mutant("C07", "missed entries are never resent", _replicas_never_sent, "missed entries", 200, True),
+    Mutant("C08", "the fast path acknowledges during a change", _fast_path_while_changing, None, 1000, True),
+    Mutant("S01", "a force succeeds after the close", _force_behind_close, "deferred", 1000, True),
     Mutant("S02", "a deferred add outlives its bookie", _deferred_survives_loss, "deferred", 2000),
     *OF_AUTORECOVERY,
 ]

@@ -51,19 +51,19 @@ class Network:
 
     def send(self, program: str, bookie: str, back: int, deliver: Event) -> None:
         """Send a message to the bookie, or from it if `back` is 1. `deliver` is called up to twice."""
-        world, conditions, chance = self._world, self.conditions, self._random.random
+        world, conditions, rng = self._world, self.conditions, self._random.random
         link = self._links.get((program, bookie)) or self.link(program, bookie)
-        if not link.open or chance() < conditions.drop:
+        if not link.open or rng() < conditions.drop:
             world.covered["network drop"] += 1
             return
-        copies = 2 if chance() < conditions.duplicate else 1
+        copies = 2 if rng() < conditions.duplicate else 1
         epoch = link.epochs[back]
         for _ in range(copies):
-            delay = link.delay_us + int(chance() * conditions.delay_us_max)
-            if chance() < conditions.slow:
-                delay += int(chance() * conditions.slow_us_max)
+            delay = link.delay_us + int(rng() * conditions.delay_us_max)
+            if rng() < conditions.slow:
+                delay += int(rng() * conditions.slow_us_max)
             at = world.now + delay
-            if chance() >= conditions.reorder:
+            if rng() >= conditions.reorder:
                 if at < link.arrived[back]:
                     at = link.arrived[back]
                 link.arrived[back] = at
@@ -81,12 +81,12 @@ class Network:
 
     def reset(self, bookie: str) -> None:
         """Drop the requests in flight to a crashed bookie. Its last responses may still arrive."""
-        answers_lost = self._random.random() < 0.5
+        responses_lost = self._random.random() < 0.5
         for (_, name), link in self._links.items():
             if name == bookie:
-                link.epochs = [link.epochs[0] + 1, link.epochs[1] + answers_lost]
+                link.epochs = [link.epochs[0] + 1, link.epochs[1] + responses_lost]
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """End all partitions and delays immediately."""
         self.conditions = Conditions(delay_us_max=200)
         for link in self._links.values():

@@ -54,7 +54,7 @@ class ObjectChannel:
     def send_adds(self, ledger_id: int, block: bytes | bytearray | list[Any]) -> None:
         frames = b"".join(block) if isinstance(block, list) else bytes(block)
         self.program.check_sent(self.bookie_id, frames)
-        self._send(ledger_id, lambda answer: self._node.add(frames, answer))
+        self._send(ledger_id, lambda response: self._node.add(frames, response))
 
     def send_adds_of(self, ledger_ids: Sequence[int], frames: bytes) -> None:
         (ledger_id,) = ledger_ids
@@ -65,29 +65,29 @@ class ObjectChannel:
     ) -> None:
         self.program.check_deferred(self.bookie_id, bodies)
         entries = list(enumerate(bodies, first_entry_id))
-        self._send(ledger_id, lambda answer: self._node.add_deferred(master_key, entries, answer))
+        self._send(ledger_id, lambda response: self._node.add_deferred(master_key, entries, response))
 
     def _send(
         self, ledger_id: int, add: Callable[[Callable[[int, BookKeeperError | None], None]], None]
     ) -> None:
         node, send, name = self._node, self._carrier.cluster.network.send, self.program.name
 
-        def answer(entry_id: int, error: BookKeeperError | None) -> None:
-            send(name, self.bookie_id, 1, lambda: self._answered(ledger_id, entry_id, error))
+        def response(entry_id: int, error: BookKeeperError | None) -> None:
+            send(name, self.bookie_id, 1, lambda: self._deliver_response(ledger_id, entry_id, error))
 
         self.sent = True
-        send(name, self.bookie_id, 0, lambda: node.run(lambda: add(answer)))
+        send(name, self.bookie_id, 0, lambda: node.run(lambda: add(response)))
         if not node.up:
             self._carrier.lose(self)
 
-    def _answered(self, ledger_id: int, entry_id: int, error: BookKeeperError | None) -> None:
+    def _deliver_response(self, ledger_id: int, entry_id: int, error: BookKeeperError | None) -> None:
         sink = self._sinks.get(ledger_id)
         if sink is None:
             return
         if error is None:
-            self.program.loop.hear(sink.adds_stored, self.bookie_id, entry_id, entry_id)
+            self.program.loop.post_event(sink.adds_stored, self.bookie_id, entry_id, entry_id)
         else:
-            self.program.loop.hear(sink.add_failed, self.bookie_id, entry_id, error)
+            self.program.loop.post_event(sink.add_failed, self.bookie_id, entry_id, error)
 
     def lost(self) -> None:
         """Report a lost connection to the senders of adds."""
@@ -97,19 +97,19 @@ class ObjectChannel:
 
     # -- requests ------------------------------------------------------------------------------------
 
-    async def _ask(self, request: Callable[[BookieNode, Reply], None], timeout_ms: int = 0) -> Any:
+    async def _call(self, request: Callable[[BookieNode, Reply], None], timeout_ms: int = 0) -> Any:
         """Send a request, and return its response. Raises an error response, or RequestTimeoutError."""
         future: asyncio.Future[Any] = self.program.loop.create_future()
 
-        def settle(answer: object) -> None:
+        def settle(response: object) -> None:
             if not future.done():
-                future.set_result(answer)
+                future.set_result(response)
 
         self._request(request, settle, timeout_ms)
-        answer = await future
-        if isinstance(answer, BookKeeperError):
-            raise answer
-        return answer
+        response = await future
+        if isinstance(response, BookKeeperError):
+            raise response
+        return response
 
     def _request(
         self, request: Callable[[BookieNode, Reply], None], then: Reply, timeout_ms: int = 0
@@ -118,31 +118,31 @@ class ObjectChannel:
         send, loop = self._carrier.cluster.network.send, program.loop
         waiting = True
 
-        def settle(answer: object) -> None:
+        def settle(response: object) -> None:
             nonlocal waiting
             if waiting:
                 waiting = False
                 timer.cancel()
-                then(answer)
+                then(response)
 
-        def reply(answer: object) -> None:
-            send(program.name, bookie_id, 1, lambda: loop.hear(settle, answer))
+        def reply(response: object) -> None:
+            send(program.name, bookie_id, 1, lambda: loop.post_event(settle, response))
 
         send(program.name, bookie_id, 0, lambda: node.run(lambda: request(node, reply)))
         timeout_s = (timeout_ms + program.settings.read_timeout_ms) / 1000
-        timer = loop.call_later(timeout_s, settle, RequestTimeoutError(f"{bookie_id} did not answer"))
+        timer = loop.call_later(timeout_s, settle, RequestTimeoutError(f"{bookie_id} did not response"))
 
     async def read_entry(
         self, ledger_id: int, entry_id: int, *, fence_key: bytes | None = None, high_priority: bool = False
     ) -> bytes:
         if fence_key is None:
-            answer = await self._ask(lambda node, reply: reply(node.read(ledger_id, entry_id)))
+            response = await self._call(lambda node, reply: reply(node.read(ledger_id, entry_id)))
         else:
-            answer = await self._ask(
+            response = await self._call(
                 lambda node, reply: node.fencing_read(ledger_id, entry_id, fence_key, reply)
             )
-        assert isinstance(answer, bytes)
-        return answer
+        assert isinstance(response, bytes)
+        return response
 
     async def read_last(self, ledger_id: int, *, fence_key: bytes | None = None) -> bytes:
         return await self.read_entry(ledger_id, LAST_ENTRY, fence_key=fence_key)
@@ -151,16 +151,20 @@ class ObjectChannel:
         if not entry_ids:
             return []
 
-        return list(await self._ask(partial(_read_entries, ledger_id, entry_ids)))
+        return list(await self._call(partial(_read_entries, ledger_id, entry_ids)))
 
     def request_entry(self, ledger_id: int, entry_id: int, then: Reply, _take: object) -> None:
         self._request(partial(_read_entries, ledger_id, [entry_id]), then)
 
     def request_entries(self, ledger_id: int, entry_ids: Sequence[int], then: Reply) -> None:
-        def tell(answer: Any) -> None:
-            then(answer if isinstance(answer, BookKeeperError) else [*zip(entry_ids, answer, strict=True)])
+        def deliver(response: Any) -> None:
+            then(
+                response
+                if isinstance(response, BookKeeperError)
+                else [*zip(entry_ids, response, strict=True)]
+            )
 
-        self._request(partial(_read_entries, ledger_id, entry_ids), tell)
+        self._request(partial(_read_entries, ledger_id, entry_ids), deliver)
 
     async def batch_read(
         self, ledger_id: int, first_entry_id: int, count_max: int, _bytes_max: int
@@ -175,30 +179,30 @@ class ObjectChannel:
                 found.append(entry)
             reply(found)
 
-        return list(await self._ask(read))
+        return list(await self._call(read))
 
     async def read_lac(self, ledger_id: int) -> tuple[bytes | None, bytes | None]:
-        answer: tuple[bytes | None, bytes | None] = await self._ask(
+        response: tuple[bytes | None, bytes | None] = await self._call(
             lambda node, reply: reply(node.read_lac(ledger_id))
         )
-        return answer
+        return response
 
     async def write_lac(self, ledger_id: int, lac: int, master_key: bytes, body: bytes) -> None:
         self._carrier.cluster.oracle.lac_sent(lac)
-        await self._ask(lambda node, reply: node.write_lac(ledger_id, lac, master_key, body, reply))
+        await self._call(lambda node, reply: node.write_lac(ledger_id, lac, master_key, body, reply))
 
     async def long_poll(self, ledger_id: int, previous_lac: int, timeout_ms: int) -> LongPollResponse:
         def poll(node: BookieNode, reply: Reply) -> None:
             node.long_poll(ledger_id, previous_lac, timeout_ms * MS, reply)
 
-        lac, body = await self._ask(poll, timeout_ms)
+        lac, body = await self._call(poll, timeout_ms)
         return LongPollResponse(-1 if body is None else previous_lac + 1, body, lac)
 
     async def force_ledger(self, ledger_id: int) -> None:
-        await self._ask(lambda node, reply: node.force(ledger_id, reply))
+        await self._call(lambda node, reply: node.force(ledger_id, reply))
 
     async def list_entries(self, ledger_id: int) -> Availability:
-        listed: Availability = await self._ask(lambda node, reply: node.list_entries(ledger_id, reply))
+        listed: Availability = await self._call(lambda node, reply: node.list_entries(ledger_id, reply))
         return listed
 
 
@@ -248,7 +252,7 @@ class ObjectCarrier:
         return pool
 
     def lose(self, channel: ObjectChannel) -> None:
-        self.cluster.world.after(1, lambda: channel.program.loop.hear(channel.lost))
+        self.cluster.world.after(1, lambda: channel.program.loop.post_event(channel.lost))
 
     def crashed(self, bookie_id: BookieId) -> None:
         for pool in self._pools:

@@ -50,7 +50,7 @@ class Oracle:
         if after is None:
             self.deleted = True
             return
-        self._cluster.world.tell("metadata", _in_words(after))
+        self._cluster.world.log("metadata", _describe_metadata(after))
         swaps = _swaps(before, after)
         legal = bool(swaps) or (before.state, after.state) in _LEGAL
         assert legal, f"I8: {before.state} became {after.state}"
@@ -60,7 +60,7 @@ class Oracle:
         for segment in after.segments:
             assert len(set(segment.ensemble)) == after.ensemble_size, f"I7: {segment}"
         kept = len(before.segments) - 1
-        assert swaps or after.segments[:kept] == before.segments[:kept], "I7: a finished segment was changed"
+        assert swaps or after.segments[:kept] == before.segments[:kept], "I7: a closed segment was changed"
         for segment, index in swaps:
             self._check_copied(after, segment, index)
         if after.closed:
@@ -69,7 +69,7 @@ class Oracle:
                 self.closed_at = self._cluster.world.now
             assert self.end is None or self.end == end, f"I3: closed at {self.end}, then at {end}"
             self.end = end
-            assert firsts[-1] <= end[0] + 1, f"I7: a segment begins behind the end {end[0]}"
+            assert firsts[-1] <= end[0] + 1, f"I7: a segment begins after the end {end[0]}"
             assert end[0] >= self.promised, f"I1: acknowledged up to {self.promised}, closed at {end[0]}"
         self.latest = after
         self.changed_at = self._cluster.world.now
@@ -97,21 +97,21 @@ class Oracle:
         for segment, index in _swaps(before, self.latest):
             old = before.segment_at(segment.first_entry_id).ensemble[index]
             there = registrations.was_writable(old, locked_at)
-            assert not there, f"I18: {old} was there all the time, and {segment.ensemble[index]} replaced it"
+            assert not there, f"I18: {old} was always registered, and {segment.ensemble[index]} replaced it"
 
-    def unmarked(self, looked_at: int) -> None:
+    def unmarked(self, checked_at: int) -> None:
         """Check the removal of the marker, after a check of the ledger that began at `checked_at`."""
         metadata, cluster = self.latest, self._cluster
         assert cluster.registrations is not None
-        cluster.world.tell("metadata", "the ledger is not marked any more")
-        if self.deleted or max(self.changed_at, self.closed_at) >= looked_at:
+        cluster.world.log("metadata", "the ledger is not marked any more")
+        if self.deleted or max(self.changed_at, self.closed_at) >= checked_at:
             return
         for bookie_id in {b for segment in metadata.segments for b in segment.ensemble}:
-            there = bookie_id in cluster.registrations or cluster.registrations.since[bookie_id] >= looked_at
-            assert there, f"I17: the mark is gone, and so is {bookie_id}"
+            there = bookie_id in cluster.registrations or cluster.registrations.since[bookie_id] >= checked_at
+            assert there, f"I17: the marker is gone, and so is {bookie_id}"
         end = metadata.last_entry_id + 1 if metadata.closed else metadata.last_segment.first_entry_id
-        lacking = [what for what in self.lacking(end) if cluster.bookies[what[0]].lost_at < looked_at]
-        assert not lacking, f"I17: the mark is gone, and {in_words(lacking)}"
+        lacking = [what for what in self.lacking(end) if cluster.bookies[what[0]].lost_at < checked_at]
+        assert not lacking, f"I17: the marker is gone, and {describe_missing(lacking)}"
 
     # -- writer ----------------------------------------------------------------------------------
 
@@ -126,9 +126,7 @@ class Oracle:
         if self.end is not None:
             assert entry_id <= self.end[0], f"I4: {entry_id} acknowledged beyond the end {self.end[0]}"
         if self.fenced_behind is not None:
-            assert entry_id <= self.fenced_behind, (
-                f"I4: {entry_id} was added behind a fence, and acknowledged"
-            )
+            assert entry_id <= self.fenced_behind, f"I4: {entry_id} was added after a fence, and acknowledged"
         if not self.deferred and not self.deleted:
             self._check_replicated(entry_id)
 
@@ -166,11 +164,11 @@ class Oracle:
     def lac_sent(self, lac: int) -> None:
         assert lac <= self.promised, f"I5: LAC {lac} sent, {self.promised} is acknowledged and durable"
 
-    def copy_sent(self, body: bytes) -> None:
+    def replica_sent(self, body: bytes) -> None:
         """Check the LAC of a confirmed entry that is sent as a new replica."""
         header = read_header(body)
         limit = self.promised if self.end is None else max(self.promised, self.end[0])
-        assert header.lac <= limit, f"I5: LAC {header.lac} copied, {limit} is all that may be read"
+        assert header.lac <= limit, f"I5: LAC {header.lac} copied, {limit} is the last readable entry"
 
     # -- readers ---------------------------------------------------------------------------------
 
@@ -178,13 +176,13 @@ class Oracle:
         """Check a LAC that was returned to a reader."""
         assert lac >= before, f"I5: the LAC of a reader fell from {before} to {lac}"
         limit = self.promised if self.end is None else max(self.promised, self.end[0])
-        assert lac <= limit, f"I5: a reader was given LAC {lac}; {limit} is all that may be read"
+        assert lac <= limit, f"I5: a reader was given LAC {lac}; {limit} is the last readable entry"
 
     def entry_given(self, entry_id: int, payload: bytes) -> None:
         assert payload == self.payloads.get(entry_id), f"I2: entry {entry_id} is not what was written"
         assert self.read.setdefault(entry_id, payload) == payload, f"I2: entry {entry_id} read twice, unequal"
 
-    # -- the end of the story --------------------------------------------------------------------
+    # -- the end of the simulation --------------------------------------------------------------------
 
     def check_end(self) -> None:
         """Check that the recovered ledger has every acknowledged entry."""
@@ -198,15 +196,15 @@ class Oracle:
             copies = [body for body in bodies if body is not None]
             lost = sum(cluster.bookies[b].lost_entry(cluster.ledger_id, entry_id) for b in named)
             assert len(copies) + lost >= cluster.schedule.ack_quorum_size, (
-                f"I6: {len(copies)} durable copies of entry {entry_id} on {named}"
+                f"I6: {len(copies)} durable replicas of entry {entry_id} on {named}"
             )
             for body in copies:
                 payload = cluster.digester.open_entry(body, cluster.ledger_id, entry_id)
-                assert payload == self.payloads[entry_id], f"I2: a copy of entry {entry_id} differs"
+                assert payload == self.payloads[entry_id], f"I2: a replica of entry {entry_id} differs"
         if not self.advanced:  # there it follows the order of the adds
             assert metadata.length == sum(len(self.payloads[e]) for e in range(end + 1)), "I10: the length"
         for entry_id in self.read:
-            assert entry_id <= end, f"I2: a reader was given entry {entry_id}, behind the end {end}"
+            assert entry_id <= end, f"I2: a reader was given entry {entry_id}, after the end {end}"
 
     def lacking(self, end: int | None = None) -> list[tuple[BookieId, EntryId]]:
         """Return each bookie's missing entries before `end`, or in the entire closed ledger."""
@@ -220,7 +218,7 @@ class Oracle:
         ]
 
 
-def in_words(lacking: list[tuple[BookieId, EntryId]]) -> str:
+def describe_missing(lacking: list[tuple[BookieId, EntryId]]) -> str:
     return ", ".join(f"{bookie_id} lacks {entry_id}" for bookie_id, entry_id in lacking)
 
 
@@ -248,7 +246,7 @@ def _swaps(before: LedgerMetadata, after: LedgerMetadata) -> list[tuple[Segment,
     return found
 
 
-def _in_words(metadata: LedgerMetadata) -> str:
+def _describe_metadata(metadata: LedgerMetadata) -> str:
     segments = "; ".join(f"{s.first_entry_id}: {' '.join(s.ensemble)}" for s in metadata.segments)
     end = f" at {metadata.last_entry_id}" if metadata.closed else ""
     return f"{metadata.state.name}{end} [{segments}]"

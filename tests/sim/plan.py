@@ -1,7 +1,6 @@
-"""What happens in one story, written down: who does what when, and what each fault waits for.
+"""The plan of one simulation: its timed actions, and the hooks that trigger its faults.
 
-A plan is text and back (`tests/sim/scenarios/*.txt`), so that a seed that failed can be read, cut
-down and kept:
+A plan has a text form (`tests/sim/scenarios/*.txt`), so that a failing seed can be read, reduced and kept:
 
     # what it shows
     seed 17                                  for the delays
@@ -9,7 +8,7 @@ down and kept:
     ensemble b0 b1 b2                        any, if not given; then bookies are chosen in their order
     set network.drop=0.02 metadata.lost_reply=0.1
     at 12.5 crash b1                         milliseconds
-    on b2 "fence answered" 1 crash           the first time that b2 comes to this point
+    on b2 "fence acknowledged" 1 crash           the first time that b2 comes to this point
     finds M03                                see mutants.py
     expect closed at 3                       see expectations.py
 """
@@ -19,11 +18,11 @@ from dataclasses import dataclass, field, fields
 
 from bkctl.types import BookieId
 from tests.sim.cluster import Settings, Shape
-from tests.sim.metadata_node import Troubles
+from tests.sim.metadata_node import FaultRates
 from tests.sim.network import Conditions
 from tests.sim.world import MS
 
-_CALM = {"add", "add_at", "close", "read", "poll", "tell_lac"}  # verbs
+_CALM = {"add", "add_at", "close", "read", "poll", "send_lac"}  # verbs
 _IN_TIME_US = 100 * MS
 
 
@@ -63,19 +62,19 @@ class Plan:
     expect: list[str] = field(default_factory=list)
     profile: str = ""
     ensemble: tuple[BookieId, ...] = ()
-    finds: tuple[str, ...] = ()  # mutants with which the story breaks an invariant or an expectation
+    finds: tuple[str, ...] = ()  # mutants with which the simulation breaks an invariant or an expectation
 
     @property
     def calm(self) -> bool:
         """Whether the plan has no faults and no timeouts."""
         settings = self.settings
         timeout_us = settings.writer_timeout_us or settings.request_timeout_us
-        conditions, troubles = settings.conditions, settings.troubles
+        conditions, fault_rates = settings.conditions, settings.fault_rates
         return (
             not self.traps
             and {act.verb for act in self.acts} <= _CALM
             and conditions == Conditions(delay_us_max=conditions.delay_us_max)
-            and troubles == Troubles(delay_us_max=troubles.delay_us_max)
+            and fault_rates == FaultRates(delay_us_max=fault_rates.delay_us_max)
             and timeout_us >= _IN_TIME_US
         )
 
@@ -109,7 +108,7 @@ def _parts(settings: Settings) -> list[tuple[str, object, object]]:
     return [
         ("", settings, Settings()),
         ("network.", settings.conditions, Conditions()),
-        ("metadata.", settings.troubles, Troubles()),
+        ("metadata.", settings.fault_rates, FaultRates()),
     ]
 
 

@@ -30,7 +30,7 @@ from tests.sim import coverage
 from tests.sim.cluster import LEDGER_ID, PASSWORD, Cluster
 from tests.sim.event_loop import SimLoop
 from tests.sim.metadata_node import SimTree, store_of
-from tests.sim.oracle import in_words
+from tests.sim.oracle import describe_missing
 from tests.sim.watching import WatchedWriter, WatchedWriterAdv
 from tests.sim.world import MS
 
@@ -41,7 +41,7 @@ class Program:
     """A client process. While it is suspended, it queues its input. After `kill`, it does no I/O."""
 
     timeout = "request_timeout_us"  # the name of its setting, where 0 selects the common timeout
-    pace = 1  # see SimLoop
+    clock_rate = 1  # see SimLoop
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster = cluster
@@ -49,8 +49,8 @@ class Program:
         self.name = name
         self.stopped = False
         self.busy = 0  # calls that have not returned
-        self._asked_at: dict[BookieId, int] = {}  # when a bookie was first sent an add
-        self.loop = SimLoop(self.world, self.pace)
+        self._first_sent_at: dict[BookieId, int] = {}  # when a bookie was first sent an add
+        self.loop = SimLoop(self.world, self.clock_rate)
         self.loop.stepped = self.stepped
         cluster.programs.append(self)
         self.settings = self._settings()
@@ -84,19 +84,19 @@ class Program:
 
     def kill(self) -> None:
         if self.alive:
-            self.world.tell(self.name, "is killed")
+            self.world.log(self.name, "is killed")
             self.loop.end()
             self.cluster.carrier.killed(self)
 
     def stop(self) -> None:
         if not self.stopped:
-            self.world.tell(self.name, "is stopped")
+            self.world.log(self.name, "is stopped")
             self.stopped = True
             self.loop.stop()
 
-    def go_on(self) -> None:
+    def unsuspend(self) -> None:
         self.stopped = False
-        self.loop.go_on()
+        self.loop.unsuspend()
 
     def calls(self, call: Coroutine[Any, Any, None]) -> None:
         """Run a call of the client as a task of this program."""
@@ -109,7 +109,7 @@ class Program:
             self.busy -= 1
 
         self.busy += 1
-        self.loop.hear(self.loop.create_task, run())
+        self.loop.post_event(self.loop.create_task, run())
 
     def stepped(
         self, machine: Any, before: Any, event: str, arguments: tuple[Any, ...], actions: list[Any]
@@ -117,19 +117,19 @@ class Program:
         """Observe a transition of one of the client's state machines."""
         coverage.note(self.world.covered, machine, before, event, arguments, actions)
         if event == "bookie_failed" and isinstance(arguments[1], RequestTimeoutError):
-            waited_ms = (self.world.now - self._asked_at[arguments[0]]) * self.pace / MS
+            waited_ms = (self.world.now - self._first_sent_at[arguments[0]]) * self.clock_rate / MS
             assert waited_ms >= self.settings.add_timeout_ms, (
-                f"I14: {arguments[0]} is late for {self.name} after {waited_ms} ms"
+                f"I14: {arguments[0]} times out for {self.name} after {waited_ms} ms"
             )
 
     def check_sent(self, bookie_id: BookieId, frames: bytes) -> None:
         """Check the adds that the program sends."""
-        self._asked_at.setdefault(bookie_id, self.world.now)
+        self._first_sent_at.setdefault(bookie_id, self.world.now)
         for (start, _), (_, body) in zip(frames_in(frames), entries_in(frames), strict=True):
             self.check_add(int.from_bytes(frames[start + 6 : start + 8], "big"), body)
 
     def check_deferred(self, bookie_id: BookieId, bodies: Sequence[bytes]) -> None:
-        self._asked_at.setdefault(bookie_id, self.world.now)
+        self._first_sent_at.setdefault(bookie_id, self.world.now)
         for body in bodies:
             self.check_add(0, body)
 
@@ -186,7 +186,7 @@ class Writer(Program):
         self._cover_add()
         first = self._next_id
         self._next_id += count
-        self.world.tell(self.name, f"adds {first} to {first + count - 1}")
+        self.world.log(self.name, f"adds {first} to {first + count - 1}")
         self.cluster.oracle.added(first, payloads)
 
         def append() -> None:
@@ -196,44 +196,44 @@ class Writer(Program):
                 except LedgerClosedError:  # at this very moment
                     self.cluster.oracle.refused(entry_id)
 
-        self.loop.hear(append)
+        self.loop.post_event(append)
 
     def _cover_add(self) -> None:
         self.world.covered[f"cell writer {self.state.name} Add"] += 1
 
     def add_at(self, entry_id: int) -> None:
         """Add an entry with an explicit id."""
-        self.loop.hear(self._add_at, entry_id, self._payload())
+        self.loop.post_event(self._add_at, entry_id, self._payload())
 
     def _add_at(self, entry_id: int, payload: bytes) -> None:
         assert isinstance(self.handle, LedgerWriterAdv)
         if entry_id in self.cluster.oracle.payloads:
             with suppress(DuplicateEntryIdError):
                 self.handle.append(payload, entry_id)
-                raise AssertionError(f"entry {entry_id} was taken twice")
+                raise AssertionError(f"entry {entry_id} was accepted twice")
             return
-        self.world.tell(self.name, f"adds {entry_id}")
+        self.world.log(self.name, f"adds {entry_id}")
         self.cluster.oracle.added(entry_id, [payload])
         self._expect(entry_id, self.handle.append(payload, entry_id))
 
     def _expect(self, entry_id: int, outcome: "asyncio.Future[Any]") -> None:
         oracle = self.cluster.oracle
 
-        def told(_outcome: object) -> None:
+        def on_done(_outcome: object) -> None:
             if not self.alive:
                 return
             error = outcome.exception()
             if error is None:
                 assert outcome.result() == entry_id, f"I9: {entry_id} was stored as {outcome.result()}"
-                self.world.tell(self.name, f"is told that {entry_id} is stored")
+                self.world.log(self.name, f"is notified that {entry_id} is stored")
                 oracle.acknowledged(entry_id)
             else:
                 assert isinstance(error, BkctlError), error
                 check_error(error)
-                self.world.tell(self.name, f"is told that {entry_id} failed: {error}")
+                self.world.log(self.name, f"is notified that {entry_id} failed: {error}")
                 oracle.refused(entry_id)
 
-        outcome.add_done_callback(told)
+        outcome.add_done_callback(on_done)
 
     def force(self) -> None:
         """Make the acknowledged entries durable on every bookie."""
@@ -246,28 +246,30 @@ class Writer(Program):
                 check_error(error)
                 return
             if handle.last_add_confirmed > oracle.forced:
-                self.world.tell(self.name, f"is told that all up to {handle.last_add_confirmed} is durable")
+                self.world.log(
+                    self.name, f"is notified that all up to {handle.last_add_confirmed} is durable"
+                )
                 oracle.force_done(handle.last_add_confirmed)
 
         self.calls(force())
 
-    def tell_lac(self) -> None:
+    def send_lac(self) -> None:
         """Send the explicit LAC, as the handle's timer would."""
-        self.loop.hear(self.handle._explicit_lac._send_and_schedule)
+        self.loop.post_event(self.handle._explicit_lac._send_and_schedule)
 
-    def add_in_vain(self) -> None:
+    def check_add_rejected(self) -> None:
         """Check that the handle rejects an add."""
         self._cover_add()
 
         def append() -> None:
             with suppress(LedgerClosedError):
                 self.handle.append(b"too late")
-                raise AssertionError(f"a writer that is {self.state.value} takes an add")
+                raise AssertionError(f"a writer that is {self.state.value} accepts an add")
 
-        self.loop.hear(append)
+        self.loop.post_event(append)
 
     def close(self) -> None:
-        self.world.tell(self.name, "closes the ledger")
+        self.world.log(self.name, "closes the ledger")
 
         async def close() -> None:
             oracle = self.cluster.oracle
@@ -283,13 +285,13 @@ class Writer(Program):
                 if self.cluster.calm and not oracle.deferred:
                     self.world.covered["closed in calm"] += 1
                     lacking = oracle.lacking()
-                    assert not lacking, f"I15: the writer may go, and {in_words(lacking)}"
+                    assert not lacking, f"I15: the writer may exit, and {describe_missing(lacking)}"
 
         self.calls(close())
 
     def check_add(self, flags: int, body: bytes) -> None:
         if flags & RECOVERY_ADD:  # an entry that the bookie has missed
-            self.cluster.oracle.copy_sent(body)
+            self.cluster.oracle.replica_sent(body)
             return
         assert flags == 0
         # The caller receives this iteration's acknowledgements in the next iteration.
@@ -304,8 +306,8 @@ class Recoverer(Program):
         self.fence_only = fence_only
         self.outcome: RecoveryReport | BkctlError | None = None
         self._denied = False  # whether a read got a negative response
-        self._told_end = False
-        self.world.tell(name, "begins")
+        self._end_recorded = False
+        self.world.log(name, "begins")
         self.calls(self._recover())
 
     async def _recover(self) -> None:
@@ -315,10 +317,10 @@ class Recoverer(Program):
         except BkctlError as error:
             check_error(error)
             self.outcome = error
-            self.world.tell(self.name, f"gives up: {error}")
+            self.world.log(self.name, f"gives up: {error}")
             return
         metadata, oracle = self.outcome.metadata.value, self.cluster.oracle
-        self.world.tell(self.name, f"closed at {metadata.last_entry_id}" if metadata.closed else "fenced")
+        self.world.log(self.name, f"closed at {metadata.last_entry_id}" if metadata.closed else "fenced")
         if self.fence_only:
             oracle.fenced()
         else:
@@ -330,10 +332,10 @@ class Recoverer(Program):
     ) -> None:
         super().stepped(machine, before, event, arguments, actions)
         if event == "start":
-            self._asked_at.clear()  # it may be another attempt
+            self._first_sent_at.clear()  # it may be another attempt
             self.world.covered[f"cell recovery start Meta({machine.metadata.state.name})"] += 1
-        if not self._told_end and machine.state is RecoveryState.DRAINING:
-            self._told_end = True
+        if not self._end_recorded and machine.state is RecoveryState.DRAINING:
+            self._end_recorded = True
             self.cluster.hook("last recovery add")
         if not self._denied and event == "entry_read" and isinstance(arguments[2], NEGATIVE):
             self._denied = True

@@ -48,7 +48,7 @@ class Reader(Program):
             except BkctlError as error:
                 check_error(error)
                 self.failures += 1
-                self.world.tell(self.name, f"cannot read: {error}")
+                self.world.log(self.name, f"cannot read: {error}")
 
         self.calls(attempt())
 
@@ -58,19 +58,19 @@ class Reader(Program):
             self.handle = self.handle or handle
         return self.handle
 
-    def look(self) -> None:
+    def check_lac(self) -> None:
         """Check the handle's LAC, on which an application may rely at any time."""
         if self.handle is not None and self.handle.last_add_confirmed != self.lac:
             lac = self.handle.last_add_confirmed
-            self.world.tell(self.name, f"may read up to {lac}")
+            self.world.log(self.name, f"may read up to {lac}")
             self.cluster.oracle.lac_given(lac, self.lac)
             self.lac = lac
 
     async def _step(self) -> None:
         handle = await self._opened()
-        self.look()
+        self.check_lac()
         lac = await handle.read_last_add_confirmed()
-        self.look()
+        self.check_lac()
         pieces = [(self.given, lac)]
         if reads_singly(self.world):
             pieces = [(entry_id, entry_id) for entry_id in range(self.given, lac + 1)]
@@ -80,9 +80,9 @@ class Reader(Program):
 
     async def _poll(self) -> None:
         handle = await self._opened()
-        self.look()
+        self.check_lac()
         _, entry = await handle.poll(EntryId(self.given), _POLL_MS)
-        self.look()
+        self.check_lac()
         self.world.covered["long poll " + ("no news" if entry is None else "entry")] += 1
         if entry is not None:
             self._give([entry])

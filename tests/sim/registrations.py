@@ -46,7 +46,7 @@ class Registrations:
         path = self._paths.get(bookie_id, READONLY)
         return not path.startswith(READONLY) and self.changed[bookie_id] < since
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Update the nodes from the current states of the bookies."""
         for name, node in self._cluster.bookies.items():
             if node.up and node.registered:
@@ -77,4 +77,4 @@ class Registrations:
             del self._paths[name]
         if path is None or before is None:
             self.since[name] = self._world.now
-            self._world.tell(name, "is listed" if path else "is not listed any more")
+            self._world.log(name, "is listed" if path else "is not listed any more")

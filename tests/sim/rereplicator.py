@@ -36,7 +36,7 @@ from tests.sim.programs import Program, check_error
 _BATCH_ENTRIES = 10
 
 
-class _LeftAloneError(Exception):
+class _SegmentSkippedError(Exception):
     """The segment cannot be re-replicated."""
 
 
@@ -60,7 +60,7 @@ class Rereplicator(Program):
         self._stored_all: asyncio.Future[None]
         assert isinstance(self.store.tree, SimTree)
         self.store.tree.writes = dict.fromkeys(MetadataState, "swap")
-        self.world.tell(name, f"replaces {gone}")
+        self.world.log(name, f"replaces {gone}")
         self.calls(self._replace())
 
     def _cover(self, cell: str) -> None:
@@ -69,19 +69,19 @@ class Rereplicator(Program):
     def _end(self, outcome: str) -> None:
         self._cover({"done": "done" if self.swaps else "nothing to do"}.get(outcome, outcome))
         self.outcome = outcome
-        self.world.tell(self.name, f"ends: {outcome}")
+        self.world.log(self.name, f"ends: {outcome}")
 
     async def _replace(self) -> None:
-        left_alone: set[EntryId] = set()
+        skipped: set[EntryId] = set()
         try:
             metadata = await self.store.ledgers.read(LEDGER_ID)
-            while (segment := self._next(metadata.value, left_alone)) is not None:
+            while (segment := self._next(metadata.value, skipped)) is not None:
                 try:
                     metadata = await self._move(metadata, segment)
-                except _LeftAloneError as why:
+                except _SegmentSkippedError as why:
                     self._cover(str(why))
-                    self.world.tell(self.name, f"leaves segment {segment.first_entry_id} alone: {why}")
-                    left_alone.add(segment.first_entry_id)
+                    self.world.log(self.name, f"leaves segment {segment.first_entry_id} alone: {why}")
+                    skipped.add(segment.first_entry_id)
         except NoSuchLedgerOnMetadataServerError:
             self._end("deleted")
         except BkctlError as error:
@@ -89,13 +89,13 @@ class Rereplicator(Program):
             self._cover("metadata fails")
             self._end("gave up")
         else:
-            self._end("gave up" if left_alone else "done")
+            self._end("gave up" if skipped else "done")
 
-    def _next(self, metadata: LedgerMetadata, left_alone: set[EntryId]) -> Segment | None:
+    def _next(self, metadata: LedgerMetadata, skipped: set[EntryId]) -> Segment | None:
         """Return the next segment to repair. The last segment of an open ledger is left to its writer."""
         finished = metadata.segments if metadata.closed else metadata.segments[:-1]
         for segment in finished:
-            if self.gone in segment.ensemble and segment.first_entry_id not in left_alone:
+            if self.gone in segment.ensemble and segment.first_entry_id not in skipped:
                 return segment
         return None
 
@@ -106,13 +106,13 @@ class Rereplicator(Program):
             metadata.value, segment.ensemble, {index: self.gone}, exclude
         )
         if not chosen:
-            raise _LeftAloneError("no bookie is left")
+            raise _SegmentSkippedError("no bookie is left")
         new = chosen[index]
         ids = self._stored(metadata.value, segment, index)
         for start in range(0, len(ids), _BATCH_ENTRIES):
             batch = ids[start : start + _BATCH_ENTRIES]
             await self._copy(await self._read(segment, batch), metadata.value, new)
-        self.cluster.hook("copies durable")
+        self.cluster.hook("replicas durable")
         return await self._swap(metadata, segment, new)
 
     def _stored(self, metadata: LedgerMetadata, segment: Segment, index: BookieIndex) -> range:
@@ -127,7 +127,7 @@ class Rereplicator(Program):
     async def _read(self, segment: Segment, entry_ids: Sequence[int]) -> list[Entry]:
         read = await self._reads.read(segment.ensemble, [EntryId(entry_id) for entry_id in entry_ids])
         if read.error is not None:
-            raise _LeftAloneError("an entry cannot be read")
+            raise _SegmentSkippedError("an entry cannot be read")
         self._cover("entries read")
         return read.entries()
 
@@ -157,7 +157,7 @@ class Rereplicator(Program):
             async with asyncio.timeout(self.settings.add_timeout_ms / 1000):
                 await self._stored_all
         except (BookKeeperError, TimeoutError):
-            raise _LeftAloneError("a copy cannot be stored") from None
+            raise _SegmentSkippedError("a replica cannot be stored") from None
         finally:
             channel.detach(LEDGER_ID)
         self._cover("copies stored")
@@ -176,7 +176,7 @@ class Rereplicator(Program):
 
     def check_add(self, flags: int, body: bytes) -> None:
         assert flags & RECOVERY_ADD  # a fenced bookie accepts only recovery adds (4163)
-        self.cluster.oracle.copy_sent(body)
+        self.cluster.oracle.replica_sent(body)
 
     # -- metadata --------------------------------------------------------------------------------
 
@@ -190,7 +190,7 @@ class Rereplicator(Program):
                 self._cover("CasConflict, done already")
                 named = metadata.value.segment_at(segment.first_entry_id).ensemble
                 if new in named and self.gone in named:
-                    raise _LeftAloneError("somebody else chose the same bookie")
+                    raise _SegmentSkippedError("another worker chose the same bookie")
                 return metadata
             try:
                 stored = await self.store.ledgers.write(LEDGER_ID, wanted, metadata.version)

@@ -23,22 +23,22 @@ class _Check(IntegrityCheck):
 
     def _leave_limbo(self, ledger_id: LedgerId, master_key: bytes) -> None:
         super()._leave_limbo(ledger_id, master_key)
-        self.node.whole = True
+        self.node.restored = True
 
 
 class Restorer(Program):
-    pace = AutorecoveryNode.pace
+    clock_rate = AutorecoveryNode.clock_rate
 
     def __init__(self, cluster: Cluster, node: BookieNode) -> None:
         super().__init__(cluster, f"{node.bookie_id}-check")
         self.node = node
-        self._life = node.life
-        self.loop.hear(self.loop.create_task, self._run())
+        self._incarnation = node.incarnation
+        self.loop.post_event(self.loop.create_task, self._run())
 
     @property
     def outlived(self) -> bool:
         """Whether its bookie has stopped or restarted."""
-        return self.node.life != self._life or not self.node.up
+        return self.node.incarnation != self._incarnation or not self.node.up
 
     async def _run(self) -> None:
         with patch.object(peers, "BookiePool", lambda *_resolve, **_named: self.cluster.carrier.pool(self)):
@@ -52,7 +52,7 @@ class Restorer(Program):
         try:
             await check.run()
             self.world.covered["bookie whole again"] += 1
-            self.world.tell(node.bookie_id, "has its entries again")
+            self.world.log(node.bookie_id, "has its entries again")
         except Exception as error:  # a violated invariant, or a defect
             self.loop.fail(error)
 
@@ -60,4 +60,4 @@ class Restorer(Program):
         return SimSession(self.cluster, self.loop)
 
     def check_add(self, _flags: int, body: bytes) -> None:
-        self.cluster.oracle.copy_sent(body)
+        self.cluster.oracle.replica_sent(body)

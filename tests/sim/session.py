@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.sim.event_loop import SimLoop
 
 _TIMEOUT_US_MAX = 40 * MS
-_ANSWERS_KEPT = 20
+_RESPONSES_KEPT = 20
 
 T = TypeVar("T")
 
@@ -29,15 +29,15 @@ class SimSession(SimTree):
     """A session that sees `registrations`, and reports its changes of markers and locks to the oracle."""
 
     def __init__(self, cluster: "Cluster", loop: "SimLoop") -> None:
-        self._answers: list[asyncio.Future[Any]] = []  # pending ones, and some completed ones
+        self._responses: list[asyncio.Future[Any]] = []  # pending ones, and some completed ones
         self._silences = 0
         self._locked_at = 0
-        self._looked_at: dict[asyncio.Task[Any] | None, int] = {}  # when each task last read the marker
+        self._checked_at: dict[asyncio.Task[Any] | None, int] = {}  # when each task last read the marker
         super().__init__(cluster, loop)
 
     # -- heartbeats ----------------------------------------------------------------------------------
 
-    def silent(self) -> None:
+    def stop_heartbeats(self) -> None:
         """Stop sending heartbeats."""
         self._silences += 1
         silence, world = self._silences, self._node.world
@@ -48,7 +48,7 @@ class SimSession(SimTree):
 
         world.after(int(self._node.random.random() * _TIMEOUT_US_MAX), late)
 
-    def heard(self) -> None:
+    def resume_heartbeats(self) -> None:
         self._silences += 1
 
     def end(self) -> None:
@@ -57,35 +57,37 @@ class SimSession(SimTree):
             self._node.world.covered["session ended"] += not self._loop.over
             self._store.end_session(self._session_id)
             if self._state is SessionState.CONNECTED:
-                self._node.world.after(1 + self._node.delay(), lambda: self._loop.hear(self._hear_of_end))
+                self._node.world.after(
+                    1 + self._node.delay(), lambda: self._loop.post_event(self._notice_expiry)
+                )
 
-    def _hear_of_end(self) -> None:
+    def _notice_expiry(self) -> None:
         if self._session_id not in self._store._sessions:
             self._cut_off()
             self._lose("the metadata session expired")
 
-    def part(self) -> None:
+    def disconnect(self) -> None:
         """Break the connection to the metadata store."""
         if self._state is SessionState.CONNECTED:
-            self.silent()
+            self.stop_heartbeats()
             self.suspend()
             self._cut_off()
 
-    def meet(self) -> None:
+    def reconnect(self) -> None:
         """Reconnect to the store. The session may have expired meanwhile."""
         if self._state is SessionState.SUSPENDED:
-            self.heard()
+            self.resume_heartbeats()
             if self._session_id in self._store._sessions:
                 self.resume()
-                self._tell_events()
+                self._deliver_events()
             else:
                 self._lose("the metadata session expired")
 
     def _cut_off(self) -> None:
-        for answer in self._answers:
-            if not answer.done():
-                answer.set_exception(MetadataUnreachableError("the connection to the metadata store broke"))
-        self._answers.clear()
+        for response in self._responses:
+            if not response.done():
+                response.set_exception(MetadataUnreachableError("the connection to the metadata store broke"))
+        self._responses.clear()
 
     async def close(self) -> None:
         if self._loop.over:  # killed: the store does not know yet
@@ -98,15 +100,15 @@ class SimSession(SimTree):
     def _expected(self) -> "asyncio.Future[Any]":
         if self._loop.over or self._state is SessionState.SUSPENDED:
             raise MetadataUnreachableError("the metadata store cannot be reached")
-        if len(self._answers) > _ANSWERS_KEPT:
-            self._answers = [answer for answer in self._answers if not answer.done()]
-        self._answers.append(answer := super()._expected())
-        return answer
+        if len(self._responses) > _RESPONSES_KEPT:
+            self._responses = [response for response in self._responses if not response.done()]
+        self._responses.append(response := super()._expected())
+        return response
 
     async def _request(self) -> None:
         await super()._request()
         if self._session_id not in self._store._sessions:
-            self._hear_of_end()
+            self._notice_expiry()
         self._require_session()
 
     async def _write(self, write: Callable[[], T]) -> T:
@@ -123,39 +125,39 @@ class SimSession(SimTree):
     def _on_changes(self, changes: Sequence[Change]) -> None:
         if self._watches and changes and self._state is not SessionState.LOST:
             self._events.extend(changes)
-            self._node.world.after(self._node.delay(), lambda: self._loop.hear(self._tell_events))
+            self._node.world.after(self._node.delay(), lambda: self._loop.post_event(self._deliver_events))
 
-    def _tell_events(self) -> None:
+    def _deliver_events(self) -> None:
         if self._state is SessionState.CONNECTED:
-            super()._tell_events()
+            super()._deliver_events()
 
-    async def _answered(self) -> None:
+    async def _deliver_response(self) -> None:
         """Delay a response. A watch event arrives before its change can be read."""
         await self._travel()
-        self._tell_events()
+        self._deliver_events()
 
     # -- reads ---------------------------------------------------------------------------------------
 
     async def get(self, path: str, watcher: Watcher | None = None) -> Node:
         if path == self._node.mark_path:
-            self._looked_at[asyncio.current_task()] = self._node.world.now
+            self._checked_at[asyncio.current_task()] = self._node.world.now
         node = await MemoryTree.get(self, path, watcher)
-        await self._answered()
+        await self._deliver_response()
         return node
 
     async def exists(self, path: str, watcher: Watcher | None = None) -> Stat | None:
         stat = await super().exists(path, watcher)
-        await self._answered()
+        await self._deliver_response()
         return stat
 
     async def children(self, path: str, watcher: Watcher | None = None) -> tuple[list[str], Stat]:
         found = await MemoryTree.children(self, path, watcher)
-        await self._answered()
+        await self._deliver_response()
         return found
 
     async def sync(self, path: str) -> None:
         await super().sync(path)
-        await self._answered()
+        await self._deliver_response()
 
     # -- writes --------------------------------------------------------------------------------------
 
@@ -199,7 +201,7 @@ class SimSession(SimTree):
         return "swap" if state is self._cluster.oracle.latest.state else self.writes[state]
 
     async def delete(self, path: str, version: int) -> None:
-        oracle, looked_at = self._cluster.oracle, self._looked_at.get(asyncio.current_task(), 0)
+        oracle, checked_at = self._cluster.oracle, self._checked_at.get(asyncio.current_task(), 0)
         session_id = self._session_id
 
         def delete() -> None:
@@ -208,6 +210,6 @@ class SimSession(SimTree):
             assert node is not None
             assert node.owner in (0, session_id), f"I18: {path} belongs to another session, and was deleted"
             if path == self._node.mark_path:
-                oracle.unmarked(looked_at)
+                oracle.unmarked(checked_at)
 
         await self._write(delete)

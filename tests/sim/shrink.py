@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import fields, replace
 
 from tests.sim.cluster import Settings
-from tests.sim.metadata_node import Troubles
+from tests.sim.metadata_node import FaultRates
 from tests.sim.network import Conditions
 from tests.sim.plan import Act, Plan, Trap, parse
 from tests.sim.world import MS
@@ -87,11 +87,11 @@ def _fewer_entries(plan: Plan) -> Iterator[Plan]:
 
 def _plainer_settings(plan: Plan) -> Iterator[Plan]:
     variant = _copy(plan)
-    if (variant.settings.conditions, variant.settings.troubles) != (Conditions(), Troubles()):
-        variant.settings.conditions, variant.settings.troubles = Conditions(), Troubles()
+    if (variant.settings.conditions, variant.settings.fault_rates) != (Conditions(), FaultRates()):
+        variant.settings.conditions, variant.settings.fault_rates = Conditions(), FaultRates()
         yield variant
-    for whose in ("conditions", "troubles", ""):
-        default: object = {"conditions": Conditions(), "troubles": Troubles(), "": Settings()}[whose]
+    for whose in ("conditions", "fault_rates", ""):
+        default: object = {"conditions": Conditions(), "fault_rates": FaultRates(), "": Settings()}[whose]
         part = getattr(plan.settings, whose) if whose else plan.settings
         for field in fields(part):
             usual = getattr(default, field.name)

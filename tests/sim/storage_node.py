@@ -187,7 +187,7 @@ class StorageNode:
         taken = self.bookie.add_entry(
             peer, KEY, entry, b"ok", recovery=False, high_priority=False, deferred_sync=False
         )
-        assert taken, "no room: the test adds more than a cache holds"
+        assert taken, "the test adds more than a cache holds"
 
     def fence(self, ledger_id: int) -> None:
         self.bookie.fence(ledger_id, KEY, lambda: self.fenced.add(ledger_id))
@@ -275,11 +275,11 @@ class _Peer:
     closed = False
     version2 = True
 
-    def __init__(self, answered: Callable[[], None]) -> None:
-        self._answered = answered
+    def __init__(self, on_response: Callable[[], None]) -> None:
+        self._deliver_response = on_response
 
     def send(self, _data: bytes) -> None:
-        self._answered()
+        self._deliver_response()
 
     def drop(self) -> None: ...
 

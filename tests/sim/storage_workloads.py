@@ -119,7 +119,7 @@ def check(before: StorageNode, after: StorageNode, where: str) -> None:
         assert isinstance(found, bytes), f"{where}: entry {entry_id} of ledger {ledger_id} is lost: {found}"
         copies = before.sent[ledger_id, entry_id]
         newer = copies[copies.index(entry) :]  # unacknowledged versions may have survived too
-        assert found in newer, f"{where}: entry {entry_id} of ledger {ledger_id} is an older copy"
+        assert found in newer, f"{where}: entry {entry_id} of ledger {ledger_id} is an older version"
     for ledger_id in before.deleted:
         assert after.storage.ledger(ledger_id) is None, f"{where}: ledger {ledger_id} is back"
     for ledger_id in before.fenced:

@@ -41,7 +41,7 @@ from tests.sim.storage_workloads import (
     ],
 )
 @pytest.mark.parametrize("work", WORK, ids=lambda work: work.__name__)
-def test_nothing_answered_is_lost_by_a_power_loss(work: Work, layout: dict[str, int]) -> None:
+def test_nothing_acknowledged_is_lost_by_a_power_loss(work: Work, layout: dict[str, int]) -> None:
     count = changes(work, **layout)
     assert count > 15
     for operation in range(count + 1):

@@ -10,7 +10,7 @@ import pytest
 from tests.sim.cluster import MODES
 from tests.sim.mutants import MUTANTS, breaks
 from tests.sim.plan import parse
-from tests.sim.story import StoryError, ViolationError, run
+from tests.sim.simulation import SimulationError, ViolationError, run
 
 SCENARIOS = sorted(Path(__file__).parent.glob("scenarios/*.txt"))
 _MUTANTS = {mutant.name: mutant for mutant in MUTANTS}
@@ -21,7 +21,7 @@ def _name(path: Path) -> str:
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=_name)
-def test_a_scenario_ends_as_it_says(path: Path) -> None:
+def test_a_scenario_meets_its_expectations(path: Path) -> None:
     plan = parse(path.read_text())
     assert plan.expect
     run(plan)
@@ -49,11 +49,11 @@ def test_a_wrong_expectation_is_noticed() -> None:
     with pytest.raises(ViolationError, match="expect closed at 99: found closed at"):
         run(plan)
     plan.expect = ["fair weather"]
-    with pytest.raises(StoryError, match="no such expectation: fair weather"):
+    with pytest.raises(SimulationError, match="no such expectation: fair weather"):
         run(plan)
 
 
 @pytest.mark.parametrize("line", ["shape 3", "at noon crash b1", "set gravity=2", "once upon a time"])
-def test_a_line_that_says_nothing_is_refused(line: str) -> None:
+def test_an_invalid_line_is_rejected(line: str) -> None:
     with pytest.raises(ValueError, match="line 1"):
         parse(line)

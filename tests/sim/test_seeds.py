@@ -26,9 +26,13 @@ from tests.sim.mutants import (
 )
 from tests.sim.plan import parse
 from tests.sim.shrink import shrink
-from tests.sim.story import run
+from tests.sim.simulation import run
 
-_REACH_RARE_CELLS = [*((n, "silent metadata") for n in (10, 11, 12)), (14, "mended"), (23, "re-replicated")]
+_REACH_RARE_CELLS = [
+    *((n, "silent metadata") for n in (10, 11, 12)),
+    (14, "autorecovery"),
+    (23, "re-replicated"),
+]
 _SEEDS = {"a": 15, "b": 8, "c": 3}  # of each profile; `make sim` runs many more
 _FIRST_SEEDS = {"a": 4, "b": 2, "c": 1}
 
@@ -49,14 +53,16 @@ def test_no_invariant_breaks_with_more_seeds(profile: str, mode: str) -> None:
 
 
 @pytest.mark.long
-def test_the_stories_are_worth_telling() -> None:
+def test_the_seeds_exercise_the_protocol() -> None:
     """There are ensemble changes, acknowledged entries, readers that read, and lost bookies."""
-    stories = [run(plan_of(seed)) for seed in range(100)]
-    assert sum(story.cluster.oracle.acked >= 0 for story in stories) > 30
-    assert sum(len(story.cluster.oracle.latest.segments) > 1 for story in stories) > 5
-    assert sum(story.world.covered["bookie crash"] > 0 for story in stories) > 15
-    assert any(story.cluster.oracle.read for story in stories)
-    assert any(not told for story in stories for told in story.cluster.oracle.outcomes.values())
+    simulations = [run(plan_of(seed)) for seed in range(100)]
+    assert sum(simulation.cluster.oracle.acked >= 0 for simulation in simulations) > 30
+    assert sum(len(simulation.cluster.oracle.latest.segments) > 1 for simulation in simulations) > 5
+    assert sum(simulation.world.covered["bookie crash"] > 0 for simulation in simulations) > 15
+    assert any(simulation.cluster.oracle.read for simulation in simulations)
+    assert any(
+        not acked for simulation in simulations for acked in simulation.cluster.oracle.outcomes.values()
+    )
 
 
 @pytest.mark.long
@@ -65,17 +71,17 @@ def test_every_cell_of_the_state_tables_is_reached() -> None:
     covered: Counter[str] = Counter()
     for path in Path(__file__).parent.glob("scenarios/*.txt"):
         covered.update(run(parse(path.read_text())).world.covered)
-    stories = chain(_REACH_RARE_CELLS, product(range(200), PROFILES))
-    while missing(covered) and (story := next(stories, None)) is not None:
-        covered.update(run(plan_of(*story)).world.covered)
+    simulations = chain(_REACH_RARE_CELLS, product(range(200), PROFILES))
+    while missing(covered) and (simulation := next(simulations, None)) is not None:
+        covered.update(run(plan_of(*simulation)).world.covered)
     assert missing(covered) == []
 
 
 @pytest.mark.parametrize("mode", _SEEDS)
 @pytest.mark.parametrize("seed", [3, 11, 29])
-def test_the_same_seed_gives_the_same_story(seed: int, mode: str) -> None:
+def test_the_same_seed_gives_the_same_trace(seed: int, mode: str) -> None:
     first, second = (run(plan_of(seed), trace=True, mode=mode) for _ in range(2))
-    assert first.world.story() == second.world.story()
+    assert first.world.format_trace() == second.world.format_trace()
 
 
 @pytest.mark.parametrize("mode", _SEEDS)
@@ -87,33 +93,33 @@ def test_both_paths_of_the_writer_give_the_same_trace(mode: str) -> None:
         taken[acked is not None] += 1
         return acked
 
-    for profile in ("generic", "two failures", "owed copies", "calm"):
-        told = set()
+    for profile in ("generic", "two failures", "missed entries", "calm"):
+        fingerprints = set()
         for short in (True, False):
             with (
                 patch.object(watching, "takes_fast_path", lambda _world, short=short: short),
                 patch.object(LedgerAdds, "stored_next", counted),
             ):
-                told.add(run(plan_of(5, profile), trace=True, mode=mode).world.fingerprint())
-        assert len(told) == 1, profile
+                fingerprints.add(run(plan_of(5, profile), trace=True, mode=mode).world.fingerprint())
+        assert len(fingerprints) == 1, profile
     assert taken[True] > 20
 
 
-_TELL = """
+_PRINT_FINGERPRINT = """
 import sys
 from tests.sim.plan import parse
-from tests.sim.story import run
+from tests.sim.simulation import run
 print(run(parse(sys.argv[1]), trace=True).world.fingerprint())
 """
 
 
-def test_another_process_gives_the_same_story() -> None:
+def test_another_process_gives_the_same_trace() -> None:
     """A failing seed would not be reproducible if it depended on the order of a set of strings."""
     plan = ["seed 1", "shape 9/9/5 of 9", "ensemble b0 b1 b2 b3 b4 b5 b6 b7 b8", "at 10 add 9"]
     plan += [f"at 5 cut writer b{number}" for number in range(4)]
-    told = {
+    fingerprints = {
         subprocess.run(
-            [sys.executable, "-c", _TELL, "\n".join(plan)],
+            [sys.executable, "-c", _PRINT_FINGERPRINT, "\n".join(plan)],
             env={**os.environ, "PYTHONHASHSEED": order},
             cwd=Path(__file__).parents[2],
             capture_output=True,
@@ -121,7 +127,7 @@ def test_another_process_gives_the_same_story() -> None:
         ).stdout
         for order in ("1", "2")
     }
-    assert len(told) == 1
+    assert len(fingerprints) == 1
 
 
 @pytest.mark.parametrize("seed", range(0, 40, 4))
@@ -130,7 +136,7 @@ def test_a_plan_survives_as_text(seed: int) -> None:
     plan = plan_of(seed)
     again = parse(plan.text())
     assert again.text() == plan.text()
-    assert run(again, trace=True).world.story() == run(plan, trace=True).world.story()
+    assert run(again, trace=True).world.format_trace() == run(plan, trace=True).world.format_trace()
 
 
 @pytest.mark.long
@@ -140,7 +146,7 @@ def test_a_known_defect_is_found(mutant: Mutant) -> None:
 
 
 @pytest.mark.parametrize("guard", ["the scan before the start", "the check of first adds"])
-def test_each_guard_alone_refuses_a_writer_of_the_past(guard: str) -> None:
+def test_each_guard_alone_rejects_a_stale_writer(guard: str) -> None:
     with writers_unchecked() if guard.startswith("the scan") else bookies_start_as_new():
         for seed in range(60):
             plan = plan_of(seed, "formatted")

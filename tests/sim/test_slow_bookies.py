@@ -7,7 +7,7 @@ import pytest
 from bkctl.quorum.slow_limit import SlowBookieLimit
 from tests.sim.bookie_node import BookieNode
 from tests.sim.plan import parse
-from tests.sim.story import run
+from tests.sim.simulation import run
 from tests.sim.world import MS, S
 
 pytestmark = pytest.mark.fault("F67")
@@ -32,8 +32,8 @@ def _ensembles(sync_ms, *, shape="3/2/2 of 6", seconds=15, every_ms=130, seed=0,
         patch.object(BookieNode, "sync_delay", delay_us),
         patch("tests.sim.bookie_node._CACHE_BYTES", 4 << 20),
     ):
-        story = run(parse("\n".join(lines)))
-    return [segment.ensemble for segment in story.cluster.oracle.latest.segments]
+        simulation = run(parse("\n".join(lines)))
+    return [segment.ensemble for segment in simulation.cluster.oracle.latest.segments]
 
 
 def _one_slow(node):

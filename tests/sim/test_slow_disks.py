@@ -16,7 +16,7 @@ from bkctl.server import lifecycle
 from bkctl.types import DigestType
 from tests.sim.operator.bookie import SimBookie, simulated_bookies
 from tests.sim.operator.processes import URI, Machines, Process
-from tests.sim.operator.story import simulated_surroundings
+from tests.sim.operator.simulation import simulated_surroundings
 from tests.sim.storage_node import SteppedJournal
 from tests.sim.world import S, World
 from tests.support.bookie_health import problems_of, reported_by
@@ -75,7 +75,7 @@ class _Cluster:
         """Let time pass. With `load`, each writable bookie is offered an entry per second."""
         for _ in range(seconds):
             for bookie in self.bookies if load else ():
-                bookie.process.hear(self._add, bookie.server.bookie)
+                bookie.process.post_event(self._add, bookie.server.bookie)
             self.world.run(self.world.now + S)
 
     def _add(self, bookie):
@@ -139,9 +139,9 @@ def test_the_mode_is_published_after_a_metadata_outage_while_the_disk_check_hang
 
 
 def test_general_overload_makes_no_bookie_read_only_and_blames_no_disk(cluster, caplog):
-    chance = cluster.world.stream("syncs")
+    rng = cluster.world.stream("syncs")
     for journal in cluster.journals:
-        journal.sync_s = lambda: chance.uniform(1, 12)
+        journal.sync_s = lambda: rng.uniform(1, 12)
     for _ in range(6):
         cluster.run(30)
         assert cluster.reported("DISK_SLOW") == {}
@@ -159,7 +159,7 @@ def test_a_pause_with_unsynced_records_makes_no_bookie_read_only(cluster, caplog
         bookie.process.stop()
     cluster.run(600, load=False)
     for bookie in cluster.bookies:
-        bookie.process.go_on()
+        bookie.process.unsuspend()
     for journal in cluster.journals:
         journal.hung = False
     cluster.run(20)

@@ -74,10 +74,10 @@ class _WatchedAdds(LedgerAdds):
         state = self.state
         in_c = native.compiled is not None and _loop().world.seed % 4 == 0
         if in_c and self.ordinary:
-            told, rest = native.compiled.note_stored(
+            stored, rest = native.compiled.note_stored(
                 {0: self.fast_path}, bookie_id, [(0, first_entry_id, last_entry_id)]
             )
-            acked = None if rest else EntryId(told[0][1] if told else INVALID_ENTRY_ID)
+            acked = None if rest else EntryId(stored[0][1] if stored else INVALID_ENTRY_ID)
         else:
             acked = super().stored_next(bookie_id, first_entry_id, last_entry_id)
         if acked is not None:
@@ -106,24 +106,24 @@ class _WatchedRecovery(_Stepping, RecoveryRun):
 
 class _WatchedRead(SegmentRead):
     def record_response(
-        self, index: BookieIndex, entry_ids: Sequence[EntryId], answers: Sequence[bytes | BookKeeperError]
+        self, index: BookieIndex, entry_ids: Sequence[EntryId], responses: Sequence[bytes | BookKeeperError]
     ) -> Groups:
-        for answer in answers:
-            if isinstance(answer, BookKeeperError):
-                _cover("read reply, " + ("negative" if isinstance(answer, NEGATIVE) else "unknown"))
+        for response in responses:
+            if isinstance(response, BookKeeperError):
+                _cover("read reply, " + ("negative" if isinstance(response, NEGATIVE) else "unknown"))
         mismatches = len(self.digest_mismatches)
-        groups = super().record_response(index, entry_ids, answers)
+        groups = super().record_response(index, entry_ids, responses)
         if len(self.digest_mismatches) > mismatches:
             _cover("read reply, bad digest")
         if groups:
             _cover("read next replica asked")
         if self.done:
-            _cover("read nobody left, failed" if self.error is not None else "read reply, verified")
+            _cover("read no replica left, failed" if self.error is not None else "read reply, verified")
         return groups
 
     def speculate(self) -> Groups:
         groups = super().speculate()
-        _cover("read SpecTimer, " + ("next asked" if groups else "nobody left"))
+        _cover("read SpecTimer, " + ("next asked" if groups else "no replica left"))
         return groups
 
 
@@ -137,16 +137,16 @@ class _WatchedLoneReads(DirectReader):
 class _WatchedCoverage(LacCoverage):
     def record_response(self, index: BookieIndex, lac: EntryId) -> Coverage:
         _cover("LAC read OK")
-        return self._told(super().record_response(index, lac))
+        return self._record(super().record_response(index, lac))
 
     def failed(self, index: BookieIndex, error: BookKeeperError) -> Coverage:
         if isinstance(error, NEGATIVE):
             _cover("LAC read negative")
             return super().failed(index, error)
         _cover("LAC read unknown")
-        return self._told(super().failed(index, error))
+        return self._record(super().failed(index, error))
 
-    def _told(self, state: Coverage) -> Coverage:
+    def _record(self, state: Coverage) -> Coverage:
         if state is not Coverage.PENDING:
             _cover("LAC read covered" if state is Coverage.COVERED else "LAC read all in, not covered")
         return state
@@ -158,7 +158,7 @@ def _watched_moved(*arguments: Any) -> tuple[BookieId, ...] | None:
     return found
 
 
-class _Chance:
+class _SeededRandom:
     """A seeded replacement for the workers' `random` module."""
 
     @staticmethod
@@ -168,7 +168,7 @@ class _Chance:
 
 
 _WATCHED = (
-    (replication_worker, "random", _Chance),
+    (replication_worker, "random", _SeededRandom),
     (writer, "LedgerAdds", _WatchedAdds),
     (bookkeeper, "RecoveryRun", _WatchedRecovery),
     (

@@ -58,22 +58,22 @@ class World:
             event()
             if self.failure is not None:
                 raise self.failure
-        raise AssertionError(f"I14: no end in sight after {events_max} events")
+        raise AssertionError(f"I14: still not idle after {events_max} events")
 
     def next_event_at(self) -> int:
         """Return the time of the next event, which must exist."""
         return self._events[0][0]
 
-    def tell(self, actor: str, text: str) -> None:
+    def log(self, actor: str, text: str) -> None:
         if self.trace is not None:
             self.trace.append((self.now, actor, text))
 
     def fingerprint(self) -> bytes:
         """Return a hash of the trace, the coverage counters and the number of events."""
-        told = f"{self.story()}\n{self.now} {self._sequence} {sorted(self.covered.items())}"
-        return hashlib.sha256(told.encode()).digest()
+        text = f"{self.format_trace()}\n{self.now} {self._sequence} {sorted(self.covered.items())}"
+        return hashlib.sha256(text.encode()).digest()
 
-    def story(self) -> str:
+    def format_trace(self) -> str:
         """Format the trace with one line for each event."""
         return "\n".join(f"{at / 1000:10.3f} ms  {actor:<12} {text}" for at, actor, text in self.trace or [])
 

@@ -14,7 +14,7 @@ from typing import Any
 import psutil
 
 COMMAND = [sys.executable, "-m", "bkctl"]
-PATIENCE_S = 60.0
+COMMAND_TIMEOUT_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class CommandLine:
             input=stdin,
             capture_output=True,
             env=self.environment,
-            timeout=2 * PATIENCE_S,
+            timeout=2 * COMMAND_TIMEOUT_S,
             check=False,
         )
 
@@ -115,5 +115,5 @@ def said(err: bytes) -> bytes:
 def interrupted(process: "subprocess.Popen[bytes]", number: int = signal.SIGINT) -> tuple[int, bytes, bytes]:
     """Signal a process, and return its exit status, stdout and stderr."""
     process.send_signal(number)
-    out, err = process.communicate(timeout=PATIENCE_S)
+    out, err = process.communicate(timeout=COMMAND_TIMEOUT_S)
     return process.returncode, out, err

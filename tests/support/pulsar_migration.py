@@ -83,7 +83,7 @@ def oxia() -> Iterator[OxiaServer]:
 
 @pytest.fixture
 def pulsar_uri(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """A ZooKeeper URI in Pulsar's syntax. In this process, an SQLite file takes the place of the server."""
+    """Return a ZooKeeper URI in Pulsar's syntax. In this process, an SQLite file replaces the server."""
     driver_tree = stores._driver_tree
 
     def without_zookeeper(uri: service_uri.ServiceUri, *arguments: object) -> MetadataTree:

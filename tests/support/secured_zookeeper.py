@@ -61,7 +61,7 @@ class SecuredZooKeeper(Sessions):
         for user, password in (*_USERS.items(), ("wrong", "no")):
             self._file(user, f"{password}\n")
         self.settings = AccessSettings(zk_tls=True, zk_trust_store=str(self.trusted))
-        """Of somebody who does not say who he is."""
+        """The settings of an unauthenticated client."""
 
     def as_user(self, user: str, password: str = "", scheme: str = "sasl") -> AccessSettings:
         """Return the settings of `user`. `password` names another user whose password to present instead."""

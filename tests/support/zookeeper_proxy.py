@@ -23,15 +23,15 @@ class ZooKeeperProxy:
         self._host, _, port = server.rpartition(":")
         self._port = int(port)
 
-    async def asked(self, request: Request) -> bool:
+    async def on_request(self, request: Request) -> bool:
         """Return True to forward the request, or False to close the connection."""
         return True
 
-    async def answered(self, request: Request, *, done: bool) -> bool:
+    async def on_response(self, request: Request, *, done: bool) -> bool:
         """Return True to forward the response, or False to close the connection."""
         return True
 
-    async def left(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def on_disconnect(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Handle the disconnect of either side. `reader` and `writer` are the connection to the server."""
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -52,7 +52,7 @@ class ZooKeeperProxy:
                 pump.cancel()
             await asyncio.gather(*pumps, return_exceptions=True)
             writer.transport.abort()
-            await self.left(server_reader, server_writer)
+            await self.on_disconnect(server_reader, server_writer)
         finally:  # the event loop may end before the connection does
             writer.transport.abort()
             server_writer.transport.abort()
@@ -75,7 +75,7 @@ class ZooKeeperProxy:
             if code in _OPERATIONS:
                 (size,) = struct.unpack_from(">i", frame, start)
                 request = Request(_OPERATIONS[code], frame[start + 4 : start + 4 + size].decode())
-                if not await self.asked(request):
+                if not await self.on_request(request):
                     return
                 awaited[xid] = request, is_transaction
             writer.write(frame)
@@ -96,7 +96,7 @@ class ZooKeeperProxy:
             if xid in awaited:
                 request, is_transaction = awaited.pop(xid)
                 failed = error or (is_transaction and struct.unpack_from(">i", frame, 20)[0] == _FAILED)
-                if not await self.answered(request, done=not failed):
+                if not await self.on_response(request, done=not failed):
                     return
             writer.write(frame)
             await writer.drain()

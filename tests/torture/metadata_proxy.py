@@ -20,7 +20,7 @@ class Proxy(ZooKeeperProxy):
         self._pattern = re.compile(pattern)
         self._over = False
 
-    async def answered(self, request: Request, *, done: bool) -> bool:
+    async def on_response(self, request: Request, *, done: bool) -> bool:
         if self._over or request.operation != self._operation or not self._pattern.search(request.path):
             return True
         self._over = True

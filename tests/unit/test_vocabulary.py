@@ -1,4 +1,4 @@
-"""Checks the source, the messages and the manual against the writing style in CONTRIBUTING.md."""
+"""Checks the source, the test infrastructure and the manual against the writing style in CONTRIBUTING.md."""
 
 import ast
 import re
@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
+CHECKED_TESTS = ("tests/sim", "tests/support", "tests/tools")
 
 # Regular expressions for the glossary's phrases that have no legitimate use here, each with its replacement.
 # Words that are wrong in only one sense, such as "copy", "take" or "place", are left to reviewers.
@@ -50,6 +51,7 @@ RELEASED = {
     "`nobody`": "that cause, as the help and the manual quote it",
     "BookKeeperLedgersLackCopies": "a generated alert, to which users' routes and silences refer",
     "no room for the journal": "a read-only reason, which bookies send and other releases match",
+    "{seed}/mending": "the name of a random stream, on which the simulator's recorded seeds depend",
 }
 
 _GAP = r"[\s#]+"  # a phrase may continue on the next line of a comment
@@ -77,19 +79,22 @@ def rejected_phrases(text: str) -> list[str]:
 
 def checked_texts() -> Iterator[tuple[str, str]]:
     """Yield the path and text of each source file, template, example and page, except generated code."""
-    suffixes = {".py", ".c", ".h", ".proto", ".md", ".conf", ".yaml", ".yml", ".service", ""}
-    paths = [path for name in ("bkctl", "docs", "examples") for path in (ROOT / name).rglob("*")]
+    suffixes = {".py", ".c", ".h", ".proto", ".md", ".conf", ".yaml", ".yml", ".service", ".txt", ""}
+    paths = [
+        path for name in ("bkctl", "docs", "examples", *CHECKED_TESTS) for path in (ROOT / name).rglob("*")
+    ]
     for path in sorted([*paths, *ROOT.glob("*.md")]):
         if path.suffix in suffixes and path.is_file() and "_pb2" not in path.name:
             text = path.read_text().partition("| Use | Instead of |")[0]  # the glossary lists the phrases
             yield str(path.relative_to(ROOT)), text
 
 
-def summary_problems(source: str) -> list[str]:
+def summary_problems(source: str, *, required: bool = True) -> list[str]:
     """Return the names of the definitions in a module whose docstring lacks a summary.
 
     A summary is a first sentence that describes the definition as a whole. That of a function is imperative.
     Modules, classes and properties may have a noun phrase instead. Private functions are not checked.
+    If docstrings are `required`, modules and public classes must have one.
     """
 
     def visit(node: ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[str]:
@@ -108,7 +113,7 @@ def summary_problems(source: str) -> list[str]:
                 or (needs_verb and _NOT_IMPERATIVE.match(paragraph))
             ):
                 yield name
-        elif not (is_function or is_private):
+        elif required and not (is_function or is_private):
             yield name
         if not is_function:
             for child in node.body:
@@ -144,6 +149,16 @@ def test_every_docstring_begins_with_a_summary() -> None:
         if path.startswith("bkctl") and path.endswith(".py") and (names := summary_problems(text))
     }
     assert not found
+
+
+def test_the_docstrings_of_test_helpers_begin_with_a_summary() -> None:
+    helpers = (path for name in CHECKED_TESTS for path in (ROOT / name).rglob("*.py"))
+    problems = {
+        str(path.relative_to(ROOT)): names
+        for path in helpers
+        if not path.match("test_*") and (names := summary_problems(path.read_text(), required=False))
+    }
+    assert not problems
 
 
 @pytest.mark.parametrize(

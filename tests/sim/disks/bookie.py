@@ -47,7 +47,7 @@ _POLL_S = 0.02
 _JOB_US_MAX = 600
 _PAUSE_US_MAX = 6 * MS
 
-# These are pure, and would take a tenth of a story's time.
+# These are pure, and would take a tenth of a simulation's time.
 _CACHED = [
     (owner, name, lru_cache(4096)(getattr(owner, name)))
     for owner, name in ((PurePath, "__truediv__"), (disk_monitor, "Path"), (ledger_metadata, "decode"))
@@ -139,9 +139,9 @@ class BookieProcess(Process):
         self.fs = VolumeFs(mounts, before_io)
         self._in_job = False
 
-    def _turn(self) -> None:
+    def _iterate(self) -> None:
         with suppress(KilledError):
-            super()._turn()
+            super()._iterate()
 
     def _failure(self) -> BaseException | None:
         """Ignore the errors of a disk. If a background task does not handle one, the bookie exits."""
@@ -182,7 +182,7 @@ class BookieProcess(Process):
             settle = partial(future.set_exception, error)
         finally:
             thread.busy, self._in_job = False, outer
-        self._soon(lambda: self.hear(lambda: future.done() or settle()))
+        self._soon(lambda: self.post_event(lambda: future.done() or settle()))
 
     def pause_thread(self) -> None:
         """Let the world continue in the middle of a job, such as a compaction."""
@@ -287,13 +287,13 @@ class Machine:
             await server.start()
         except (BkctlError, OSError) as error:
             if self.process is process:
-                process.tell(f"refuses to start: {error}")
+                process.log(f"refuses to start: {error}")
                 self.refusal = error
                 self.crash(None)
                 done()
             return
         self.server = server
-        process.tell("serves")
+        process.log("serves")
         done()
         server.failed.add_done_callback(lambda failed: self._exit(process, failed.result()))
 
@@ -338,7 +338,7 @@ class Machine:
 
     def check_disks(self) -> None:
         """Let the periodic disk check run now."""
-        self.process.hear(self.server._disk_check_wanted.set)
+        self.process.post_event(self.server._disk_check_wanted.set)
 
     @property
     def offline(self) -> list[int]:

@@ -24,7 +24,7 @@ Directory = tuple[Machine, int]
 
 
 class Faults:
-    """The faults of one story.
+    """The faults of one simulation.
 
     Attributes:
         failed: The directories that have failed or were exchanged since the cluster last healed.
@@ -36,7 +36,7 @@ class Faults:
         unscrubbed: The corruptions of each machine that no complete scrub has followed yet.
     """
 
-    def __init__(self, mounts: Mounts, chance: random.Random) -> None:
+    def __init__(self, mounts: Mounts, rng: random.Random) -> None:
         self.failed: set[Directory] = set()
         self.unreadable: set[Directory] = set()
         self.outdated: set[Directory] = set()
@@ -45,7 +45,7 @@ class Faults:
         self.store_restored = False
         self.unscrubbed = Counter[Machine]()
         self._mounts = mounts
-        self._chance = chance
+        self._chance = rng
         self._interrupted: set[Volume] = set()  # those that have failed in this round
         self._snapshots: dict[Machine, list[Volume]] = {}
         self._logged: dict[tuple[Machine, Ledger], set[int]] = {}  # the entries that a rollback has left

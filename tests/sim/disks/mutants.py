@@ -23,7 +23,7 @@ from bkctl.storage.scrub.log_scan import LogScan
 from tests.sim.disks.plans import ROUNDS, plan_of
 from tests.sim.disks.runner import run
 from tests.sim.mutant import Mutant, edited, together
-from tests.sim.story import ViolationError
+from tests.sim.simulation import ViolationError
 from tests.sim.world import World
 
 

@@ -21,7 +21,7 @@ from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 from bkctl.wire.events import AddRejected, AddRunsStored
 from tests.sim.operator.oracle import _write_set
 from tests.sim.operator.processes import Machines
-from tests.sim.oracle import _in_words
+from tests.sim.oracle import _describe_metadata
 
 DENIALS = (NoSuchEntryError, NoSuchLedgerError)
 STALE_ENTRY_ID = 1000  # only a fenced writer adds it
@@ -171,7 +171,7 @@ class Oracle:
             self.ledgers[ledger_id].exists = False
             return
         after = ledger_metadata.decode(node.data)
-        self._world.tell("metadata", f"ledger {ledger_id} {_in_words(after)}")
+        self._world.log("metadata", f"ledger {ledger_id} {_describe_metadata(after)}")
         known = self.ledgers.get(ledger_id)
         if known is None or known.metadata.custom_metadata != after.custom_metadata:
             suffix = "" if known is None else f"{known.suffix} again"

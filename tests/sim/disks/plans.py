@@ -307,12 +307,12 @@ class _Generator:
         return [self.write(), "flush all", *(self.anything() for _ in range(self.random.randint(3, 7)))]
 
     def varied(self, lines: list[str]) -> list[Step]:
-        chance, steps = self.random.random, []
+        rng, steps = self.random.random, []
         for line in lines:
-            if steps and chance() < 0.06:
+            if steps and rng() < 0.06:
                 steps.append(Step.parse(self.anything()))
             step = Step.parse(line)
-            steps.append(replace(step, overlap_ms=self.random.randrange(12)) if chance() < 0.15 else step)
+            steps.append(replace(step, overlap_ms=self.random.randrange(12)) if rng() < 0.15 else step)
         return steps
 
 

@@ -53,7 +53,7 @@ def test_every_kind_of_fault_hits_a_bookie_in_the_middle_of(phase, profile):
 
 
 @pytest.mark.long
-def test_the_stories_reach_every_outcome():
+def test_the_seeds_reach_every_outcome():
     wanted = {
         *(f"crash during {phase}" for phase in (Phase.OFFLINE, Phase.REFILL, Phase.SCRUB)),
         *(f"crash during {phase}" for phase in (Phase.REPLACEMENT, Phase.START)),
@@ -83,7 +83,7 @@ def test_a_known_defect_still_applies_and_a_fast_one_is_found(mutant):
     assert not mutant.fast or seeds_needed(mutant) is not None, f"not found: {mutant.defect}"
 
 
-def test_a_plan_gives_the_same_story_again_from_its_text():
+def test_a_plan_gives_the_same_trace_again_from_its_text():
     plan = plan_of(range(4))
     first, second = (run(each, World(0, trace=True)) for each in (plan, Plan.parse(str(plan))))
-    assert first.story() == second.story()
+    assert first.format_trace() == second.format_trace()

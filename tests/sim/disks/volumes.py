@@ -69,23 +69,23 @@ class File(_File):
             raise _error(errno.EIO, path)
         self.bad_sectors -= touched
 
-    def lose_unsynced(self, loss: Loss, chance: random.Random) -> None:
+    def lose_unsynced(self, loss: Loss, rng: random.Random) -> None:
         if self.unsynced:
-            self.data = self.survivor(loss, chance).data
+            self.data = self.survivor(loss, rng).data
             self.sync()
 
-    def tear(self, chance: random.Random) -> None:
+    def tear(self, rng: random.Random) -> None:
         """Lose power. Each page, or each sector, keeps any one of its contents since the last sync."""
         if not self.unsynced:
             return
-        unit, share = chance.choice((_PAGE_BYTES, _PAGE_BYTES, SECTOR_BYTES)), chance.choice((0.5, 0.7, 0.9))
+        unit, share = rng.choice((_PAGE_BYTES, _PAGE_BYTES, SECTOR_BYTES)), rng.choice((0.5, 0.7, 0.9))
         cached, left = _File(bytearray(self.durable)), _File(bytearray(self.durable))
         for offset, data in self.unsynced:
             cached.apply(offset, data)
             for start in range(offset - offset % unit, offset + len(data), unit) if data else ():
-                if chance.random() < share:
+                if rng.random() < share:
                     left.apply(start, bytes(cached.data[start : start + unit]))
-            if chance.random() < share:
+            if rng.random() < share:
                 left.apply(len(cached.data), None)
         self.data = left.data
         self.sync()
@@ -104,14 +104,14 @@ class File(_File):
 class Volume:
     """One file system. Its names are absolute, so only a copy can be mounted elsewhere than at `path`."""
 
-    def __init__(self, path: str, device: int, chance: random.Random) -> None:
+    def __init__(self, path: str, device: int, rng: random.Random) -> None:
         self.path = path
         self.device = device
         self.failure: Failure | None = None
         self.files: dict[str, File] = {}
         self.directories = {path}
         self.indexes: dict[str, _Table] = {}
-        self._chance = chance
+        self._chance = rng
         self._durable: dict[str, File] = {}
         self._unsynced: list[dict[str, File | None]] = []
 
@@ -142,13 +142,13 @@ class Volume:
         self._unsynced.clear()
 
     def lose_power(self, loss: Loss, *, tear: bool = False) -> None:
-        chance, pending = self._chance, len(self._unsynced)
-        del self._unsynced[{Loss.ALL: 0, Loss.NOTHING: pending}.get(loss, chance.randint(0, pending)) :]
+        rng, pending = self._chance, len(self._unsynced)
+        del self._unsynced[{Loss.ALL: 0, Loss.NOTHING: pending}.get(loss, rng.randint(0, pending)) :]
         self.sync_names()
         self.files = dict(self._durable)
         for file in self.files.values():
-            file.tear(chance) if tear else file.lose_unsynced(loss, chance)
-        self.indexes = {path: table.survivor(self, loss, chance) for path, table in self.indexes.items()}
+            file.tear(rng) if tear else file.lose_unsynced(loss, rng)
+        self.indexes = {path: table.survivor(self, loss, rng) for path, table in self.indexes.items()}
 
     def copy(self, path: str, device: int, loss: Loss) -> "Volume":
         """Return what a power loss would leave of this volume, for a mount at `path`."""
@@ -192,8 +192,8 @@ def _apply(names: dict[str, File], changes: dict[str, File | None]) -> None:
 class Mounts(dict[str, Volume]):
     """The mounted volumes of all machines, by mount point. Each begins with `ROOT`."""
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self._chance = rng
         self._devices = count(1)
 
     def mount_empty(self, path: str) -> Volume:

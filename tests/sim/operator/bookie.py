@@ -159,7 +159,7 @@ class SimBookie:
             ledger_directories=tuple(str(self._directory / f"ledgers{n}") for n in range(ledger_directories)),
             journal_piece_bytes_min=0,
             read_share_min=1,
-            scrub_enabled=False,  # the oracle's reads would repair what a story corrupts
+            scrub_enabled=False,  # the oracle's reads would repair what a simulation corrupts
             flush_interval_ms=_HOUR_MS,
             disk_check_interval_ms=_HOUR_MS,
             gc_wait_ms=_HOUR_MS,
@@ -186,7 +186,7 @@ class SimBookie:
             process.world.after(0, partial(self._exit, process))
             raise
         self.server = server
-        process.tell("serves")
+        process.log("serves")
         server.failed.add_done_callback(lambda _: process.world.after(0, partial(self._exit, process)))
 
     @property
@@ -206,8 +206,8 @@ class SimBookie:
                 server.journals[0].step()  # the oracle counts what is queued there as stored
             self._generation_was_behind = self.generation_is_behind
             self._stored = {key: entry for key in self._keys() if (entry := self.entry(*key)) is not None}
-        chance = self._machines.world.stream(f"crash {self.name} {self._machines.world.now}")
-        self._indexes = self._indexes.after_power_loss(Loss.TAIL, chance)
+        rng = self._machines.world.stream(f"crash {self.name} {self._machines.world.now}")
+        self._indexes = self._indexes.after_power_loss(Loss.TAIL, rng)
         self.power_off()
 
     def power_off(self) -> None:

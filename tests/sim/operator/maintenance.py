@@ -24,7 +24,7 @@ from tests.sim.operator.bookie import SimBookie
 from tests.sim.operator.oracle import Ledger
 from tests.sim.operator.plans import Step
 from tests.sim.operator.processes import Process
-from tests.sim.operator.story import Story
+from tests.sim.operator.simulation import Simulation
 from tests.sim.world import MS, S
 
 _ADD_INTERVAL_S = 1.0
@@ -41,7 +41,7 @@ class _Checked(NamedTuple):
     acknowledged: dict[str, int]
 
 
-class MaintenanceStory(Story):
+class MaintenanceSimulation(Simulation):
     grace_s = 5.0
     ledger_directories = 2
 
@@ -53,14 +53,14 @@ class MaintenanceStory(Story):
         self._remote: list[Process] = []  # these outlive the commands that started them
         self._delays_s: dict[object, tuple[float, float]] = {}  # of each rolling restart's first bookie
 
-    def tell(self) -> None:
+    def run(self) -> None:
         with (
             patch.object(stop_check, "check_stop", self._check_stop),
             patch.object(maintenance, "check_stop", self._check_stop),
             patch.object(BookKeeperAdmin, "_take_offline", self._offline_request),
             patch.multiple(rolling_restart, run_command=self._run_command, has_exited=self._has_exited),
         ):
-            super().tell()
+            super().run()
 
     def _with_admin(self, name: str, work: Callable[[BookKeeperAdmin], Awaitable[Any]]) -> None:
         async def run(client: BookKeeper) -> None:
@@ -139,7 +139,7 @@ class MaintenanceStory(Story):
             self._delays_s[asyncio.get_running_loop()] = int(prepare_ms) / 1000, int(down_ms) / 1000
             plan = await admin.plan_rolling_restart("restart {bookie}", start_over=mode == "start-over")
             result = await admin.rolling_restart(plan, bookie_timeout_s=_BOOKIE_TIMEOUT_S, pause_s=0.1)
-            self.world.tell("operator", f"the rolling restart ends: {result.error}")
+            self.world.log("operator", f"the rolling restart ends: {result.error}")
             self.world.covered[f"rolling restart {'finished' if result else 'stopped'}"] += 1
 
         self._with_admin("roll", roll)
@@ -260,7 +260,7 @@ class MaintenanceStory(Story):
 
     def _check_removal(self, bookie: SimBookie, checked: _Checked, number: int | None = None) -> None:
         """Check a permitted operation that now takes a bookie, or one directory, out of service."""
-        self.world.tell(bookie.name, "stops" if number is None else f"takes directory {number} offline")
+        self.world.log(bookie.name, "stops" if number is None else f"takes directory {number} offline")
         for ledger in self._existing() if checked.faults == self._faults else ():
             if number in (None, ledger.ledger_id % self.ledger_directories):
                 # With an ack quorum of one, an entry that follows the check may have a single replica.

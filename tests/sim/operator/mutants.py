@@ -22,7 +22,7 @@ from bkctl.storage.store_history import StoreHistory
 from tests.sim.mutant import Mutant, edited, together
 from tests.sim.operator.plans import plan_of
 from tests.sim.operator.runner import run
-from tests.sim.story import ViolationError
+from tests.sim.simulation import ViolationError
 
 
 async def _create_at_version_0(tree: Any, path: str, data: bytes, *_version: Any) -> int:

@@ -17,7 +17,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
 from tests.sim.operator.bookie import SimBookie
 from tests.sim.operator.processes import Machines
-from tests.sim.oracle import _LEGAL, _in_words
+from tests.sim.oracle import _LEGAL, _describe_metadata
 
 NAME_KEY = "name"  # a key of the custom metadata, which distinguishes ledgers with the same id
 
@@ -87,7 +87,9 @@ class Oracle:
             for path in dict.fromkeys(path for _, path in changes):
                 if path.startswith("/ledgers/00/") and path[-5] == "L":
                     self._ledger_changed(path)
-        except AssertionError as error:  # the story ends here, and the writing process must not catch this
+        except (
+            AssertionError
+        ) as error:  # the simulation ends here, and the writing process must not catch this
             self._world.failure = self._world.failure or error
 
     def _ledger_changed(self, path: str) -> None:
@@ -95,7 +97,7 @@ class Oracle:
         if node is None:
             for ledger in self.ledgers.values():
                 if ledger.exists and ledger.path == path:
-                    self._world.tell("metadata", f"{ledger.name} is deleted")
+                    self._world.log("metadata", f"{ledger.name} is deleted")
                     self.deletions = ledger.deleted_at = self.deletions + 1
                     ledger.exists = ledger.protected = False
                     ledger.unreadable |= ledger.hit  # a bookie may now collect the only intact replica
@@ -111,7 +113,9 @@ class Oracle:
         ledger.metadata, ledger.exists = after, True
         if sum(other.path == path for other in self.ledgers.values()) > 1:
             ledger.end_in_doubt = True  # a bookie that retains the earlier ledger does not serve this id
-        self._world.tell("metadata", f"{ledger.name} ({ledger.ledger_id}) v{node.version} {_in_words(after)}")
+        self._world.log(
+            "metadata", f"{ledger.name} ({ledger.ledger_id}) v{node.version} {_describe_metadata(after)}"
+        )
         assert not returns or node.version > ledger.version, (
             f"I20: {ledger.name} returns at version {node.version}, and had version {ledger.version} before"
         )
@@ -251,7 +255,7 @@ class Oracle:
             elif bookie.bookie_id not in named or holders.isdisjoint(named):
                 ledger.unreadable.add(entry_id)  # the bookie may be the target of a move in progress
 
-    # -- the end of the story ------------------------------------------------------------------------
+    # -- the end of the simulation ------------------------------------------------------------------------
 
     def check_stored(self) -> None:
         for ledger in self.ledgers.values():

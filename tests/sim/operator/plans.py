@@ -196,16 +196,16 @@ class _Generator:
         return [self.write(), *(self.anything() for _ in range(self.random.randint(3, 8)))]
 
     def varied(self, lines: list[str]) -> list[Step]:
-        chance, steps = self.random.random, []
+        rng, steps = self.random.random, []
         for line in lines:
-            if steps and chance() < 0.15:
+            if steps and rng() < 0.15:
                 steps.append(Step.parse(self.anything()))
-            if not steps or chance() > 0.05:
+            if not steps or rng() > 0.05:
                 steps.append(Step.parse(line))
         for number, step in enumerate(steps):
-            if chance() < 0.15:
+            if rng() < 0.15:
                 steps[number] = replace(step, overlap_ms=self.random.randrange(40))
-            elif number and step.hold_at is None and chance() < 0.06:
+            elif number and step.hold_at is None and rng() < 0.06:
                 steps[number] = Step.parse(f"{step} {self.hold()}")
         return steps
 

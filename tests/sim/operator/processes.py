@@ -93,18 +93,18 @@ class Process(SimLoop):
             except UnexpectedConditionError as error:
                 self.fail(error)
             except BkctlError as error:
-                self.tell(f"fails: {error}")
+                self.log(f"fails: {error}")
             except Exception as error:
                 self.fail(error)
             finally:
                 self.busy -= 1
 
         self.busy += 1
-        self.hear(self.create_task, run())
+        self.post_event(self.create_task, run())
 
-    def tell(self, text: str) -> None:
+    def log(self, text: str) -> None:
         if not self.over:
-            self.world.tell(self.name, text)
+            self.world.log(self.name, text)
 
     def kill(self) -> None:
         """End the process at once. Its sessions outlive it for a moment."""
@@ -125,7 +125,7 @@ class Process(SimLoop):
         return self._held is not None
 
     def hold(self) -> None:
-        self.tell("is held")
+        self.log("is held")
         self.world.covered["process held"] += 1
         self.hold_at, self._held = None, []
 
@@ -156,7 +156,7 @@ class Process(SimLoop):
     def _send(self, arrived: "asyncio.Future[None]") -> None:
         world = self.world
         self._arrives_at = max(self._arrives_at, world.now + self.machines.delay())
-        world.after(self._arrives_at - world.now, lambda: self.hear(_arrive, arrived))
+        world.after(self._arrives_at - world.now, lambda: self.post_event(_arrive, arrived))
 
     # -- sockets -------------------------------------------------------------------------------------
 
@@ -216,7 +216,7 @@ class Transport(asyncio.Transport):
     def _carry(self, event: Callable[..., None], *arguments: Any) -> None:
         world = self._process.world
         self._arrives_at = max(self._arrives_at, world.now + self._process.machines.delay())
-        world.after(self._arrives_at - world.now, lambda: self.peer._process.hear(event, *arguments))
+        world.after(self._arrives_at - world.now, lambda: self.peer._process.post_event(event, *arguments))
 
     def _receive(self, data: bytes) -> None:
         self._received += data
@@ -275,7 +275,7 @@ class Session(MemoryTree):
             self._store.end_session(session_id)
             if not self._process.held:
                 process = self._process
-                process.world.after(process.machines.delay(), lambda: process.hear(self._notice_expiry))
+                process.world.after(process.machines.delay(), lambda: process.post_event(self._notice_expiry))
 
     def _notice_expiry(self) -> None:
         if self._session_id not in self._store._sessions:
@@ -292,7 +292,9 @@ class Session(MemoryTree):
         if self._watches and not self._process.over:
             if not self._events:
                 process = self._process
-                process.world.after(process.machines.delay(), lambda: process.hear(self._deliver_events))
+                process.world.after(
+                    process.machines.delay(), lambda: process.post_event(self._deliver_events)
+                )
             self._events += changes
 
     def _deliver_events(self) -> None:

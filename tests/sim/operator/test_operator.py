@@ -8,7 +8,7 @@ import pytest
 from tests.sim.operator.mutants import MUTANTS, seeds_needed
 from tests.sim.operator.plans import PROFILES, Plan, plan_of
 from tests.sim.operator.runner import run
-from tests.sim.story import ViolationError
+from tests.sim.simulation import ViolationError
 
 _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 _FIRST_SEEDS = 5  # of each profile; `make sim-operator` runs many more
@@ -32,7 +32,7 @@ def test_no_invariant_breaks(profile):
         pytest.param(14350, "missed entries", id="the last spare is lost during a decommission"),
     ],
 )
-def test_no_invariant_breaks_in_a_rare_story(seed, profile):
+def test_no_invariant_breaks_in_a_rare_case(seed, profile):
     run(plan_of(seed, profile))
 
 
@@ -46,7 +46,7 @@ def test_a_scenario_holds_and_finds_its_defect(path):
 
 
 @pytest.mark.long
-def test_the_stories_reach_every_operation():
+def test_the_seeds_reach_every_operation():
     wanted = {
         *("replica moved", "ledger returned", "node refused", "store restored", "older store accepted"),
         *("bookie refuses to start", "retained ledgers released", "bookie decommissioned", "entry corrupted"),
@@ -70,6 +70,9 @@ def test_a_known_defect_is_found(mutant):
 
 
 @pytest.mark.parametrize("seed", range(len(PROFILES)))
-def test_a_plan_gives_the_same_story_again_from_its_text(seed):
+def test_a_plan_gives_the_same_trace_again_from_its_text(seed):
     plan = plan_of(seed)
-    assert run(Plan.parse(str(plan)), trace=True).world.story() == run(plan, trace=True).world.story()
+    assert (
+        run(Plan.parse(str(plan)), trace=True).world.format_trace()
+        == run(plan, trace=True).world.format_trace()
+    )

@@ -6,15 +6,15 @@ from unittest.mock import patch
 
 from bkctl.streams.namespace import LogNamespace
 from tests.sim.streams import tree
-from tests.sim.streams.story import Process, Story
+from tests.sim.streams.simulation import Process, Simulation
 from tests.sim.world import S, sealed
 
 T = TypeVar("T")
 
 
-def play(program: Callable[[LogNamespace], Awaitable[T]], story: Story | None = None) -> T:
+def play(program: Callable[[LogNamespace], Awaitable[T]], simulation: Simulation | None = None) -> T:
     """Run `program`, and return its result or raise its exception."""
-    story = story or Story(1)
+    simulation = simulation or Simulation(1)
     results: list[T] = []
     errors: list[Exception] = []
 
@@ -25,8 +25,8 @@ def play(program: Callable[[LogNamespace], Awaitable[T]], story: Story | None = 
             errors.append(error)
 
     with sealed(1_800_000_000), patch.object(tree, "_LOST", 0):
-        process = story.start(run)
-        story.world.run(story.world.now + 100 * S)
+        process = simulation.start(run)
+        simulation.world.run(simulation.world.now + 100 * S)
         process.loop.end()
     for error in errors:
         raise error

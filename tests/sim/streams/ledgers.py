@@ -68,7 +68,8 @@ class SimClient:
     async def travel(self) -> None:
         arrived = self._loop.create_future()
         self._ledgers.world.after(
-            self._ledgers.delay(), lambda: self._loop.hear(lambda: arrived.done() or arrived.set_result(None))
+            self._ledgers.delay(),
+            lambda: self._loop.post_event(lambda: arrived.done() or arrived.set_result(None)),
         )
         await arrived
 
@@ -110,8 +111,8 @@ class SimClient:
 
     def require_bookies(self) -> None:
         if self._ledgers.random.random() < self._ledgers.absence:
-            self._ledgers.world.covered["no bookie answered"] += 1
-            raise BookieHandleNotAvailableError("no bookie answers")
+            self._ledgers.world.covered["no bookie responded"] += 1
+            raise BookieHandleNotAvailableError("no bookie responses")
 
     def there(self, ledger_id: LedgerId) -> bool:
         return ledger_id in self._ledgers.ledgers
@@ -126,7 +127,7 @@ class SimWriter:
         self._next_id = 0
         self._confirmed = -1
         self._failed = False
-        self._arrival = self._answer = 0  # the latest times, which keep adds and responses in order
+        self._arrival = self._response_at = 0  # the latest times, which keep adds and responses in order
 
     def append(self, payload: bytes) -> "asyncio.Future[Any]":
         return self._add([payload], lambda first, _last: first)
@@ -144,32 +145,32 @@ class SimWriter:
     def _add(self, payloads: Sequence[bytes], result: Callable[[int, int], Any]) -> "asyncio.Future[Any]":
         world, outcome = self._ledgers.world, self._loop.create_future()
         first, self._next_id = self._next_id, self._next_id + len(payloads)
-        last, told = self._next_id - 1, self._confirmed
+        last, lac = self._next_id - 1, self._confirmed
         self._arrival = max(self._arrival, world.now + self._ledgers.delay())
 
         def arrive() -> None:
             ledger = self._ledger
             if ledger.fenced or self._failed:
-                answer(LedgerFencedError("the ledger is fenced"))
+                response(LedgerFencedError("the ledger is fenced"))
                 return
-            ledger.visible = max(ledger.visible, told)
+            ledger.visible = max(ledger.visible, lac)
             ledger.entries += [
-                Entry(EntryId(first + place), payload, EntryId(told), 0)
+                Entry(EntryId(first + place), payload, EntryId(lac), 0)
                 for place, payload in enumerate(payloads)
             ]
-            self._answer = max(self._answer, world.now + self._ledgers.delay())
-            world.after(self._answer - world.now, store)
+            self._response_at = max(self._response_at, world.now + self._ledgers.delay())
+            world.after(self._response_at - world.now, store)
 
         def store() -> None:
             if self._ledger.closed:
                 kept = self._ledger.stored >= last and not self._ledger.fenced
-                answer(None if kept else LedgerFencedError("the ledger is fenced"))
+                response(None if kept else LedgerFencedError("the ledger is fenced"))
                 return
             self._ledger.stored = max(self._ledger.stored, last)
-            answer(None)
+            response(None)
 
-        def answer(error: Exception | None) -> None:
-            world.after(0, lambda: self._loop.hear(settle, error))
+        def response(error: Exception | None) -> None:
+            world.after(0, lambda: self._loop.post_event(settle, error))
 
         def settle(error: Exception | None) -> None:
             self._failed = self._failed or error is not None

@@ -13,7 +13,7 @@ from bkctl.streams.store import StreamStore
 from bkctl.streams.writer_state import WriterState
 from tests.sim.mutant import edited
 from tests.sim.streams.ledgers import SimClient
-from tests.sim.streams.story import run
+from tests.sim.streams.simulation import run
 
 
 class Mutant(NamedTuple):
@@ -68,14 +68,14 @@ MUTANTS = [
         partial(edited, ReaderState, "listed", ("segment.ledger_id != last.ledger_id", "False")),
         100,
     ),
-    Mutant("L04", "a segment that was left open is taken for empty", _forgets_records, 30),
+    Mutant("L04", "a segment that was left open is treated as empty", _forgets_records, 30),
     Mutant(
         "L05",
-        "a reader that goes on within an entry reads it from its begin",
+        "a reader that resumes within an entry reads it from its start",
         partial(edited, ReaderState, "entry", ("next_slot > 0", "False")),
         100,
     ),
-    Mutant("L06", "transactions regard no versions", _no_versions, 100),
+    Mutant("L06", "transactions ignore versions", _no_versions, 100),
 ]
 
 

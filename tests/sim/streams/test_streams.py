@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from tests.sim.streams.mutants import MUTANTS, Mutant, seeds_needed
-from tests.sim.streams.story import run
+from tests.sim.streams.simulation import run
 
 SEEDS = int(os.environ.get("BKCTL_STREAM_SEEDS", "200"))
 

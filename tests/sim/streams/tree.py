@@ -41,8 +41,8 @@ class LogTree(MemoryTree):
         """Expire the session, and notify its process."""
         self._events.clear()
         self._store.end_session(self._session_id)
-        self._loop.hear(self._lose, "the metadata session expired")
-        self._world.after(5 * MS, lambda: self._loop.hear(self._begin_again))
+        self._loop.post_event(self._lose, "the metadata session expired")
+        self._world.after(5 * MS, lambda: self._loop.post_event(self._begin_again))
 
     def _begin_again(self) -> None:
         self._loop.create_task(self.reopen())
@@ -52,7 +52,9 @@ class LogTree(MemoryTree):
     async def _travel(self) -> None:
         arrived = self._loop.create_future()
         delay = 1 + int(self._random.random() * 2 * MS)
-        self._world.after(delay, lambda: self._loop.hear(lambda: arrived.done() or arrived.set_result(None)))
+        self._world.after(
+            delay, lambda: self._loop.post_event(lambda: arrived.done() or arrived.set_result(None))
+        )
         await arrived
 
     async def _request(self) -> None:
@@ -68,56 +70,60 @@ class LogTree(MemoryTree):
     def _on_changes(self, changes: Sequence[Change]) -> None:
         if self._watches:
             self._events.extend(changes)
-            self._world.after(1 + int(self._random.random() * 2 * MS), lambda: self._loop.hear(self._tell))
+            self._world.after(
+                1 + int(self._random.random() * 2 * MS), lambda: self._loop.post_event(self._deliver_events)
+            )
 
-    def _tell(self) -> None:
+    def _deliver_events(self) -> None:
         events, self._events = self._events, []
         self._fire(events)
 
-    async def _answered(self, answer: T) -> T:
+    async def _deliver_response(self, response: T) -> T:
         """Delay a response. A watch event arrives before its change can be read."""
         await self._travel()
-        self._tell()
-        return answer
+        self._deliver_events()
+        return response
 
     async def get(self, path: str, watcher: Watcher | None = None) -> Node:
-        return await self._answered(await super().get(path, watcher))
+        return await self._deliver_response(await super().get(path, watcher))
 
     async def exists(self, path: str, watcher: Watcher | None = None) -> Stat | None:
-        return await self._answered(await super().exists(path, watcher))
+        return await self._deliver_response(await super().exists(path, watcher))
 
     async def children(self, path: str, watcher: Watcher | None = None) -> tuple[list[str], Stat]:
         names, stat = await super().children(path, watcher)
-        return await self._answered((sorted(names), stat))  # the same in every run
+        return await self._deliver_response((sorted(names), stat))  # the same in every run
 
     # -- writes --------------------------------------------------------------------------------------
 
     async def _write(self, write: Callable[[], T]) -> T:
         """Send a write, which is applied even if its sender dies or the response is lost."""
         self._require_session()
-        session_id, answered = self._session_id, self._loop.create_future()
+        session_id, pending = self._session_id, self._loop.create_future()
 
         def arrive() -> None:
-            answer: Any
+            response: Any
             try:
                 if self._random.random() < _LOST or session_id not in self._store._sessions:
                     raise MetadataUnreachableError("the request was lost")
-                answer = write()
+                response = write()
                 if self._random.random() < _LOST:
                     raise MetadataUnreachableError("the reply was lost")
             except MetadataStoreError as error:
-                answer = error
-            self._world.after(1 + int(self._random.random() * 2 * MS), lambda: self._loop.hear(reply, answer))
+                response = error
+            self._world.after(
+                1 + int(self._random.random() * 2 * MS), lambda: self._loop.post_event(reply, response)
+            )
 
-        def reply(answer: Any) -> None:
-            if not answered.done():
-                answered.set_result(answer)
+        def reply(response: Any) -> None:
+            if not pending.done():
+                pending.set_result(response)
 
         self._world.after(1 + int(self._random.random() * 2 * MS), arrive)
-        answer = await answered
-        if isinstance(answer, MetadataStoreError):
-            raise answer
-        return answer  # type: ignore[no-any-return]
+        response = await pending
+        if isinstance(response, MetadataStoreError):
+            raise response
+        return response  # type: ignore[no-any-return]
 
     async def create(
         self,

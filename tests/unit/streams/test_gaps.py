@@ -27,7 +27,7 @@ from bkctl.streams.reader_state import Gap
 from bkctl.streams.start import NEWEST, AtTime, AtTxid
 from tests.sim.streams.fault_free import play
 from tests.sim.streams.ledgers import SimReader
-from tests.sim.streams.story import Story
+from tests.sim.streams.simulation import Simulation
 
 COUNT = 12
 
@@ -217,15 +217,15 @@ def test_a_deletion_under_a_reader_is_reported(how: str, follows: bool) -> None:
 
 
 def test_a_ledger_that_is_shorter_than_its_segment_is_a_gap() -> None:
-    story = Story(1)
+    simulation = Simulation(1)
 
     async def program(logs: LogNamespace) -> None:
         await fill(logs)
-        story.ledgers.ledgers[(await logs.store.segments("s"))[-1].ledger_id].visible = 0
+        simulation.ledgers.ledgers[(await logs.store.segments("s"))[-1].ledger_id].visible = 0
         with pytest.raises(RecordsGoneError, match="2 records from 3,1,0 on"):
             await take(await logs.reader("s"))
 
-    play(program, story)
+    play(program, simulation)
 
 
 @pytest.mark.parametrize("follows", [False, True])
@@ -263,12 +263,12 @@ def test_an_entry_that_was_given_up_is_an_error_or_a_gap(
 
 
 def test_an_end_that_was_given_up_is_an_error_or_a_gap() -> None:
-    story = Story(1)
+    simulation = Simulation(1)
 
     async def program(logs: LogNamespace) -> None:
         await fill(logs)
         ledger_id = (await logs.store.segments("s"))[1].ledger_id
-        story.ledgers.ledgers[ledger_id].custom_metadata[loss_record.KEY] = b"end 1800000000000"
+        simulation.ledgers.ledgers[ledger_id].custom_metadata[loss_record.KEY] = b"end 1800000000000"
         strict = await logs.reader("s")
         assert await take(strict, 8) == list(range(8))
         with pytest.raises(RecordsGoneError):
@@ -277,7 +277,7 @@ def test_an_end_that_was_given_up_is_an_error_or_a_gap() -> None:
         assert await take(skipping) == list(range(COUNT))
         assert [(gap.before, gap.records) for gap in skipping.gaps] == [(Dlsn(3, 0, 0), None)]
 
-    play(program, story)
+    play(program, simulation)
 
 
 @pytest.mark.parametrize("readable", [0, 1])

@@ -29,7 +29,7 @@ from bkctl.streams.writer import WriterOptions
 from bkctl.types import EntryId
 from tests.sim.streams.fault_free import play
 from tests.sim.streams.ledgers import SimClient, SimReader, SimWriter
-from tests.sim.streams.story import Story
+from tests.sim.streams.simulation import Simulation
 
 
 async def payloads(reader: LogReader) -> list[bytes]:
@@ -59,7 +59,7 @@ def test_records_are_read_as_they_were_written() -> None:
 
 def test_bookies_learn_of_the_last_record_before_its_ledger_is_closed() -> None:
     """Readers of Java's that open the ledger at that moment go by it."""
-    story = Story(1)
+    simulation = Simulation(1)
 
     async def program(logs: LogNamespace) -> None:
         async with await logs.writer("s", options=WriterOptions(segment_bytes=1)) as writer:
@@ -68,17 +68,17 @@ def test_bookies_learn_of_the_last_record_before_its_ledger_is_closed() -> None:
         ended = await logs.writer("s")
         await ended.end_stream()
 
-    play(program, story)
-    for ledger in story.ledgers.ledgers.values():
+    play(program, simulation)
+    for ledger in simulation.ledgers.ledgers.values():
         last = len(ledger.entries) - 1
         assert ledger.entries[last].last_add_confirmed == last - 1
         assert open_entry(ledger.entries[last].payload)[0].flags == CONTROL
-    assert len(story.ledgers.ledgers) == 3
+    assert len(simulation.ledgers.ledgers) == 3
 
 
 def test_an_entry_reports_the_last_record_only_when_none_follows() -> None:
     """As long as some do, each tells of the one before it."""
-    story = Story(1)
+    simulation = Simulation(1)
 
     async def program(logs: LogNamespace) -> None:
         async with await logs.writer("s") as writer:
@@ -86,11 +86,11 @@ def test_an_entry_reports_the_last_record_only_when_none_follows() -> None:
                 await writer.write(b"now and then")
                 await asyncio.sleep(0.05)
             await asyncio.sleep(1)
-            (ledger,) = story.ledgers.ledgers.values()
+            (ledger,) = simulation.ledgers.ledgers.values()
             flags = [open_entry(entry.payload)[0].flags for entry in ledger.entries]
             assert flags == [0] * 10 + [CONTROL]
 
-    play(program, story)
+    play(program, simulation)
 
 
 def test_bookies_get_a_full_entry_while_records_are_still_appended(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -386,21 +386,21 @@ def test_a_cancelled_wait_for_a_stream_leaves_no_lock() -> None:
 
 
 def test_a_lost_segment_is_given_up_only_on_request() -> None:
-    story = Story(1)
+    simulation = Simulation(1)
 
     async def program(logs: LogNamespace) -> None:
         await three_segments(logs)
         writer = await logs.writer("s")
         await writer.write(b"60", 60)
         await writer.abandon()
-        del story.ledgers.ledgers[4]
+        del simulation.ledgers.ledgers[4]
         with pytest.raises(CorruptDataError, match="ledger 4 of segment 4 was deleted"):
             await logs.writer("s")
         async with await logs.writer("s", accept_lost=True) as writer:
             await writer.write(b"70", 70)
         assert (await payloads(await logs.reader("s")))[-2:] == [b"50", b"70"]
 
-    play(program, story)
+    play(program, simulation)
 
 
 def test_an_ended_stream_takes_no_more() -> None:
@@ -455,7 +455,7 @@ def test_a_failed_deletion_releases_the_lock(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_a_whole_stream_passes_its_check_and_a_corrupt_one_does_not() -> None:
-    story = Story(1)
+    simulation = Simulation(1)
 
     async def program(logs: LogNamespace) -> list[str]:
         await three_segments(logs)
@@ -463,13 +463,13 @@ def test_a_whole_stream_passes_its_check_and_a_corrupt_one_does_not() -> None:
             f async for *_, findings in check_stream(logs.store, logs.client, "s", b"") for f in findings
         ]
         assert found == []
-        entries = story.ledgers.ledgers[2].entries
+        entries = simulation.ledgers.ledgers[2].entries
         entries[0] = entries[0]._replace(payload=entries[1].payload)
         return [
             f.what async for *_, findings in check_stream(logs.store, logs.client, "s", b"") for f in findings
         ]
 
-    assert any("is numbered 2" in what for what in play(program, story))
+    assert any("is numbered 2" in what for what in play(program, simulation))
 
 
 @pytest.mark.fault("F66")

@@ -13,7 +13,7 @@ from tests.sim.bookie_node import BookieNode
 from tests.sim.cluster import Cluster
 from tests.sim.event_loop import SimLoop
 from tests.sim.expectations import check
-from tests.sim.oracle import in_words
+from tests.sim.oracle import describe_missing
 from tests.sim.plan import Plan, Trap
 from tests.sim.programs import Program, Recoverer, Writer
 from tests.sim.reader import Reader
@@ -22,25 +22,25 @@ from tests.sim.restorer import Restorer
 from tests.sim.watching import watched
 from tests.sim.world import MS, S, World
 
-_PATIENCE_US = 60 * S  # longer than all timeouts and retries of a client's call
-_LOOK_US = 20 * MS
+_TIMEOUT_US = 60 * S  # longer than all timeouts and retries of a client's call
+_POLL_US = 20 * MS
 _ATTEMPTS_MAX = 5  # of a reader
 _BETWEEN_ATTEMPTS_US = 250 * MS  # after this time, a reader retries a failed metadata read
 
 
-_LAWS = re.compile(r"I\d+: |expect ")  # the start of a violation's message
+_VIOLATION = re.compile(r"I\d+: |expect ")  # the start of a violation's message
 
 
 class ViolationError(AssertionError):
     """An invariant or expectation was violated."""
 
 
-class StoryError(Exception):
+class SimulationError(Exception):
     """The simulation failed for another reason, such as a defect or an outdated mutant."""
 
 
 @dataclass(slots=True)
-class Story:
+class Simulation:
     """A plan being run. Each verb is a method `do_…`, which does nothing if its subject does not exist."""
 
     plan: Plan
@@ -73,7 +73,7 @@ class Story:
             node.hook = self._bookie_at
         self.cluster.hook = lambda name: self._at("cluster", name)
 
-    def tell(self) -> None:
+    def run(self) -> None:
         """Run from the first action to the last check. Raises AssertionError for a violation."""
         for act in self.plan.acts:
             self.world.after(act.at_us, lambda act=act: self._do(act.verb, act.words))  # type: ignore[misc]
@@ -102,9 +102,9 @@ class Story:
                     and trap.who in (who, "any")
                     and self.reached[trap.who, hook] == trap.count
                 ):
-                    self._spring(trap, who)
+                    self._trigger(trap, who)
 
-    def _spring(self, trap: Trap, who: str) -> None:
+    def _trigger(self, trap: Trap, who: str) -> None:
         self.world.covered[f"trap {trap.hook} {trap.verb}"] += 1
         words = tuple(who if word == "it" else word for word in trap.words)
         # Run after the step that reached the hook, but before any other event.
@@ -116,7 +116,7 @@ class Story:
         if self.writer.open:
             self.writer.add(int(count))
         elif self.writer.closed:
-            self.writer.add_in_vain()
+            self.writer.check_add_rejected()
 
     def do_add_at(self, entry_id: str) -> None:
         if self.writer.open:
@@ -126,9 +126,9 @@ class Story:
         if self.writer.open:
             self.writer.force()
 
-    def do_tell_lac(self) -> None:
+    def do_send_lac(self) -> None:
         if self.writer.open:
-            self.writer.tell_lac()
+            self.writer.send_lac()
 
     def do_close(self) -> None:
         if self.writer.open:
@@ -168,11 +168,11 @@ class Story:
         name = f"rereplicator{len(self.rereplicators) + 1}"
         self.rereplicators.append(Rereplicator(self.cluster, name, BookieId(bookie)))
 
-    def do_mend(self) -> None:
+    def do_autorecover(self) -> None:
         """Start another autorecovery process."""
         self.cluster.metadata.bookies_changed = self._bookies_changed
         self.autorecovery_nodes.append(
-            AutorecoveryNode(self.cluster, f"mender{len(self.autorecovery_nodes) + 1}")
+            AutorecoveryNode(self.cluster, f"autorecovery{len(self.autorecovery_nodes) + 1}")
         )
 
     def _bookies_changed(self) -> None:
@@ -187,12 +187,12 @@ class Story:
             if self.mode != "c" and node.up and node.in_limbo and node not in busy:
                 self.restorers.append(Restorer(self.cluster, node))
 
-    def do_part(self, name: str) -> None:
+    def do_disconnect(self, name: str) -> None:
         """Disconnect a process from the metadata store. Its session expires unless it reconnects in time."""
-        self._on_autorecovery_node(name, AutorecoveryNode.part)
+        self._on_autorecovery_node(name, AutorecoveryNode.disconnect)
 
-    def do_meet(self, name: str) -> None:
-        self._on_autorecovery_node(name, AutorecoveryNode.meet)
+    def do_reconnect(self, name: str) -> None:
+        self._on_autorecovery_node(name, AutorecoveryNode.reconnect)
 
     def do_end_session(self, name: str) -> None:
         self._on_autorecovery_node(name, lambda node: node.session.end())
@@ -206,16 +206,16 @@ class Story:
         """Lose a bookie permanently, provided that enough remain for any ensemble that is still needed."""
         retired, shape = self.cluster.retired, self.plan.shape
         spare = self.cluster.oracle.latest.closed or shape.bookies - len(retired) > shape.ensemble_size
-        if spare and bookie not in retired and self._may_damage(bookie):
+        if spare and bookie not in retired and self._may_lose_data(bookie):
             self.world.covered["bookie lost"] += 1
-            self.world.tell(bookie, "is lost for good")
+            self.world.log(bookie, "is lost permanently")
             self.cluster.retire(BookieId(bookie))
 
     def do_retire(self, bookie: str) -> None:
         """Shut a bookie down permanently, once no operation in progress can need it."""
         recovering = any(program.alive and program.busy for program in self.recoverers)
         if self._spare(bookie) and not self._replicates() and not recovering:
-            self.world.tell(bookie, "is switched off for good")
+            self.world.log(bookie, "is shut down permanently")
             self.world.covered["bookie retired"] += 1
             self.cluster.retire(BookieId(bookie))
 
@@ -234,8 +234,8 @@ class Story:
     def do_stop(self, name: str) -> None:
         self._program(name, lambda program: program.stop())
 
-    def do_go_on(self, name: str) -> None:
-        self._program(name, lambda program: program.go_on())
+    def do_unsuspend(self, name: str) -> None:
+        self._program(name, lambda program: program.unsuspend())
 
     def _program(self, name: str, action: Callable[[Program], None]) -> None:
         for program in self._programs():
@@ -252,7 +252,7 @@ class Story:
         self.cluster.restart(BookieId(bookie))
 
     def do_pause(self, bookie: str) -> None:
-        self.world.tell(bookie, "is paused")
+        self.world.log(bookie, "is paused")
         self._node(bookie).pause()
 
     def do_resume(self, bookie: str) -> None:
@@ -261,11 +261,11 @@ class Story:
     def do_fill(self, bookie: str) -> None:
         """Fill a bookie's disk, which makes it read-only."""
         node = self._node(bookie)
-        self.world.tell(bookie, "is read-only")
+        self.world.log(bookie, "is read-only")
         node.read_only = node.bookie.read_only = True
 
     def do_fail_disk(self, bookie: str) -> None:
-        self.world.tell(bookie, "has a disk that fails")
+        self.world.log(bookie, "has a disk that fails")
         self._node(bookie).fail_disk()
 
     def do_empty(self, bookie: str) -> None:
@@ -275,14 +275,14 @@ class Story:
     def do_expire(self, bookie: str) -> None:
         """Expire a bookie's session. It keeps serving, but is unregistered and cannot read metadata."""
         self.world.covered["bookie session lost"] += 1
-        self.world.tell(bookie, "loses its session")
+        self.world.log(bookie, "loses its session")
         self._node(bookie).registered = False
 
     def do_register(self, bookie: str) -> None:
         self._node(bookie).registered = True
 
     def do_cut(self, program: str, bookie: str) -> None:
-        self.world.tell(program, f"is cut off from {bookie}")
+        self.world.log(program, f"is partitioned from {bookie}")
         self.cluster.cut(program, BookieId(bookie))
 
     def do_join(self, program: str, bookie: str) -> None:
@@ -291,43 +291,43 @@ class Story:
     def do_slow(self, program: str, bookie: str, milliseconds: str) -> None:
         self.cluster.network.link(program, bookie).delay_us = int(float(milliseconds) * MS)
 
-    def _may_damage(self, bookie: str) -> bool:
+    def _may_lose_data(self, bookie: str) -> bool:
         """Return whether this bookie may lose data. Fewer bookies than an ack quorum may."""
         damaged = self.cluster.oracle.damaged
-        if self._whole():
+        if self._is_fully_replicated():
             damaged = {b for b in damaged if not self._spare(b)}
         if bookie not in damaged and len(damaged) >= self.cluster.schedule.ack_quorum_size - 1:
             return False
         self.cluster.oracle.damaged.add(BookieId(bookie))
         return True
 
-    def _whole(self) -> bool:
+    def _is_fully_replicated(self) -> bool:
         """Return whether the closed ledger is fully replicated, and no replica is about to move."""
         oracle = self.cluster.oracle
         return oracle.latest.closed and not self._replicates() and not oracle.lacking()
 
     def do_rot(self, bookie: str, entry_id: str) -> None:
         """Flip a bit in one of a bookie's entries."""
-        if self._may_damage(bookie) and self._node(bookie).rot(int(entry_id)):
+        if self._may_lose_data(bookie) and self._node(bookie).rot(int(entry_id)):
             self.world.covered["bit rot"] += 1
-            self.world.tell(bookie, f"keeps entry {entry_id} badly")
+            self.world.log(bookie, f"keeps entry {entry_id} badly")
 
     def do_wipe(self, bookie: str) -> None:
         """Replace a bookie's disks with empty ones, and keep its id."""
-        if self._may_damage(bookie):
+        if self._may_lose_data(bookie):
             self.world.covered["bookie wiped"] += 1
-            self.world.tell(bookie, "lost its disks")
+            self.world.log(bookie, "lost its disks")
             self.cluster.wipe(BookieId(bookie))
 
     def do_format(self, bookie: str) -> None:
-        """Format a bookie, which also erases its fence, if it has no entries and the ledger's end is known."""
+        """Format a bookie, including its fence, if it has no entries and the ledger's end is known."""
         node, oracle = self._node(bookie), self.cluster.oracle
         holds = any(ledger_id == node.ledger_id for ledger_id, _ in node.durable_entries)
         if bookie in self.cluster.retired:
             return
-        if not holds and (oracle.end is not None or oracle.deleted or self._may_damage(bookie)):
+        if not holds and (oracle.end is not None or oracle.deleted or self._may_lose_data(bookie)):
             self.world.covered["bookie formatted"] += 1
-            self.world.tell(bookie, "is formatted")
+            self.world.log(bookie, "is formatted")
             self.cluster.wipe(BookieId(bookie))
             node.accept_empty()
 
@@ -341,13 +341,13 @@ class Story:
     # -- the end ---------------------------------------------------------------------------------
 
     def _end(self) -> None:
-        """End all faults, and check that every call returns, the ledger closes and all entries are readable."""
+        """End all faults, and check that every call returns, the ledger closes and is readable."""
         cluster, writer = self.cluster, self.writer
         self.read_before_healing = {reader.name: reader.given for reader in self.readers}
         cluster.heal()
         self.world.run(self.world.now + cluster.settings.sync_us_max)  # lets earlier slow syncs finish
         for program in self._programs():
-            program.go_on()
+            program.unsuspend()
         if writer.alive and not cluster.oracle.advanced:
             added, outcomes = cluster.oracle.payloads, cluster.oracle.outcomes
             self._wait(lambda: len(outcomes) == len(added), "no outcome of some adds")
@@ -372,15 +372,15 @@ class Story:
         """Check that autorecovery fully replicates the ledger, if there are enough bookies."""
         cluster, oracle = self.cluster, self.cluster.oracle
         for node in self.autorecovery_nodes:
-            node.meet()
+            node.reconnect()
         if not any(node.alive for node in self.autorecovery_nodes):
-            self.do_mend()
+            self.do_autorecover()
         assert cluster.registrations is not None
         up = sum(node.up for node in cluster.bookies.values())
         if up >= cluster.schedule.ensemble_size and not self._in_limbo():
             if lacking := oracle.lacking():  # on running bookies, where `ledger verify` would find them
                 cluster.metadata.mark({bookie_id for bookie_id, _ in lacking})
-            self._wait(self._mended, "the ledger stays marked, or lacks copies", law="I19")
+            self._wait(self._is_repaired, "the ledger stays marked, or under-replicated", invariant="I19")
         for program in (*self.autorecovery_nodes, *self.restorers):
             program.kill()
 
@@ -388,7 +388,7 @@ class Story:
         """Return whether limbo is permanent, because mode C does not simulate how bookies leave it."""
         return self.mode == "c" and any(self._node(bookie).in_limbo for bookie in self._named())
 
-    def _mended(self) -> bool:
+    def _is_repaired(self) -> bool:
         gone = not all(self._node(bookie).up for bookie in self._named())
         return not gone and not self.cluster.metadata.marked and not self.cluster.oracle.lacking()
 
@@ -398,12 +398,12 @@ class Story:
     def _returned(self, program: Program) -> None:
         self._wait(lambda: not program.busy or not program.alive, f"{program.name} hangs")
 
-    def _wait(self, until: Callable[[], bool], complaint: str, *, law: str = "I14") -> None:
+    def _wait(self, until: Callable[[], bool], message: str, *, invariant: str = "I14") -> None:
         world = self.world
-        patience = world.now + _PATIENCE_US
+        deadline = world.now + _TIMEOUT_US
         while not until():
-            assert world.now < patience, f"{law}: {complaint}"
-            world.run(world.now + _LOOK_US)
+            assert world.now < deadline, f"{invariant}: {message}"
+            world.run(world.now + _POLL_US)
 
     def _read_all(self) -> None:
         oracle = self.cluster.oracle
@@ -429,37 +429,41 @@ class Story:
         if not knowing or oracle.damaged or not all(node.up for node in self.cluster.bookies.values()):
             return
         if oracle.lacking():
-            self.world.covered["copies owed at the end"] += 1
+            self.world.covered["replicas missing at the end"] += 1
             if writer.open:
                 writer.close()
-            patience = self.world.now + _PATIENCE_US
+            deadline = self.world.now + _TIMEOUT_US
             while lacking := oracle.lacking():
-                assert self.world.now < patience, f"I15: {in_words(lacking)}"
+                assert self.world.now < deadline, f"I15: {describe_missing(lacking)}"
                 self.world.run(self.world.now + S // 2)
 
 
-def run(plan: Plan, *, trace: bool = False, mode: str = "a") -> Story:
+def run(plan: Plan, *, trace: bool = False, mode: str = "a") -> Simulation:
     """Run `plan`. Raises ViolationError for a violation, and SimulationError for any other failure."""
     world = World(plan.seed, trace=trace)
     bookies = SimLoop(world)
     failures: list[BaseException] = []
     with bookies.running(), watched(world):
         try:
-            story = Story(plan, world, mode)
-            story.tell()
+            simulation = Simulation(plan, world, mode)
+            simulation.run()
         except Exception as error:
             failures.append(error)
         for loop in reversed(world.loops):
             loop.end()
-    failures += [loop.failure for loop in world.loops if loop.failure is not None]
-    if not failures:
-        return story
-    defects = [error for error in failures if not _breaks_invariant(error)]
-    error = (defects or failures)[0]
-    where = f"profile {plan.profile}, seed {plan.seed}, mode {mode}"
-    told = f"{error!r}\n{world.story()}\n{plan.text()}" if trace else f"{error!r}, {where}"
-    raise (StoryError if defects else ViolationError)(told) from error
+    context = f", profile {plan.profile}, seed {plan.seed}, mode {mode}"
+    raise_failure(world, failures, f"\n{world.format_trace()}\n{plan.text()}" if trace else context)
+    return simulation
 
 
-def _breaks_invariant(error: BaseException) -> bool:
-    return isinstance(error, AssertionError) and _LAWS.match(str(error)) is not None
+def raise_failure(world: World, failures: list[BaseException], context: str = "") -> None:
+    """Raise the first failure of a finished simulation, if any. Defects take precedence over violations."""
+    failures = failures + [loop.failure for loop in world.loops if loop.failure is not None]
+    if failures:
+        defects = [error for error in failures if not _is_violation(error)]
+        error = (defects or failures)[0]
+        raise (SimulationError if defects else ViolationError)(f"{error!r}{context}") from error
+
+
+def _is_violation(error: BaseException) -> bool:
+    return isinstance(error, AssertionError) and _VIOLATION.match(str(error)) is not None

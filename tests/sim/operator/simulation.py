@@ -52,10 +52,12 @@ _STEP_US_MAX = 3 * S  # after that the next step begins, and the command continu
 _END_US_MAX = 120 * S
 _POLL_US = 10 * MS
 _SESSION_S = 0.2  # by then the sessions of all killed processes have ended
-_IDS_SKIPPED_MIN = 20  # by a restore; a story creates fewer ledgers, and each id costs two store operations
+_IDS_SKIPPED_MIN = (
+    20  # by a restore; a simulation creates fewer ledgers, and each id costs two store operations
+)
 
 
-# These two are pure, and would take a tenth of a story's time.
+# These two are pure, and would take a tenth of a simulation's time.
 _check_path, _decode_cookie = lru_cache(1000)(memory.check_path), lru_cache(100)(cookie.decode)
 
 
@@ -67,7 +69,7 @@ class Command(Process):
         self.changes: list[RecordedChange] = []
 
 
-class Story:
+class Simulation:
     """A plan being run. Each verb is a method `do_…`, which does nothing if its subject does not exist."""
 
     grace_s = 0.2  # after which an idle writer may be fenced
@@ -91,7 +93,7 @@ class Story:
         self._started: list[Process] = []  # by the current step
         self._hold_at: int | None = None
 
-    def tell(self) -> None:
+    def run(self) -> None:
         """Run from the first step to the last check. Raises AssertionError when an invariant is broken."""
         self.machines.instant = True
         self._finish("init", self._init())
@@ -106,7 +108,7 @@ class Story:
         await (await MetadataStore.open(URI, create=True)).close()
 
     def _run(self, step: Step) -> None:
-        self.world.tell("operator", str(step))
+        self.world.log("operator", str(step))
         self.world.covered[f"step {step.verb}"] += 1
         self._started, self._hold_at = [], step.hold_at
         getattr(self, f"do_{step.verb}")(*step.words)
@@ -247,7 +249,7 @@ class Story:
         deleted = [ledger for ledger in self.oracle.ledgers.values() if not ledger.exists]
         deletions = self.oracle.deletions
         for step in await operation(client):
-            self.world.tell("operator", f"{step.path}: {step.obstacle or step.now}")
+            self.world.log("operator", f"{step.path}: {step.obstacle or step.now}")
             self.world.covered[f"node {'refused' if step.obstacle else 'put back'}"] += (
                 step.now != "as before"
             )
@@ -269,7 +271,7 @@ class Story:
         )
 
     def _settled(self, ledger_id: int, outcome: str, error: BkctlError | None) -> None:
-        self.world.tell("operator", f"ledger {ledger_id}: {outcome} {error or ''}")
+        self.world.log("operator", f"ledger {ledger_id}: {outcome} {error or ''}")
         self.world.covered[f"move {outcome}"] += 1
 
     def do_rebalance(self, name: str, target: str) -> None:
@@ -516,7 +518,7 @@ class Story:
         try:
             reader = await client.open_ledger(ledger.ledger_id)
         except BkctlError as error:
-            self.world.tell("reader", f"cannot open {ledger.name}: {error}")
+            self.world.log("reader", f"cannot open {ledger.name}: {error}")
             self.world.covered["recovery fails"] += 1
             self.oracle.check_unrecoverable(ledger, error)
             if not self._can_accept_loss():
@@ -534,10 +536,10 @@ class Story:
 @contextmanager
 def simulated_surroundings(world: World) -> Iterator[None]:
     """Replace the clocks, the random sources and the store's driver."""
-    chance = random.getstate()
+    rng = random.getstate()
     random.seed(world.seed)
     with ExitStack() as patches:
-        patches.callback(random.setstate, chance)
+        patches.callback(random.setstate, rng)
         for replaced in (
             patch.multiple(
                 time,

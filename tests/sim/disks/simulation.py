@@ -32,16 +32,16 @@ _GRACE_MS = 200
 _DELAYS_S = (0.03, 0.3, 4, 8, 30, 300, 330, 0)  # between the attempts to find a ledger restored
 
 
-class Story:
+class Simulation:
     """A plan being run. Each verb is a method `do_…`, which does nothing if its subject does not exist."""
 
     def __init__(self, plan: Plan, world: World) -> None:
         self.plan = plan
         self.world = world
         self.cluster = Machines(world)
-        self.chance = world.stream("faults")
-        self.mounts = Mounts(self.chance)
-        self.faults = Faults(self.mounts, self.chance)
+        self.rng = world.stream("faults")
+        self.mounts = Mounts(self.rng)
+        self.faults = Faults(self.mounts, self.rng)
         self.oracle = Oracle(self.cluster)
         self.machines = [
             Machine(self.cluster, self.mounts, f"b{number}", plan.layout)
@@ -58,13 +58,13 @@ class Story:
         self._offline_commands: list[tuple[Process, asyncio.Future[None]]] = []
         self._collected: set[Machine] = set()  # in this round
 
-    def tell(self) -> None:
+    def run(self) -> None:
         """Run from the first step to the last check. Raises AssertionError when an invariant is broken."""
         self.cluster.instant = True
         self._finish(self._application, self._connect())
         self._start_all()
         for step in self.plan.steps:
-            self.world.tell("story", str(step))
+            self.world.log("simulation", str(step))
             first = len(self._calls)
             getattr(self, f"do_{step.verb}")(*step.words)
             if step.overlap_ms is None:
@@ -136,9 +136,9 @@ class Story:
 
     def do_round(self, seed: str) -> None:
         """Begin a round. Its random choices do not depend on the rounds before it."""
-        self.chance.seed(f"{seed}/faults")
-        self.cluster.random = self.chance.random
-        self.cluster.instant = self.chance.random() < 0.6
+        self.rng.seed(f"{seed}/faults")
+        self.cluster.random = self.rng.random
+        self.cluster.instant = self.rng.random() < 0.6
         self.world.covered["rounds"] += 1
         self.oracle.payload_bytes = PAYLOAD_BYTES
 
@@ -247,7 +247,7 @@ class Story:
         try:
             if ledger.rotten[bookie_id] and not ledger.metadata.closed:
                 await self._probe_lac(bookie_id, ledger)
-            if owed and self._may_lack(machine, ledger) and self.chance.random() < 0.15:
+            if owed and self._may_lack(machine, ledger) and self.rng.random() < 0.15:
                 await self._probe_listing(bookie_id, ledger, owed)
             if ledger.suffix:  # the bookie may have entries of the deleted ledger, whatever it owes
                 for entry_id, found in enumerate(
@@ -355,7 +355,7 @@ class Story:
 
     def do_start(self) -> None:
         for machine in self.machines:
-            self._start(machine, accept_missing=self.chance.random() < 0.7)
+            self._start(machine, accept_missing=self.rng.random() < 0.7)
 
     def _start(self, machine: Machine, *, accept_missing: bool = True) -> None:
         """Start a bookie. It gets an option only if a disk has failed, or is about to."""
@@ -422,7 +422,7 @@ class Story:
         def strike() -> None:
             phases = [phase for phase in Phase if machine.is_in(phase)]
             if fault() is not False:
-                self.world.tell(machine.name, f"suffers: {kind} {' '.join(phases)}")
+                self.world.log(machine.name, f"suffers: {kind} {' '.join(phases)}")
                 self.world.covered[kind] += 1
                 self.world.covered.update(f"{kind} during {phase}" for phase in phases)
 
@@ -458,7 +458,9 @@ class Story:
         def arrive() -> None:
             if machine.server is not None:
                 self.faults.failed.add((machine, number))
-                self._request(machine, _may_fail(machine.server.directories.take_offline(number, "a story")))
+                self._request(
+                    machine, _may_fail(machine.server.directories.take_offline(number, "a simulation"))
+                )
                 self._offline_commands.append(self._calls[-1])
 
         self.world.after(0, arrive)
@@ -476,7 +478,7 @@ class Story:
     def do_crash(self, word: str, how: str, *when: str) -> None:
         """Crash by a `kill` or a `power` loss. After a `tear`, any of the unsynced pages survive."""
         for machine in self._named(word):
-            loss = self.chance.choice(list(Loss)) if how != "kill" else None
+            loss = self.rng.choice(list(Loss)) if how != "kill" else None
             self._inject(machine, "crash", when, partial(machine.crash, loss, tear=how == "tear"))
 
     # -- the end of a round --------------------------------------------------------------------------
@@ -531,7 +533,7 @@ class Story:
         self.world.covered["replaced disk rejected"] += 1
         failed = self.faults.failed_numbers(machine)
         assert failed or "mount the right disks" in str(machine.refusal), f"expect advice: {machine.refusal}"
-        if failed or self.chance.random() < 0.5:
+        if failed or self.rng.random() < 0.5:
             self.faults.mount_renewed(machine)
             self._start(machine)
         else:

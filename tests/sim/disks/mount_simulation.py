@@ -4,19 +4,19 @@ from functools import partial
 
 from tests.sim.disk import Loss
 from tests.sim.disks.bookie import Machine
-from tests.sim.disks.story import Story
+from tests.sim.disks.simulation import Simulation
 
-_DISK_CHECK_S = 10  # the default interval of the check, which stories run only on request
+_DISK_CHECK_S = 10  # the default interval of the check, which simulations run only on request
 _GENERATION_S = 31  # by then a running bookie has raised its generation after a write
 
 
-class MountStory(Story):
+class MountSimulation(Simulation):
     """The accidents and routines of an operator who handles volumes."""
 
     def _shut_down(self, machine: Machine, how: str) -> None:
         if how == "stop" and machine.server is not None:
             self._finish(machine.process, machine.stop())
-        machine.crash(self.chance.choice(list(Loss)))  # an unmount would sync, but a reboot need not
+        machine.crash(self.rng.choice(list(Loss)))  # an unmount would sync, but a reboot need not
 
     def do_swap(self, word: str, how: str, other: str = "") -> None:
         """Swap two volumes of a bookie, or of two bookies. The start must fail, and change nothing."""
@@ -26,16 +26,16 @@ class MountStory(Story):
         ]
         if len(machines) < 2:
             return
-        first = self.chance.choice(machines[0].volumes).path
+        first = self.rng.choice(machines[0].volumes).path
         others = [volume.path for volume in machines[1].volumes if volume.path != first]
         if not others:
             return
-        machine, paths = machines[0], (first, self.chance.choice(others))
+        machine, paths = machines[0], (first, self.rng.choice(others))
         for each in machines:
             self._shut_down(each, how)
         self.mounts.swap(*paths)
         before = [volume.contents() for volume in machine.volumes]
-        machine.start(accept_missing=self.chance.random() < 0.5)
+        machine.start(accept_missing=self.rng.random() < 0.5)
         self._settle()
         if machine.server is not None:  # report the loss, if there is one
             self._collect(machine)

@@ -11,13 +11,13 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.metadata import undo
 from tests.sim.disks.oracle import Ledger
-from tests.sim.disks.story import Story
+from tests.sim.disks.simulation import Simulation
 from tests.sim.operator.processes import URI, Process, Snapshot, Store
 from tests.sim.operator.runner import _MEMORY_DIRECTORY
-from tests.sim.operator.story import Command
+from tests.sim.operator.simulation import Command
 
 
-class StoreStory(Story):
+class StoreSimulation(Simulation):
     """An operator who reverts changes of the metadata. `tests.sim.operator` covers the races of this."""
 
     _deletion: Command | None = None
@@ -41,7 +41,7 @@ class StoreStory(Story):
     async def _undo(self, deletion: Command) -> None:
         async with await BookKeeper.connect(URI) as client:
             for step in await undo.undo(client, changes=deletion.changes):
-                self.world.tell("undo", f"{step.path}: {step.obstacle or step.now}")
+                self.world.log("undo", f"{step.path}: {step.obstacle or step.now}")
                 self.world.covered["undo rejected" if step.obstacle else "deletion undone"] += 1
 
     def do_reuse_id(self, name: str, new_name: str) -> None:

@@ -1,14 +1,14 @@
-"""A story about one stream: writers that fight for it, and readers that follow it through every change.
+"""Simulates writers that compete for one stream, and readers that tail it.
 
-The shipped code of `bkctl.streams` runs as it is, in virtual time. Writers take over from one another, die,
-and lose their sessions. At the end one of them writes a last record. Then these laws must hold:
+The production code of `bkctl.streams` runs in virtual time. Writers take over from one another, crash, and
+lose their sessions. After one of them has written a last record, these invariants must hold:
 
-- S1 All readers saw the same records in the same order.
-- S2 Every acknowledged record is there, at the position that its writer was told.
-- S3 No record is there twice.
-- S4 Of each writer the stream has the first records that it gave, in their order, without a hole.
+- S1 All readers have read the same records in the same order.
+- S2 Every acknowledged record is at the position that was returned to its writer.
+- S3 No record occurs twice.
+- S4 The stream has a prefix of each writer's records, in order and without gaps.
 - S5 Sequence ids count the records.
-- S6 Of records that belong together there are all or none.
+- S6 An atomic batch is either complete or absent.
 """
 
 import asyncio
@@ -52,11 +52,11 @@ _CLOCK_S = 1_800_000_000
 class Process:
     """A program with its own session and namespace handle."""
 
-    def __init__(self, story: "Story") -> None:
-        self.loop = SimLoop(story.world)
+    def __init__(self, simulation: "Simulation") -> None:
+        self.loop = SimLoop(simulation.world)
         with self.loop.running():
-            self.tree = LogTree(story.world, story.store, self.loop)
-            client = SimClient(story.ledgers, self.loop)
+            self.tree = LogTree(simulation.world, simulation.store, self.loop)
+            client = SimClient(simulation.ledgers, self.loop)
             client.metadata = SimpleNamespace(tree=self.tree)
             binding = Binding("here", "/ledgers")
             self.logs = LogNamespace(client, self.tree, "/logs", binding, LedgerShape())  # type: ignore[arg-type]
@@ -66,14 +66,14 @@ class Process:
             await self.tree.open()
             await program(self)
 
-        self.loop.hear(lambda: self.loop.create_task(begin()))
+        self.loop.post_event(lambda: self.loop.create_task(begin()))
 
     def kill(self) -> None:
         self.loop.end()
         self.tree.killed()
 
 
-class Story:
+class Simulation:
     def __init__(self, seed: int) -> None:
         self.world = World(seed)
         self.random = self.world.stream("story")
@@ -92,36 +92,36 @@ class Story:
 
     async def write(self, process: Process) -> None:
         """Open the stream, write for a while, and leave it in one of many ways."""
-        chance = process.loop.world.stream(f"writer {len(self.given)}")
+        rng = process.loop.world.stream(f"writer {len(self.given)}")
         while not self.calm:
             options = WriterOptions(
-                segment_bytes=chance.choice((100, 400, 10_000)), visible_after_ms=chance.choice((0.5, 3))
+                segment_bytes=rng.choice((100, 400, 10_000)), visible_after_ms=rng.choice((0.5, 3))
             )
             try:
                 writer = await process.logs.writer(
-                    NAME, take_over=chance.random() < 0.4, wait_ms=chance.random() * 100, options=options
+                    NAME, take_over=rng.random() < 0.4, wait_ms=rng.random() * 100, options=options
                 )
             except BkctlError as error:
                 self.covered[f"not opened: {type(error).__name__}"] += 1
-                await _sleep(chance.random() * 20)
+                await _sleep(rng.random() * 20)
                 continue
             if self.calm:  # it has waited until the end
                 await writer.close()
                 return
             self.covered["opened"] += 1
-            await self._use(process, writer, chance)
+            await self._use(process, writer, rng)
 
-    async def _use(self, process: Process, writer: LogWriter, chance: Any) -> None:
+    async def _use(self, process: Process, writer: LogWriter, rng: Any) -> None:
         who = b"%d" % len(self.given)
         given = self.given[who] = []
         try:
-            for _ in range(chance.randrange(8)):
-                for _ in range(chance.randrange(1, 6)):
-                    self._append(writer, who, given, chance)
-                if chance.random() < 0.6:
+            for _ in range(rng.randrange(8)):
+                for _ in range(rng.randrange(1, 6)):
+                    self._append(writer, who, given, rng)
+                if rng.random() < 0.6:
                     await writer.flush()
-                await _sleep(chance.random() * chance.choice((0.1, 8, 60)))
-            if chance.random() < 0.7:
+                await _sleep(rng.random() * rng.choice((0.1, 8, 60)))
+            if rng.random() < 0.7:
                 await writer.close()
                 self.covered["closed"] += 1
             else:
@@ -130,11 +130,11 @@ class Story:
             self.covered[f"writer ended: {type(error).__name__}"] += 1
             await writer.abandon()
 
-    def _append(self, writer: LogWriter, who: bytes, given: list[bytes], chance: Any) -> None:
+    def _append(self, writer: LogWriter, who: bytes, given: list[bytes], rng: Any) -> None:
         """Append a record or an atomic batch."""
-        count = chance.choice((1, 1, 1, 3))
+        count = rng.choice((1, 1, 1, 3))
         payloads = [b"%s/%d" % (who, len(given) + n) for n in range(count)]
-        atomic = count > 1 and chance.random() < 0.5
+        atomic = count > 1 and rng.random() < 0.5
         outcome: Any = writer.append(payloads[0])
         if count > 1:
             outcome = writer.append_many(payloads[1:], atomic=atomic)
@@ -153,7 +153,7 @@ class Story:
         """Tail the stream, and sometimes reopen the reader at its position."""
         seen: list[LogRecord] = []
         self.readers.append(seen)
-        chance = process.loop.world.stream(f"reader {len(self.readers)}")
+        rng = process.loop.world.stream(f"reader {len(self.readers)}")
         await process.logs.create(NAME)
         position = Dlsn(1, 0, 0)
         while not seen or seen[-1].payload != LAST:
@@ -165,7 +165,7 @@ class Story:
                     seen.append(record)
                     if record.payload == LAST:
                         return
-                    if chance.random() < 0.02:
+                    if rng.random() < 0.02:
                         position = reader.position
                         self.covered["reader resumed"] += 1
                         break
@@ -196,12 +196,12 @@ class Story:
     def trouble(self, process: Process) -> None:
         if self.calm:
             return
-        chance = self.random.random()
-        if chance < 0.4:
+        rng = self.random.random()
+        if rng < 0.4:
             self.covered["killed"] += 1
             process.kill()
             process = self.start(self.write)
-        elif chance < 0.7 and process.tree.session_state.value == "connected":
+        elif rng < 0.7 and process.tree.session_state.value == "connected":
             self.covered["session lost"] += 1
             process.tree.expire()
         self.world.after(int(self.random.random() * 300 * MS), lambda: self.trouble(process))
@@ -297,7 +297,7 @@ class Story:
 
     # -- the end -------------------------------------------------------------------------------------
 
-    def tell(self) -> None:
+    def run(self) -> None:
         """Run from the first action to the last check. Raises AssertionError for a violation."""
         for _ in range(2):
             reader = self.start(self.read)
@@ -330,7 +330,7 @@ class Story:
     def check(self) -> None:
         first, other, late = ([record.payload for record in seen] for seen in self.readers)
         assert first, "S1: a reader saw nothing"
-        assert first[-1] == LAST, f"S1: a reader stopped behind {first[-1]!r}"
+        assert first[-1] == LAST, f"S1: a reader stopped after {first[-1]!r}"
         assert other == first, f"S1: readers saw different records: {_difference(first, other)}"
         cut = first[len(first) - len(late) :]
         oldest = self.readers[2][0].dlsn
@@ -364,14 +364,14 @@ async def _sleep(ms: float) -> None:
     await asyncio.sleep(ms / 1000)
 
 
-def run(seed: int) -> Story:
+def run(seed: int) -> Simulation:
     """Run one seed. Raises AssertionError if an invariant is violated."""
-    story = Story(seed)
+    simulation = Simulation(seed)
     with ExitStack() as stack:
         stack.enter_context(sealed(_CLOCK_S))
         stack.enter_context(patch.object(writer_state, "ENTRY_BYTES", 60))
         stack.enter_context(patch.object(writer_state, "FULL_BYTES", 80))
         stack.enter_context(patch.object(writer_state, "ENTRIES_IN_FLIGHT_MAX", 3))
-        stack.callback(story.abandon)
-        story.tell()
-    return story
+        stack.callback(simulation.abandon)
+        simulation.run()
+    return simulation

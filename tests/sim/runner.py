@@ -1,0 +1,109 @@
+"""The command line and the reports that the simulators of operators, disks and streams share."""
+
+import argparse
+import gc
+import logging
+import shlex
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+
+@dataclass
+class Batch:
+    """The outcome of consecutive seeds. `failures` maps each argument of `--replay` to its error."""
+
+    covered: Counter[str] = field(default_factory=Counter)
+    failures: dict[str, str] = field(default_factory=dict)
+
+
+def run_each(run_seed: Callable[[int], Counter[str]], seeds: range) -> Batch:
+    """Run independent seeds, and continue after failures."""
+    batch = Batch()
+    for seed in seeds:
+        try:
+            batch.covered.update(run_seed(seed))
+        except Exception as error:
+            batch.failures[str(seed)] = f"{type(error).__name__}: {error}"
+    return batch
+
+
+def print_failures(batch: Batch, module: str, *options: str) -> None:
+    """Print each failure with the command that replays it."""
+    for seeds, error in batch.failures.items():
+        command = shlex.join([sys.executable, "-m", module, *options, "--replay", seeds])
+        print(f"seed {seeds}: {error}\n  replay: {command}", flush=True)
+
+
+def prepare_worker() -> None:
+    """Silence the provoked warnings, and collect cycles rarely, because simulations create much garbage."""
+    logging.disable()
+    gc.freeze()
+    gc.set_threshold(500_000, 20, 100)
+
+
+def seed_range(text: str) -> range:
+    """Parse `SEED` or `FIRST:END`."""
+    first, colon, end = text.partition(":")
+    if seeds := range(int(first), int(end) if colon else int(first) + 1):
+        return seeds
+    raise argparse.ArgumentTypeError(f"{text} contains no seed; END must be greater than FIRST")
+
+
+@dataclass(frozen=True)
+class Simulator:
+    """The entry points of one simulator. `replay` prints a trace, and returns whether the seeds pass."""
+
+    module: str
+    run_batch: Callable[[range, str | None], Batch]
+    batch_seeds: int
+    replay: Callable[[range, str | None], bool]
+    mutants: Sequence[Any]
+    seeds_needed: Callable[[Any], int | None]
+    profiles: Collection[str] = ()
+
+    def main(self, description: str, arguments: Sequence[str] | None = None) -> int:
+        """Run the command line. The exit code is 1 if a seed fails or a mutant is missed."""
+        parser = argparse.ArgumentParser(prog=f"python -m {self.module}", description=description)
+        parser.add_argument("--seeds", type=seed_range, default="0:1000", help="FIRST:END, without the end")
+        parser.add_argument("--jobs", type=int, default=2)
+        parser.add_argument("--profile", choices=list(self.profiles))
+        parser.add_argument("--replay", "--tell", type=seed_range, metavar="SEEDS", help="replay a failure")
+        parser.add_argument("--mutants", action="store_true", help="check that known defects are detected")
+        options = parser.parse_args(arguments)
+        logging.disable()  # the simulations provoke warnings
+        if options.mutants:
+            return self._check_mutants()
+        if options.replay:
+            return 0 if self.replay(options.replay, options.profile) else 1
+        return self._run_seeds(options.seeds, options.jobs, options.profile)
+
+    def _run_seeds(self, seeds: range, jobs: int, profile: str | None) -> int:
+        began, covered, failed = time.monotonic(), Counter[str](), 0
+        chunks = [seeds[first : first + self.batch_seeds] for first in range(0, len(seeds), self.batch_seeds)]
+        with ProcessPoolExecutor(jobs, initializer=prepare_worker) as pool:
+            batches = pool.map(partial(self.run_batch, profile=profile), chunks)
+            for chunk, batch in zip(chunks, batches, strict=True):
+                covered += batch.covered
+                failed += len(batch.failures)
+                print_failures(batch, self.module, *(("--profile", profile) if profile else ()))
+                if sys.stderr.isatty():
+                    sys.stderr.write(f"\r{chunk.stop - seeds.start} of {len(seeds)} seeds, {failed} failed ")
+        for event, count in sorted(covered.items()):
+            print(f"{count:>12}  {event}")
+        print(f"{len(seeds)} seeds in {(time.monotonic() - began) / 60:.1f} min, {failed} failed")
+        return 1 if failed else 0
+
+    def _check_mutants(self) -> int:
+        missed = 0
+        for mutant in self.mutants:
+            seeds = self.seeds_needed(mutant)
+            missed += seeds is None
+            result = f"seed {seeds:>4} of" if seeds else "NOT FOUND in"
+            print(f"{mutant.name}  {result} {mutant.seeds_max}  {mutant.defect}", flush=True)
+        return 1 if missed else 0
