@@ -30,11 +30,11 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # as under nohup; a handl
     signal.signal(signal.SIGHUP, lambda *_: None)
 
 
-# Commands keep there what they change.
+# Commands write their undo logs there.
 _state = tempfile.TemporaryDirectory(prefix="bkctl-state-")
 os.environ["XDG_STATE_HOME"] = _state.name
 
-# What a test says depends on the tree alone: not on how busy the machine is, and not on what was drawn.
+# A test's result must depend neither on the machine's load nor on random examples.
 # `pytest --hypothesis-profile default` draws anew.
 settings.register_profile(
     "tests", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
@@ -42,20 +42,20 @@ settings.register_profile(
 settings.load_profile("tests")
 
 
-_USUAL_SESSION_MS, _PATIENT_SESSION_MS = 10_000, 600_000
+_USUAL_SESSION_MS, _LONG_SESSION_MS = 10_000, 600_000
 _begin_session = SqliteTree.__init__
 
 
-def _begin_patient_session(
+def _begin_long_session(
     tree: SqliteTree, path: Any, *, session_timeout_ms: int = _USUAL_SESSION_MS, create: bool = False
 ) -> None:
-    """A halt of the machine ends no session in this process, unless a test says how long one lives."""
+    """Use a timeout that survives a stall of the machine, unless the test sets one."""
     if session_timeout_ms == _USUAL_SESSION_MS:
-        session_timeout_ms = _PATIENT_SESSION_MS
+        session_timeout_ms = _LONG_SESSION_MS
     _begin_session(tree, path, session_timeout_ms=session_timeout_ms, create=create)
 
 
-SqliteTree.__init__ = _begin_patient_session  # type: ignore[method-assign]
+SqliteTree.__init__ = _begin_long_session  # type: ignore[method-assign]
 
 # Tests run thousands of command lines in this process, and typer inspects the same functions for each.
 typer.main.get_params_from_function = functools.lru_cache(2048)(typer.main.get_params_from_function)
@@ -141,13 +141,17 @@ def _group(item: pytest.Item) -> str | None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    """A test that is a coroutine runs in an event loop of its own, or in an `InstantLoop`."""
+    """Run a coroutine test in the loop of its `runner` fixture, in an `InstantLoop`, or in a new loop."""
     if not inspect.iscoroutinefunction(pyfuncitem.obj):
         return None
     names = inspect.signature(pyfuncitem.obj).parameters
     is_instant = pyfuncitem.get_closest_marker("instant") is not None
-    with asyncio.Runner(loop_factory=InstantLoop if is_instant else None) as runner:
-        runner.run(pyfuncitem.obj(**{name: pyfuncitem.funcargs[name] for name in names}))
+    test = pyfuncitem.obj(**{name: pyfuncitem.funcargs[name] for name in names})
+    if isinstance(runner := pyfuncitem.funcargs.get("runner"), asyncio.Runner):
+        runner.run(test)
+    else:
+        with asyncio.Runner(loop_factory=InstantLoop if is_instant else None) as runner:
+            runner.run(test)
     return True
 
 
@@ -170,7 +174,7 @@ def runner(request: pytest.FixtureRequest) -> Iterator[asyncio.Runner]:
 
 @pytest.fixture(scope="session")
 def zookeeper_server() -> Iterator[ZooKeeperServer]:
-    """One running server for all tests; whoever stops it starts it again. Each test keeps to its own root."""
+    """One running server for all tests; a test that stops it must restart it. Each test has its own root."""
     server = ZooKeeperServer()
     try:
         server.start()

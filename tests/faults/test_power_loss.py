@@ -1,6 +1,5 @@
 """Power losses at critical moments: around the log mark, and just after a fence was acknowledged."""
 
-import asyncio
 import random
 import shutil
 from collections.abc import Callable
@@ -170,28 +169,25 @@ def test_a_fence_that_was_answered_outlives_power(
     [(0, True, ResultCode.EOK), (7, True, ResultCode.ENOENTRY), (7, False, ResultCode.ENOLEDGER)],
     ids=["an entry", "no such entry", "no such ledger"],
 )
-def test_the_fence_holds_whatever_the_fencing_read_answered(
+async def test_the_fence_holds_whatever_the_fencing_read_answered(
     tmp_path: Path, entry_id: int, written: bool, answer: ResultCode
 ) -> None:
     """After a fencing read and a power loss, the old writer's add is rejected but a recovery add is not."""
 
-    async def scenario() -> None:
-        metadata, fs = MemoryStore(), FaultyFs()
-        (tmp_path / "disk").mkdir()
-        async with running_bookie(tmp_path / "disk", metadata=metadata, fs=fs) as server:
-            wire = await Wire.to(server)
-            if written:
-                assert (await wire.ask(add(7, 0))).rc == 0
-            found = await wire.ask(fence(7, entry_id))
-            assert found.rc == answer.rc or (not written and found.rc == ResultCode.ENOENTRY.rc)
-            fs.power_loss_image(tmp_path / "disk", tmp_path / "image")
-        shutil.rmtree(tmp_path / "disk")
-        (tmp_path / "image").rename(tmp_path / "disk")
-        async with running_bookie(tmp_path / "disk", metadata=metadata) as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask(add(7, 1))).rc == ResultCode.EFENCED.rc
-            assert (await wire.ask(add(7, 1, flags=2))).rc == 0
-            if written:
-                assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
-
-    asyncio.run(scenario())
+    metadata, fs = MemoryStore(), FaultyFs()
+    (tmp_path / "disk").mkdir()
+    async with running_bookie(tmp_path / "disk", metadata=metadata, fs=fs) as server:
+        wire = await Wire.to(server)
+        if written:
+            assert (await wire.ask(add(7, 0))).rc == 0
+        found = await wire.ask(fence(7, entry_id))
+        assert found.rc == answer.rc or (not written and found.rc == ResultCode.ENOENTRY.rc)
+        fs.power_loss_image(tmp_path / "disk", tmp_path / "image")
+    shutil.rmtree(tmp_path / "disk")
+    (tmp_path / "image").rename(tmp_path / "disk")
+    async with running_bookie(tmp_path / "disk", metadata=metadata) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(7, 1))).rc == ResultCode.EFENCED.rc
+        assert (await wire.ask(add(7, 1, flags=2))).rc == 0
+        if written:
+            assert (await wire.ask(read(7, 0))).entry == entry(7, 0)

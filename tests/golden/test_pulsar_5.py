@@ -132,18 +132,17 @@ def ledgers_of(topic: Topic) -> set[int]:
     return {each.ledger_id for each in topic.ledger.ledgers} | {i for i in of_cursors if i is not None}
 
 
-def test_a_scalable_topic_has_the_segments_and_ledgers_that_pulsar_names(stored: Stored, kept: Any) -> None:
-    async def compare() -> None:
-        catalogue, _ = await stored.open()
-        listed = [topic async for batch in catalogue.topics() for topic in batch]
-        ledgers = {topic.name: ledgers_of(topic) for topic in listed if isinstance(topic, Topic)}
-        assert len(ledgers) == len(listed)
-        for name, segments in kept["segments"].items():
-            found = {part: ledgers[part] for part in await catalogue.parts(name) if part in ledgers}
-            assert found == {segment: set(ledger_ids) for segment, ledger_ids in segments.items()}
-            assert all([await catalogue.broker(segment) for segment in segments])
-
-    asyncio.run(compare())
+async def test_a_scalable_topic_has_the_segments_and_ledgers_that_pulsar_names(
+    stored: Stored, kept: Any
+) -> None:
+    catalogue, _ = await stored.open()
+    listed = [topic async for batch in catalogue.topics() for topic in batch]
+    ledgers = {topic.name: ledgers_of(topic) for topic in listed if isinstance(topic, Topic)}
+    assert len(ledgers) == len(listed)
+    for name, segments in kept["segments"].items():
+        found = {part: ledgers[part] for part in await catalogue.parts(name) if part in ledgers}
+        assert found == {segment: set(ledger_ids) for segment, ledger_ids in segments.items()}
+        assert all([await catalogue.broker(segment) for segment in segments])
 
 
 def test_an_idle_subscription_has_its_time_in_the_node_or_in_its_ledger(stored: Stored) -> None:

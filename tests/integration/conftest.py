@@ -28,3 +28,13 @@ def cluster(tmp_path: Path, uri: str) -> Iterator[list[BookieProcess]]:
     """Initialize the cluster at `uri`, and run three bookies in it."""
     with bookies(uri, tmp_path, 3) as started:
         yield started
+
+
+@pytest.fixture(scope="module")
+def local_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CommandLine]:
+    """Yield a command line whose current context is a cluster of three bookies, which a module shares."""
+    command_line = CommandLine.below(tmp_path_factory.mktemp("local"))
+    assert command_line.run("cluster", "up", "-d").returncode == 0
+    yield command_line
+    command_line.end_all()
+    assert command_line.run("cluster", "down").returncode == 0

@@ -28,11 +28,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.fixture
-def uri(tmp_path: Path) -> str:
-    return f"sqlite://{tmp_path}/metadata.db"
-
-
-@pytest.fixture
 def command_line(tmp_path: Path) -> Iterator[CommandLine]:
     running = CommandLine.below(tmp_path)
     yield running

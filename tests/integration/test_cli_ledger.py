@@ -19,12 +19,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def bkctl(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CommandLine]:
-    """Yield a command line whose current context is a cluster of three bookies."""
-    command_line = CommandLine.below(tmp_path_factory.mktemp("ledger"))
-    assert command_line.run("cluster", "up", "-d").returncode == 0
-    yield command_line
-    assert command_line.run("cluster", "down").returncode == 0
+def bkctl(local_cluster: CommandLine) -> CommandLine:
+    return local_cluster
 
 
 @pytest.fixture(autouse=True)

@@ -46,8 +46,7 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.fixture
-def uri(tmp_path: Path) -> str:
-    uri = f"sqlite://{tmp_path}/metadata.db"
+def uri(uri: str) -> str:
     assert bkctl("cluster", "init", "-u", uri).returncode == 0
     return uri
 

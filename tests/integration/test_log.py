@@ -18,13 +18,9 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
 @pytest.fixture(scope="module")
-def bkctl(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CommandLine]:
-    """Yield a command line whose current context is a cluster of three bookies with a bound namespace."""
-    command_line = CommandLine.below(tmp_path_factory.mktemp("log"))
-    assert command_line.run("cluster", "up", "-d").returncode == 0
-    assert command_line.run("log", "bind").returncode == 0
-    yield command_line
-    assert command_line.run("cluster", "down").returncode == 0
+def bkctl(local_cluster: CommandLine) -> CommandLine:
+    assert local_cluster.run("log", "bind").returncode == 0
+    return local_cluster
 
 
 @pytest.fixture(autouse=True)

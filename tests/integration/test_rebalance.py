@@ -21,8 +21,7 @@ LEDGERS, ENTRIES, ENTRY_BYTES = 36, 16, 65_536
 
 
 @pytest.fixture
-def uri(tmp_path: Path) -> str:
-    uri = f"sqlite://{tmp_path}/metadata.db"
+def uri(uri: str) -> str:
     assert bkctl("cluster", "init", "-u", uri).returncode == 0
     return uri
 

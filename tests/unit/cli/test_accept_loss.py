@@ -15,7 +15,8 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.operations.bookies import evacuation
 from bkctl.types import LedgerId, MetadataState
 from tests.unit.cli.conftest import Bkctl, Result
-from tests.unit.cli.inspection_helpers import flip, items
+from tests.unit.cli.inspection_helpers import flip
+from tests.unit.cli.results import items
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
 
 PAYLOADS = [b"entry %d" % n for n in range(10)]

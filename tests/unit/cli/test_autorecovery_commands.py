@@ -6,7 +6,6 @@ import json
 import threading
 import time
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
@@ -14,14 +13,10 @@ from bkctl.cli.commands.autorecovery.workers import classify_workers
 from bkctl.metadata.store import MetadataStore
 from bkctl.metadata.underreplication import AutorecoveryProcess, ReplicationLock
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
-from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.metadata_fixtures import in_store, registered_bookies
+from tests.unit.cli.results import items
 from tests.unit.pulsar.broker_bytes import made_for
-
-
-def items(result: Result) -> list[dict[str, Any]]:
-    assert result.code == 0, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
 
 
 def mark(uri: str, **missing: str) -> None:

@@ -28,14 +28,10 @@ from bkctl.bench.processes import Processes, describe_machine, file_system_of
 from bkctl.bench.scratch import scratch_ledgers
 from bkctl.errors import BadInputError, NotEnoughBookiesError
 from bkctl.runtime.histogram import Histogram
-from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items
 
 MS = 1_000_000
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
 
 
 class Slow:

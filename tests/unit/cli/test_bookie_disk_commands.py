@@ -1,7 +1,6 @@
 """`bkctl bookie du`, `why-readonly` and `expand`, on disks that Apache BookKeeper and bkctl wrote."""
 
 import asyncio
-import json
 import re
 import shutil
 from collections.abc import Awaitable, Callable
@@ -18,14 +17,9 @@ from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import Wire, add, entry, read, settings_for
 from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import DB, IDX, changed_ledgers, copied, untouched
 from tests.unit.pulsar.broker_bytes import made_for
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
-
 
 # -- du -------------------------------------------------------------------------------------------
 

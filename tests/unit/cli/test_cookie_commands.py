@@ -1,7 +1,6 @@
 """`bkctl cookie`: what metadata store, directories and configuration say, and where they differ."""
 
 import asyncio
-import json
 from pathlib import Path
 from typing import Any
 
@@ -11,15 +10,11 @@ from bkctl.formats import cookie as cookie_format
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
-from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import untouched
 
 BOOKIE = BookieId("b1")
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
 
 
 class Bookie:

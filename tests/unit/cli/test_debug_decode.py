@@ -10,6 +10,7 @@ import pytest
 from bkctl.cli.commands.debug.decode import Kind, decoded, detect_kind
 from bkctl.formats import entry_log, journal
 from tests.support.golden_data import vectors
+from tests.unit.cli import json_output
 from tests.unit.cli.conftest import Bkctl
 
 WIRE = [v for v in vectors("wire")["vectors"] if v["kind"].startswith(("v2_", "v3_"))]
@@ -17,9 +18,7 @@ METADATA = vectors("metadata")
 
 
 def items(bkctl: Bkctl, *words: str) -> list[dict[str, Any]]:
-    result = bkctl("debug", "decode", *words, "-o", "json")
-    assert result.code == 0, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
+    return json_output.items(bkctl, "debug", "decode", *words)
 
 
 @pytest.mark.parametrize("vector", WIRE, ids=lambda vector: vector["id"])

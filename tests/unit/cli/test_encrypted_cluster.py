@@ -3,13 +3,13 @@
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from bkctl.client.transport.handshake import set_process_credentials
 from tests.support.certificates import LOCAL, Authority, authority
-from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
 
@@ -37,11 +37,6 @@ def client_conf(tmp_path: Path, **settings: str) -> Path:
     }
     path.write_text("".join(f"{key}={value}\n" for key, value in (texts | settings).items()))
     return path
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, (result.code, result.out, result.err)
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
 
 
 def test_a_context_is_all_that_commands_need(

@@ -1,6 +1,5 @@
 """`bkctl gc explain` and `simulate` on intact and corrupt disks of Apache BookKeeper."""
 
-import json
 from pathlib import Path
 from typing import Any
 
@@ -8,13 +7,9 @@ import pytest
 
 from bkctl.cli.commands.gc import online as gc_online
 from bkctl.formats import entry_log as fmt
-from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import DB, IDX, changed_ledgers, copied, untouched
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
 
 
 def explained(bkctl: Bkctl, current: Path, *arguments: str) -> list[dict[str, Any]]:

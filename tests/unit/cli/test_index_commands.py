@@ -1,16 +1,15 @@
 """`bkctl index` and `bkctl bookie files` on intact and corrupt disks of Apache BookKeeper."""
 
-import json
 import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from bkctl.formats import index as fmt
-from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import (
     DB,
     ENTRY_COUNTS,
@@ -21,11 +20,6 @@ from tests.unit.offline.bookie_disks import (
     flip,
     untouched,
 )
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
 
 
 @pytest.mark.parametrize(("disk", "kind"), [(DB, "db"), (IDX, "idx")])

@@ -1,11 +1,9 @@
 """`bkctl index rebuild` and `bkctl journal replay`: rows, exit codes, rejections and dry runs."""
 
 import fcntl
-import json
 import os
 import shutil
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,7 +11,8 @@ from bkctl.formats import cookie as cookie_format
 from bkctl.formats.index import entry_key
 from bkctl.storage.fs import OsFs
 from tests.support.golden_data import fixture_path
-from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import changed_ledgers, changed_locations, flip, untouched
 
 REBUILDS = (("index", "rebuild", "locations"), ("index", "rebuild", "ledgers"), ("journal", "replay"))
@@ -34,11 +33,6 @@ def conf(home: Path) -> str:
     path = home / "bk_server.conf"
     path.write_text(f"journalDirectories={home}/journal\nledgerDirectories={home}/ledgers\n")
     return str(path)
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
 
 
 def test_rebuilt_locations_are_reported_and_correct(bkctl: Bkctl, home: Path) -> None:

@@ -16,7 +16,8 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.inspection import replicas, verify
 from bkctl.types import DigestType, LedgerId, MetadataState
 from tests.unit.cli.conftest import Bkctl, Result
-from tests.unit.cli.inspection_helpers import flip, items
+from tests.unit.cli.inspection_helpers import flip
+from tests.unit.cli.results import items
 from tests.unit.inspection.scripted_cluster import ScriptedCluster, scripted_cluster
 
 OPEN, IN_RECOVERY = MetadataState.OPEN, MetadataState.IN_RECOVERY

@@ -14,6 +14,7 @@ from bkctl.offline.check import entry_log as entry_log_check
 from bkctl.operations.ledgers.framing import LengthPrefixSplitter
 from bkctl.types import DigestType
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.json_output import items
 from tests.unit.offline.sample_files import (
     PASSWORD,
     entries_of,
@@ -47,12 +48,6 @@ def unchanged(home: Path) -> Iterator[Path]:
     before = tree_hash(home)
     yield home
     assert tree_hash(home) == before
-
-
-def items(bkctl: Bkctl, *arguments: str) -> list[dict[str, Any]]:
-    result = bkctl(*arguments, "-o", "json")
-    assert result.code == 0, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
 
 
 def refused(bkctl: Bkctl, code: int, *arguments: str) -> str:

@@ -4,7 +4,6 @@ import asyncio
 import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,7 +12,8 @@ from bkctl.formats import service_uri
 from bkctl.formats.request_v2 import BatchReadRequest
 from bkctl.metadata.drivers.sqlite import SqliteTree
 from bkctl.types import MetadataState
-from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items
 from tests.unit.inspection.scripted_cluster import ScriptedCluster, scripted_cluster
 from tests.unit.pulsar.broker_bytes import (
     cursor,
@@ -50,11 +50,6 @@ def write(uri: str, nodes: Mapping[str, bytes | None]) -> None:
             await tree.close()
 
     asyncio.run(each())
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
 
 
 @pytest.fixture

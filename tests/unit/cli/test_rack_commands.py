@@ -10,12 +10,8 @@ import pytest
 from bkctl.formats.rack_map import RACK_MAP_PATH
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
-from tests.unit.cli.conftest import Bkctl, Result
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items
 
 
 def mapping(uri: str, data: bytes | None = None) -> Any:

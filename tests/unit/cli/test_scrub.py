@@ -1,10 +1,8 @@
 """`bkctl scrub`, the operations behind it, and what `health` reports about unrepaired entries."""
 
 import asyncio
-import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -12,6 +10,7 @@ from bkctl.client import BookKeeper
 from bkctl.errors import BadInputError
 from bkctl.operations import BlockingBookKeeperAdmin
 from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.results import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
 
@@ -41,12 +40,6 @@ def corrupt(bookie: ThreadedBookie, payload: bytes) -> None:
     with path.open("r+b") as file:
         file.seek(file.read().index(payload))
         file.write(b"?")
-
-
-def items(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, (result.code, result.out, result.err)
-    found: list[dict[str, Any]] = json.loads(result.out)["items"]
-    return found
 
 
 def test_a_pass_repairs_one_entry_and_names_a_lost_one_until_it_is_given_up(

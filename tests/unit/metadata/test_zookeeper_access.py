@@ -17,6 +17,7 @@ from bkctl.metadata.drivers.zookeeper import ZooKeeperTree
 from bkctl.security.tls import server_context
 from bkctl.security.zookeeper_access import ZooKeeperAccess, zookeeper_access
 from bkctl.security.zookeeper_kerberos import ZooKeeperKerberos
+from tests.support.polling import eventually_async
 from tests.unit.metadata.fake_zookeeper import fake_zookeeper
 from tests.unit.security.certificates import write_authority, write_key
 
@@ -92,8 +93,7 @@ async def test_a_server_that_is_slow_in_its_handshake_gets_more_time_the_second_
     async with fake_zookeeper() as server:
         tree = ZooKeeperTree(server.hosts, session_timeout_ms=400_000, access=access)
         opening = asyncio.create_task(tree.open())
-        while len(slow.waits_s) < 2:
-            await asyncio.sleep(0.01)
+        await eventually_async(lambda: len(slow.waits_s) >= 2)
         opening.cancel()
         with suppress(asyncio.CancelledError):
             await opening

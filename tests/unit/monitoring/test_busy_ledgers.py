@@ -1,6 +1,5 @@
 """The search for the busiest open ledgers."""
 
-import asyncio
 from dataclasses import replace
 
 from bkctl.monitoring.poller import ClusterPoller
@@ -42,26 +41,20 @@ def rates(snapshot: Snapshot) -> list[tuple[int, float | None]]:
     return [(row.ledger_id, row.entries_per_second) for row in snapshot.busiest]
 
 
-def test_the_busiest_ledgers_are_found_at_a_constant_cost_and_replaced_when_they_close() -> None:
-    async def story() -> None:
-        cluster = Cluster()
-        cluster.poller.scanner._query = LedgerQuery(state="CLOSED")  # the user's filter has no effect
-        await cluster.poller.scanner.scan_once()
-        cluster.rates = {2: 50, 31: 900, 17: 300, 44: 5}
-        assert rates(await cluster.after(45)) == [(31, 900), (17, 300), (2, 50)]
-        ledgers = cluster.source.ledgers
-        ledgers[LedgerId(31)] = ledgers[LedgerId(31)].with_closed(EntryId(9), 10)
-        cluster.rates[8] = 400
-        assert rates(await cluster.after(45)) == [(8, 400), (17, 300), (2, 50)]
-
-    asyncio.run(story())
+async def test_the_busiest_ledgers_are_found_at_a_constant_cost_and_replaced_when_they_close() -> None:
+    cluster = Cluster()
+    cluster.poller.scanner._query = LedgerQuery(state="CLOSED")  # the user's filter has no effect
+    await cluster.poller.scanner.scan_once()
+    cluster.rates = {2: 50, 31: 900, 17: 300, 44: 5}
+    assert rates(await cluster.after(45)) == [(31, 900), (17, 300), (2, 50)]
+    ledgers = cluster.source.ledgers
+    ledgers[LedgerId(31)] = ledgers[LedgerId(31)].with_closed(EntryId(9), 10)
+    cluster.rates[8] = 400
+    assert rates(await cluster.after(45)) == [(8, 400), (17, 300), (2, 50)]
 
 
-def test_no_lac_is_read_unless_the_busiest_ledgers_are_requested() -> None:
-    async def story() -> None:
-        cluster = Cluster(replace(SETTINGS, busiest_max=0))
-        await cluster.poller.scanner.scan_once()
-        assert (await cluster.after(1)).busiest is None
-        assert "lac" not in cluster.source.calls
-
-    asyncio.run(story())
+async def test_no_lac_is_read_unless_the_busiest_ledgers_are_requested() -> None:
+    cluster = Cluster(replace(SETTINGS, busiest_max=0))
+    await cluster.poller.scanner.scan_once()
+    assert (await cluster.after(1)).busiest is None
+    assert "lac" not in cluster.source.calls

@@ -8,6 +8,7 @@ import pytest
 from bkctl.operations.metadata import steps
 from tests.conformance.tree_drivers import Driver, MemoryDriver, SqliteDriver, ZooKeeperDriver
 from tests.unit.operations.site import Site
+from tests.unit.operations.sqlite_cluster import uri_in
 
 _chroots = (f"/operations-{number}" for number in itertools.count())
 
@@ -28,3 +29,10 @@ def site(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> Site:
     monkeypatch.setattr(steps, "check_restorable", site.check_restorable)
     monkeypatch.setattr(steps, "check_successor", site.successor_lacks)
     return site
+
+
+@pytest.fixture
+def uri(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Return the URI of the test's metadata store, and give the test its own undo log."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    return uri_in(tmp_path)

@@ -37,12 +37,6 @@ from tests.unit.operations.sqlite_cluster import (
 PAYLOADS = [b"entry %d" % number for number in range(10)]
 
 
-@pytest.fixture
-def uri(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    return uri_in(tmp_path)
-
-
 async def test_a_listing_filters_ledgers_and_reports_what_it_skips(uri: str) -> None:
     open_id, corrupt_id = await add_ledgers(uri, 2)
     (closed_id,) = await add_ledgers(uri, 1, EMPTY.with_closed(EntryId(4), 50))

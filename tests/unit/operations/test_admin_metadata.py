@@ -29,12 +29,6 @@ from tests.unit.operations.sqlite_cluster import (
 )
 
 
-@pytest.fixture
-def uri(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    return uri_in(tmp_path)
-
-
 @pytest.fixture(autouse=True)
 def few_skipped_ids(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("bkctl.metadata.copying._IDS_MIN", 5)

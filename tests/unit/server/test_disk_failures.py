@@ -108,195 +108,169 @@ def the_reason(server: BookieServer) -> str:
 
 
 @pytest.mark.parametrize("trouble", ["write", "sync"])
-def test_a_journal_that_fails_acknowledges_nothing_and_stops_the_bookie(
+async def test_a_journal_that_fails_acknowledges_nothing_and_stops_the_bookie(
     tmp_path: Path, trouble: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A sync that fails once is as final: the next one could succeed without what the first one lost."""
 
-    async def scenario() -> None:
-        metadata, fs = MemoryStore(), TroubledFs(".txn", errno.EIO)
-        async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask(add(7, 0))).rc == 0
-            fs.in_trouble, fs.sync_failures = trouble == "write", int(trouble == "sync")
-            wire.send(add(7, 1).encode())
-            error = await asyncio.wait_for(server.failed, 60)
-            wire.send(add(7, 2).encode())  # the disk is well again, and still nothing is answered
-        assert await wire.closed_by_peer()  # and no answer before
-        assert str(error).startswith(f"the journal in {tmp_path}/journal/current cannot be written or synced")
-        assert [r.getMessage() for r in caplog.records if r.levelno >= logging.ERROR] == [
-            f"the bookie stops: {error}"
-        ]
-        fs.in_trouble = False
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
-            assert (await wire.ask(add(7, 1))).rc == 0
-
-    asyncio.run(scenario())
+    metadata, fs = MemoryStore(), TroubledFs(".txn", errno.EIO)
+    async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(7, 0))).rc == 0
+        fs.in_trouble, fs.sync_failures = trouble == "write", int(trouble == "sync")
+        wire.send(add(7, 1).encode())
+        error = await asyncio.wait_for(server.failed, 60)
+        wire.send(add(7, 2).encode())  # the disk is well again, and still nothing is answered
+    assert await wire.closed_by_peer()  # and no answer before
+    assert str(error).startswith(f"the journal in {tmp_path}/journal/current cannot be written or synced")
+    assert [r.getMessage() for r in caplog.records if r.levelno >= logging.ERROR] == [
+        f"the bookie stops: {error}"
+    ]
+    fs.in_trouble = False
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
+        assert (await wire.ask(add(7, 1))).rc == 0
 
 
 BIG = bytes(2 * MIB)  # more than was preallocated
 
 
-def test_adds_that_a_full_journal_disk_cannot_take_are_refused_and_reads_are_served(tmp_path: Path) -> None:
+async def test_adds_that_a_full_journal_disk_cannot_take_are_refused_and_reads_are_served(
+    tmp_path: Path,
+) -> None:
     """1. Added. 2. No room: refused, in both versions. 3. Room: writable by itself, and nothing is lost."""
 
-    async def scenario() -> None:
-        metadata, fs = MemoryStore(), TroubledFs(".txn")
-        async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
-            wire, third = await Wire.to(server), await Wire.to(server)
-            assert (await wire.ask(add(7, 0))).rc == 0
-            fs.in_trouble = True
-            answer = await wire.ask(add(7, 1, BIG))  # waits for the journal: refused there
-            assert (answer.rc, answer.ledger_id, answer.entry_id) == (EREADONLY, 7, 1)
-            assert (await wire.ask(add(7, 2))).rc == EREADONLY  # refused at the door
-            body = entry(7, 3)
-            response = await third.ask_v3(pb.ADD_ENTRY, ledgerId=7, entryId=3, masterKey=KEY, body=body)
-            assert response.status == response.addResponse.status == ResultCode.EREADONLY.status
-            assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
-            await eventually_async(lambda: server.state_publisher.reasons)
-            assert await registered(server) == ([], ["bookie-1"])
-            assert the_reason(server) == f"no room for the journal in {tmp_path}/journal"
-            fs.in_trouble = False
-            await eventually_async(lambda: not server.bookie.read_only and not server.state_publisher.reasons)
-            assert (await wire.ask(add(7, 2))).rc == 0
-            assert await registered(server) == (["bookie-1"], [])
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            wire = await Wire.to(server)
-            for n in (0, 2):
-                assert (await wire.ask(read(7, n))).entry == entry(7, n)
-
-    asyncio.run(scenario())
-
-
-def test_a_version_3_add_that_waits_for_a_full_journal_is_refused_as_read_only(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        fs = TroubledFs(".txn")
-        async with running_bookie(tmp_path, fs=fs) as server:
-            wire = await Wire.to(server)
-            fs.in_trouble = True
-            answer = await wire.ask_v3(
-                pb.ADD_ENTRY, ledgerId=7, entryId=3, masterKey=KEY, body=entry(7, 3, BIG)
-            )
-            assert answer.status == answer.addResponse.status == ResultCode.EREADONLY.status
-            assert (answer.header.txnId, answer.addResponse.ledgerId, answer.addResponse.entryId) == (1, 7, 3)
-
-    asyncio.run(scenario())
-
-
-def test_a_fence_is_answered_once_the_full_journal_has_space_again(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, fs = MemoryStore(), TroubledFs(".txn")
-        async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
-            wire, fencing = await Wire.to(server), await Wire.to(server)
-            assert (await wire.ask(add(7, 0))).rc == 0
-            fs.in_trouble = True
-            wire.send(add(7, 1, BIG).encode())
-            fencing.send(fence(7).encode())
-            with pytest.raises(TimeoutError):
-                await fencing.frame(timeout_s=0.3)
-            fs.in_trouble = False
-            assert await fencing.frame()
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask(add(7, 2))).rc == ResultCode.EFENCED.rc
-
-    asyncio.run(scenario())
-
-
-def test_a_bookie_starts_read_only_when_the_journal_disk_is_full(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, fs = MemoryStore(), TroubledFs(".txn")
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            assert (await (await Wire.to(server)).ask(add(7, 0))).rc == 0
+    metadata, fs = MemoryStore(), TroubledFs(".txn")
+    async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
+        wire, third = await Wire.to(server), await Wire.to(server)
+        assert (await wire.ask(add(7, 0))).rc == 0
         fs.in_trouble = True
-        for _ in range(2):  # and again: nothing piles up
-            async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
-                wire = await Wire.to(server)
-                assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
-                assert (await wire.ask(add(7, 1))).rc == EREADONLY
+        answer = await wire.ask(add(7, 1, BIG))  # waits for the journal: refused there
+        assert (answer.rc, answer.ledger_id, answer.entry_id) == (EREADONLY, 7, 1)
+        assert (await wire.ask(add(7, 2))).rc == EREADONLY  # refused at the door
+        body = entry(7, 3)
+        response = await third.ask_v3(pb.ADD_ENTRY, ledgerId=7, entryId=3, masterKey=KEY, body=body)
+        assert response.status == response.addResponse.status == ResultCode.EREADONLY.status
+        assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
+        await eventually_async(lambda: server.state_publisher.reasons)
+        assert await registered(server) == ([], ["bookie-1"])
+        assert the_reason(server) == f"no room for the journal in {tmp_path}/journal"
+        fs.in_trouble = False
+        await eventually_async(lambda: not server.bookie.read_only and not server.state_publisher.reasons)
+        assert (await wire.ask(add(7, 2))).rc == 0
+        assert await registered(server) == (["bookie-1"], [])
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire = await Wire.to(server)
+        for n in (0, 2):
+            assert (await wire.ask(read(7, n))).entry == entry(7, n)
+
+
+async def test_a_version_3_add_that_waits_for_a_full_journal_is_refused_as_read_only(tmp_path: Path) -> None:
+    fs = TroubledFs(".txn")
+    async with running_bookie(tmp_path, fs=fs) as server:
+        wire = await Wire.to(server)
+        fs.in_trouble = True
+        answer = await wire.ask_v3(pb.ADD_ENTRY, ledgerId=7, entryId=3, masterKey=KEY, body=entry(7, 3, BIG))
+        assert answer.status == answer.addResponse.status == ResultCode.EREADONLY.status
+        assert (answer.header.txnId, answer.addResponse.ledgerId, answer.addResponse.entryId) == (1, 7, 3)
+
+
+async def test_a_fence_is_answered_once_the_full_journal_has_space_again(tmp_path: Path) -> None:
+    metadata, fs = MemoryStore(), TroubledFs(".txn")
+    async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
+        wire, fencing = await Wire.to(server), await Wire.to(server)
+        assert (await wire.ask(add(7, 0))).rc == 0
+        fs.in_trouble = True
+        wire.send(add(7, 1, BIG).encode())
+        fencing.send(fence(7).encode())
+        with pytest.raises(TimeoutError):
+            await fencing.frame(timeout_s=0.3)
+        fs.in_trouble = False
+        assert await fencing.frame()
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(7, 2))).rc == ResultCode.EFENCED.rc
+
+
+async def test_a_bookie_starts_read_only_when_the_journal_disk_is_full(tmp_path: Path) -> None:
+    metadata, fs = MemoryStore(), TroubledFs(".txn")
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        assert (await (await Wire.to(server)).ask(add(7, 0))).rc == 0
+    fs.in_trouble = True
+    for _ in range(2):  # and again: nothing piles up
         async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
             wire = await Wire.to(server)
-            fs.in_trouble = False
-            await eventually_async(lambda: not server.bookie.read_only)
-            assert (await wire.ask(add(7, 1))).rc == 0
+            assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
+            assert (await wire.ask(add(7, 1))).rc == EREADONLY
+    async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
+        wire = await Wire.to(server)
+        fs.in_trouble = False
+        await eventually_async(lambda: not server.bookie.read_only)
+        assert (await wire.ask(add(7, 1))).rc == 0
 
-    asyncio.run(scenario())
 
-
-def test_old_journals_go_when_their_disk_lacks_space(tmp_path: Path) -> None:
+async def test_old_journals_go_when_their_disk_lacks_space(tmp_path: Path) -> None:
     """What journalMaxBackups keeps is of no use to a bookie that cannot write."""
 
-    async def scenario() -> None:
-        fs = TroubledFs()
-        async with running_bookie(
-            tmp_path, fs=fs, journalMaxSizeMB="1", flushInterval="20", diskCheckInterval="10", **OWN_DISK
-        ) as server:
-            wire = await Wire.to(server)
-            journals = lambda: sorted((tmp_path / "journal/current").glob("*.txn"))  # noqa: E731
-            for n in range(4):
-                assert (await wire.ask(add(7, n, bytes(MIB)))).rc == 0
-            await eventually_async(lambda: len(journals()) == 5)
-            await server.flush()
-            fs.usage["journal"] = 1
-            await eventually_async(
-                lambda: len(journals()) == 1
-            )  # the one written to, which is the marked one
-            assert (await wire.ask(add(7, 4))).rc == EREADONLY
-            assert "journal is full: 0 MiB usable" in the_reason(server)
-
-    asyncio.run(scenario())
+    fs = TroubledFs()
+    async with running_bookie(
+        tmp_path, fs=fs, journalMaxSizeMB="1", flushInterval="20", diskCheckInterval="10", **OWN_DISK
+    ) as server:
+        wire = await Wire.to(server)
+        journals = lambda: sorted((tmp_path / "journal/current").glob("*.txn"))  # noqa: E731
+        for n in range(4):
+            assert (await wire.ask(add(7, n, bytes(MIB)))).rc == 0
+        await eventually_async(lambda: len(journals()) == 5)
+        await server.flush()
+        fs.usage["journal"] = 1
+        await eventually_async(lambda: len(journals()) == 1)  # the one written to, which is the marked one
+        assert (await wire.ask(add(7, 4))).rc == EREADONLY
+        assert "journal is full: 0 MiB usable" in the_reason(server)
 
 
 # -- entry logs -----------------------------------------------------------------------------------
 
 
-def test_a_full_entry_log_disk_makes_the_bookie_read_only_until_there_is_space(tmp_path: Path) -> None:
+async def test_a_full_entry_log_disk_makes_the_bookie_read_only_until_there_is_space(tmp_path: Path) -> None:
     """1. Added. 2. The flush fails: read-only, all is still read. 3. Room again: writable by itself."""
 
-    async def scenario() -> None:
-        metadata, fs = MemoryStore(), TroubledFs(".log")
-        async with running_bookie(tmp_path, metadata=metadata, fs=fs, flushInterval="50") as server:
-            wire = await Wire.to(server)
-            fs.in_trouble = True
-            assert (await wire.ask(add(7, 0))).rc == 0
-            await eventually_async(lambda: server.bookie.read_only)
-            assert (await wire.ask(add(7, 1))).rc == EREADONLY
-            assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
-            assert await registered(server) == ([], ["bookie-1"])
-            assert the_reason(server).startswith("checkpoints fail: [Errno 28] No space left on device")
-            fs.in_trouble = False
-            await eventually_async(lambda: not server.bookie.read_only)
-            assert (await wire.ask(add(7, 1))).rc == 0
-            assert await registered(server) == (["bookie-1"], [])
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            wire = await Wire.to(server)
-            for n in range(2):
-                assert (await wire.ask(read(7, n))).entry == entry(7, n)
-
-    asyncio.run(scenario())
+    metadata, fs = MemoryStore(), TroubledFs(".log")
+    async with running_bookie(tmp_path, metadata=metadata, fs=fs, flushInterval="50") as server:
+        wire = await Wire.to(server)
+        fs.in_trouble = True
+        assert (await wire.ask(add(7, 0))).rc == 0
+        await eventually_async(lambda: server.bookie.read_only)
+        assert (await wire.ask(add(7, 1))).rc == EREADONLY
+        assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
+        assert await registered(server) == ([], ["bookie-1"])
+        assert the_reason(server).startswith("checkpoints fail: [Errno 28] No space left on device")
+        fs.in_trouble = False
+        await eventually_async(lambda: not server.bookie.read_only)
+        assert (await wire.ask(add(7, 1))).rc == 0
+        assert await registered(server) == (["bookie-1"], [])
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire = await Wire.to(server)
+        for n in range(2):
+            assert (await wire.ask(read(7, n))).entry == entry(7, n)
 
 
-def test_a_peer_that_waits_for_cache_capacity_is_rejected_and_may_read_when_a_disk_is_full(
+async def test_a_peer_that_waits_for_cache_capacity_is_rejected_and_may_read_when_a_disk_is_full(
     tmp_path: Path,
 ) -> None:
-    async def scenario() -> None:
-        fs = TroubledFs(".log")
-        small = {"dbStorage_writeCacheMaxSizeMb": "4", "flushInterval": "600000", **OWN_DISK}
-        async with running_bookie(tmp_path, fs=fs, **small) as server:
-            wire, payload = await Wire.to(server), bytes(MIB - 100)
-            fs.in_trouble = True
-            fs.gate.clear()
-            for n in range(4):  # as many as the two arenas take
-                assert (await wire.ask(add(7, n, payload))).rc == 0
-            wire.send(add(7, 4, payload).encode())
-            await eventually_async(lambda: server.bookie._paused)
-            fs.gate.set()  # now the flush fails
-            assert v2.decode_response(await wire.frame()).rc == EREADONLY
-            assert (await wire.ask(read(7, 0))).entry == entry(7, 0, payload)
-
-    asyncio.run(scenario())
+    fs = TroubledFs(".log")
+    small = {"dbStorage_writeCacheMaxSizeMb": "4", "flushInterval": "600000", **OWN_DISK}
+    async with running_bookie(tmp_path, fs=fs, **small) as server:
+        wire, payload = await Wire.to(server), bytes(MIB - 100)
+        fs.in_trouble = True
+        fs.gate.clear()
+        for n in range(4):  # as many as the two arenas take
+            assert (await wire.ask(add(7, n, payload))).rc == 0
+        wire.send(add(7, 4, payload).encode())
+        await eventually_async(lambda: server.bookie._paused)
+        fs.gate.set()  # now the flush fails
+        assert v2.decode_response(await wire.frame()).rc == EREADONLY
+        assert (await wire.ask(read(7, 0))).entry == entry(7, 0, payload)
 
 
 def full(server: BookieServer) -> bool:
@@ -308,53 +282,50 @@ def full(server: BookieServer) -> bool:
 
 
 @pytest.mark.parametrize("cache_mib", ["8", "4"], ids=["as before", "half as large"])
-def test_a_bookie_starts_read_only_when_what_its_journal_holds_cannot_be_flushed(
+async def test_a_bookie_starts_read_only_when_what_its_journal_holds_cannot_be_flushed(
     tmp_path: Path, cache_mib: str
 ) -> None:
     """More than one arena of the cache: it stays in memory; more than both, if they are smaller now."""
 
-    async def scenario() -> None:
-        metadata, fs = MemoryStore(), TroubledFs(".log")
-        settings = {"dbStorage_writeCacheMaxSizeMb": "8", "flushInterval": "50", **OWN_DISK}
-        fs.in_trouble = True
-        payload, count = bytes(MIB), 7
-        untimed = settings | {"flushInterval": "3600000"}  # an early flush would take fewer entries
-        async with running_bookie(tmp_path, metadata=metadata, fs=fs, **untimed) as server:
-            wire = await Wire.to(server)
-            fs.gate.clear()
-            taken = 0
-            for n in range(count):
-                wire.send(add(7, n, payload).encode())
-                answer = asyncio.create_task(wire.frame())
-                await eventually_async(lambda answer=answer: answer.done() or full(server))
-                if not answer.done():
-                    answer.cancel()
-                    break
-                taken += not v2.decode_response(answer.result()).rc
-            fs.gate.set()
-            await eventually_async(lambda: server.bookie.read_only)
-        assert taken > 3  # what one arena takes
-        settings["dbStorage_writeCacheMaxSizeMb"] = cache_mib
-        for _ in range(2):
-            async with running_bookie(tmp_path, metadata=metadata, fs=fs, **settings) as server:
-                wire = await Wire.to(server)
-                assert (await wire.ask(add(7, 9))).rc == EREADONLY
-                for n in range(taken):
-                    assert (await wire.ask(read(7, n))).entry == entry(7, n, payload)
+    metadata, fs = MemoryStore(), TroubledFs(".log")
+    settings = {"dbStorage_writeCacheMaxSizeMb": "8", "flushInterval": "50", **OWN_DISK}
+    fs.in_trouble = True
+    payload, count = bytes(MIB), 7
+    untimed = settings | {"flushInterval": "3600000"}  # an early flush would take fewer entries
+    async with running_bookie(tmp_path, metadata=metadata, fs=fs, **untimed) as server:
+        wire = await Wire.to(server)
+        fs.gate.clear()
+        taken = 0
+        for n in range(count):
+            wire.send(add(7, n, payload).encode())
+            answer = asyncio.create_task(wire.frame())
+            await eventually_async(lambda answer=answer: answer.done() or full(server))
+            if not answer.done():
+                answer.cancel()
+                break
+            taken += not v2.decode_response(answer.result()).rc
+        fs.gate.set()
+        await eventually_async(lambda: server.bookie.read_only)
+    assert taken > 3  # what one arena takes
+    settings["dbStorage_writeCacheMaxSizeMb"] = cache_mib
+    for _ in range(2):
         async with running_bookie(tmp_path, metadata=metadata, fs=fs, **settings) as server:
-            fs.in_trouble = False
-            await eventually_async(lambda: not server.bookie.read_only)
-        shutil.rmtree(tmp_path / "journal/current")  # nothing stands on it any more
-        (tmp_path / "journal/current").mkdir()
-        version = (tmp_path / "ledgers/current/VERSION").read_bytes()
-        (tmp_path / "journal/current/VERSION").write_bytes(version)
-        (tmp_path / "ledgers/current/lastMark").unlink()
-        async with running_bookie(tmp_path, metadata=metadata) as server:
             wire = await Wire.to(server)
+            assert (await wire.ask(add(7, 9))).rc == EREADONLY
             for n in range(taken):
                 assert (await wire.ask(read(7, n))).entry == entry(7, n, payload)
-
-    asyncio.run(scenario())
+    async with running_bookie(tmp_path, metadata=metadata, fs=fs, **settings) as server:
+        fs.in_trouble = False
+        await eventually_async(lambda: not server.bookie.read_only)
+    shutil.rmtree(tmp_path / "journal/current")  # nothing stands on it any more
+    (tmp_path / "journal/current").mkdir()
+    version = (tmp_path / "ledgers/current/VERSION").read_bytes()
+    (tmp_path / "journal/current/VERSION").write_bytes(version)
+    (tmp_path / "ledgers/current/lastMark").unlink()
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire = await Wire.to(server)
+        for n in range(taken):
+            assert (await wire.ask(read(7, n))).entry == entry(7, n, payload)
 
 
 # -- thresholds -----------------------------------------------------------------------------------
@@ -362,19 +333,16 @@ def test_a_bookie_starts_read_only_when_what_its_journal_holds_cannot_be_flushed
 THRESHOLDS = {"diskUsageThreshold": "0.95", "diskUsageWarnThreshold": "0.9"}
 
 
-def test_a_full_disk_is_noticed_before_the_bookie_registers(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        fs = TroubledFs()
-        fs.usage["ledgers"] = 0.97
-        async with running_bookie(tmp_path, fs=fs, **THRESHOLDS) as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask(add(7, 0))).rc == EREADONLY
-            assert await server.store.registration.readonly() == ["bookie-1"]
-            assert the_reason(server).startswith(
-                f"ledger directory {tmp_path}/ledgers is full: 97.0% used, diskUsageThreshold is 95.0%"
-            )
-
-    asyncio.run(scenario())
+async def test_a_full_disk_is_noticed_before_the_bookie_registers(tmp_path: Path) -> None:
+    fs = TroubledFs()
+    fs.usage["ledgers"] = 0.97
+    async with running_bookie(tmp_path, fs=fs, **THRESHOLDS) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(7, 0))).rc == EREADONLY
+        assert await server.store.registration.readonly() == ["bookie-1"]
+        assert the_reason(server).startswith(
+            f"ledger directory {tmp_path}/ledgers is full: 97.0% used, diskUsageThreshold is 95.0%"
+        )
 
 
 def two(directory: Path) -> dict[str, str]:
@@ -385,58 +353,51 @@ def two(directory: Path) -> dict[str, str]:
     }
 
 
-def test_one_full_directory_of_two_makes_the_bookie_read_only(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        fs = TroubledFs()
-        async with running_bookie(tmp_path, fs=fs, **two(tmp_path)) as server:
-            fs.usage["ledgers-1"] = 0.96
-            await eventually_async(lambda: server.bookie.read_only)
-            assert (await (await Wire.to(server)).ask(add(2, 0))).rc == EREADONLY
-            fs.usage["ledgers-1"] = 0.95
-            await eventually_async(lambda: not server.bookie.read_only)
-
-    asyncio.run(scenario())
+async def test_one_full_directory_of_two_makes_the_bookie_read_only(tmp_path: Path) -> None:
+    fs = TroubledFs()
+    async with running_bookie(tmp_path, fs=fs, **two(tmp_path)) as server:
+        fs.usage["ledgers-1"] = 0.96
+        await eventually_async(lambda: server.bookie.read_only)
+        assert (await (await Wire.to(server)).ask(add(2, 0))).rc == EREADONLY
+        fs.usage["ledgers-1"] = 0.95
+        await eventually_async(lambda: not server.bookie.read_only)
 
 
-def test_one_full_directory_of_two_rejects_only_its_own_ledgers_if_so_configured(tmp_path: Path) -> None:
+async def test_one_full_directory_of_two_rejects_only_its_own_ledgers_if_so_configured(
+    tmp_path: Path,
+) -> None:
     """A ledger belongs to its directory: 2 to the first, 3 to the second."""
 
-    async def scenario() -> None:
-        fs = TroubledFs()
-        told = {"readOnlyModeOnAnyDiskFullEnabled": "false", **two(tmp_path)}
-        async with running_bookie(tmp_path, fs=fs, **told) as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask(add(3, 0))).rc == 0
-            fs.usage["ledgers-1"] = 0.96
-            await eventually_async(lambda: not server.storage.directories[1].accepts_adds)
-            assert [(await wire.ask(add(ledger, 1))).rc for ledger in (2, 3)] == [0, EREADONLY]
-            assert (await wire.ask(read(3, 0))).entry == entry(3, 0)
-            assert not server.read_only_reasons
-            fs.usage["ledgers-0"] = 0.96
-            await eventually_async(lambda: server.bookie.read_only)
-            assert len(server.read_only_reasons) == 2
-            fs.usage.clear()
-            await eventually_async(lambda: not server.bookie.read_only)
-            assert (await wire.ask(add(3, 1))).rc == 0
-
-    asyncio.run(scenario())
+    fs = TroubledFs()
+    told = {"readOnlyModeOnAnyDiskFullEnabled": "false", **two(tmp_path)}
+    async with running_bookie(tmp_path, fs=fs, **told) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(3, 0))).rc == 0
+        fs.usage["ledgers-1"] = 0.96
+        await eventually_async(lambda: not server.storage.directories[1].accepts_adds)
+        assert [(await wire.ask(add(ledger, 1))).rc for ledger in (2, 3)] == [0, EREADONLY]
+        assert (await wire.ask(read(3, 0))).entry == entry(3, 0)
+        assert not server.read_only_reasons
+        fs.usage["ledgers-0"] = 0.96
+        await eventually_async(lambda: server.bookie.read_only)
+        assert len(server.read_only_reasons) == 2
+        fs.usage.clear()
+        await eventually_async(lambda: not server.bookie.read_only)
+        assert (await wire.ask(add(3, 1))).rc == 0
 
 
-def test_a_bookie_that_was_all_full_waits_for_the_low_water_mark(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        fs = TroubledFs()
-        low = {"diskUsageLwmThreshold": "0.8", **two(tmp_path)}
-        async with running_bookie(tmp_path, fs=fs, **low) as server:
-            fs.usage["ledgers"] = 0.96
-            await eventually_async(lambda: server.bookie.read_only)
-            fs.usage["ledgers"] = 0.9
-            await eventually_async(
-                lambda: any("was full: 90.0% used" in reason for reason in server.read_only_reasons)
-            )
-            fs.usage["ledgers"] = 0.79
-            await eventually_async(lambda: not server.bookie.read_only)
-
-    asyncio.run(scenario())
+async def test_a_bookie_that_was_all_full_waits_for_the_low_water_mark(tmp_path: Path) -> None:
+    fs = TroubledFs()
+    low = {"diskUsageLwmThreshold": "0.8", **two(tmp_path)}
+    async with running_bookie(tmp_path, fs=fs, **low) as server:
+        fs.usage["ledgers"] = 0.96
+        await eventually_async(lambda: server.bookie.read_only)
+        fs.usage["ledgers"] = 0.9
+        await eventually_async(
+            lambda: any("was full: 90.0% used" in reason for reason in server.read_only_reasons)
+        )
+        fs.usage["ledgers"] = 0.79
+        await eventually_async(lambda: not server.bookie.read_only)
 
 
 async def test_the_minimum_for_entry_log_creation_makes_no_bookie_read_only(tmp_path: Path) -> None:
@@ -445,37 +406,31 @@ async def test_the_minimum_for_entry_log_creation_makes_no_bookie_read_only(tmp_
         assert (await (await Wire.to(server)).ask(add(1, 0))).rc == 0
 
 
-def test_the_reserve_is_kept_whatever_the_threshold_says(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        fs = TroubledFs()
-        settings = {"bkctl.ledgerReserveBytes": str(1 << 38), "diskCheckInterval": "10"}
-        async with running_bookie(tmp_path, fs=fs, **settings) as server:
-            fs.usage["ledgers"] = 0.76  # a quarter of the disk is more than that
-            await eventually_async(lambda: server.bookie.read_only)
-            assert "it accepts adds again at 327,761 MiB" in the_reason(server)
-            fs.usage["ledgers"] = 0.72
-            await some_disk_checks(server)
-            assert server.bookie.read_only  # not at the first byte above it
-            fs.usage["ledgers"] = 0.5
-            await eventually_async(lambda: not server.bookie.read_only)
-
-    asyncio.run(scenario())
+async def test_the_reserve_is_kept_whatever_the_threshold_says(tmp_path: Path) -> None:
+    fs = TroubledFs()
+    settings = {"bkctl.ledgerReserveBytes": str(1 << 38), "diskCheckInterval": "10"}
+    async with running_bookie(tmp_path, fs=fs, **settings) as server:
+        fs.usage["ledgers"] = 0.76  # a quarter of the disk is more than that
+        await eventually_async(lambda: server.bookie.read_only)
+        assert "it accepts adds again at 327,761 MiB" in the_reason(server)
+        fs.usage["ledgers"] = 0.72
+        await some_disk_checks(server)
+        assert server.bookie.read_only  # not at the first byte above it
+        fs.usage["ledgers"] = 0.5
+        await eventually_async(lambda: not server.bookie.read_only)
 
 
-def test_recovery_adds_are_taken_by_a_full_bookie_down_to_their_own_limit(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        fs = TroubledFs()
-        settings = {"minUsableSizeForHighPriorityWrites": str(1 << 35), "diskCheckInterval": "10"}
-        async with running_bookie(tmp_path, fs=fs, **settings, **THRESHOLDS) as server:
-            fs.usage["ledgers"] = 0.96  # 1/32 is the limit
-            await eventually_async(lambda: server.bookie.read_only)
-            wire = await Wire.to(server)
-            assert (await wire.ask(add(7, 0, flags=6))).rc == 0
-            fs.usage["ledgers"] = 0.97
-            await eventually_async(lambda: not server.storage.directories[0].accepts_recovery_adds)
-            assert (await wire.ask(add(7, 1, flags=6))).rc == EREADONLY
-
-    asyncio.run(scenario())
+async def test_recovery_adds_are_taken_by_a_full_bookie_down_to_their_own_limit(tmp_path: Path) -> None:
+    fs = TroubledFs()
+    settings = {"minUsableSizeForHighPriorityWrites": str(1 << 35), "diskCheckInterval": "10"}
+    async with running_bookie(tmp_path, fs=fs, **settings, **THRESHOLDS) as server:
+        fs.usage["ledgers"] = 0.96  # 1/32 is the limit
+        await eventually_async(lambda: server.bookie.read_only)
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(7, 0, flags=6))).rc == 0
+        fs.usage["ledgers"] = 0.97
+        await eventually_async(lambda: not server.storage.directories[0].accepts_recovery_adds)
+        assert (await wire.ask(add(7, 1, flags=6))).rc == EREADONLY
 
 
 # -- directories that fail ------------------------------------------------------------------------
@@ -506,36 +461,33 @@ def take_away(request: pytest.FixtureRequest) -> Callable[[Path], Callable[[], N
     return request.param
 
 
-def test_the_only_directory_that_is_gone_makes_the_bookie_read_only(
+async def test_the_only_directory_that_is_gone_makes_the_bookie_read_only(
     tmp_path: Path, take_away: Callable[[Path], Callable[[], None]]
 ) -> None:
     """Nothing is written to what lies beneath, and it is not taken for the disk that comes back."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        async with running_bookie(tmp_path, metadata=metadata, diskCheckInterval="10") as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask(add(2, 0))).rc == 0
-            await server.guard.advance()  # so that no write of its record is in flight
-            bring_back = take_away(tmp_path / "ledgers")
-            before = files_of(tmp_path / "ledgers")
-            await eventually_async(lambda: server.bookie.read_only and server.state_publisher.reasons)
-            assert the_reason(server).startswith(f"ledger directory {tmp_path}/ledgers is ")
-            assert (await wire.ask(add(2, 1))).rc == EREADONLY
-            assert (await wire.ask(add(2, 1, flags=6))).rc == EREADONLY
-            assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
-            with pytest.raises(OSError, match="ledgers is "):
-                await server.flush()
-            assert files_of(tmp_path / "ledgers") == before
-            bring_back()
-            await some_disk_checks(server)
-            assert server.bookie.read_only  # what the bookie had open may be what is gone
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
-            assert (await wire.ask(add(2, 1))).rc == 0
-
-    asyncio.run(scenario())
+    metadata = MemoryStore()
+    async with running_bookie(tmp_path, metadata=metadata, diskCheckInterval="10") as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(2, 0))).rc == 0
+        await server.guard.advance()  # so that no write of its record is in flight
+        bring_back = take_away(tmp_path / "ledgers")
+        before = files_of(tmp_path / "ledgers")
+        await eventually_async(lambda: server.bookie.read_only and server.state_publisher.reasons)
+        assert the_reason(server).startswith(f"ledger directory {tmp_path}/ledgers is ")
+        assert (await wire.ask(add(2, 1))).rc == EREADONLY
+        assert (await wire.ask(add(2, 1, flags=6))).rc == EREADONLY
+        assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
+        with pytest.raises(OSError, match="ledgers is "):
+            await server.flush()
+        assert files_of(tmp_path / "ledgers") == before
+        bring_back()
+        await some_disk_checks(server)
+        assert server.bookie.read_only  # what the bookie had open may be what is gone
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
+        assert (await wire.ask(add(2, 1))).rc == 0
 
 
 async def test_one_directory_of_two_that_is_gone_goes_offline(
@@ -556,30 +508,24 @@ async def test_one_directory_of_two_that_is_gone_goes_offline(
     assert files_of(tmp_path / "ledgers-1") == before
 
 
-def test_a_directory_without_its_cookie_has_failed_until_it_is_back(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with running_bookie(tmp_path, diskCheckInterval="10") as server:
-            version = tmp_path / "ledgers/current/VERSION"
-            cookie = version.read_bytes()
-            version.unlink()
-            await eventually_async(lambda: server.bookie.read_only)
-            assert the_reason(server).startswith(f"ledger directory {tmp_path}/ledgers cannot be read: ")
-            version.write_bytes(cookie)
-            await eventually_async(lambda: not server.bookie.read_only)
-
-    asyncio.run(scenario())
+async def test_a_directory_without_its_cookie_has_failed_until_it_is_back(tmp_path: Path) -> None:
+    async with running_bookie(tmp_path, diskCheckInterval="10") as server:
+        version = tmp_path / "ledgers/current/VERSION"
+        cookie = version.read_bytes()
+        version.unlink()
+        await eventually_async(lambda: server.bookie.read_only)
+        assert the_reason(server).startswith(f"ledger directory {tmp_path}/ledgers cannot be read: ")
+        version.write_bytes(cookie)
+        await eventually_async(lambda: not server.bookie.read_only)
 
 
-def test_a_bookie_that_must_not_be_read_only_stops_instead(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        fs = TroubledFs()
-        settings = {"readOnlyModeEnabled": "false", "diskCheckInterval": "10"}
-        async with running_bookie(tmp_path, fs=fs, **settings, **THRESHOLDS) as server:
-            fs.usage["ledgers"] = 0.96
-            error = await asyncio.wait_for(server.failed, 60)
-            assert str(error).endswith("and readOnlyModeEnabled=false")
-
-    asyncio.run(scenario())
+async def test_a_bookie_that_must_not_be_read_only_stops_instead(tmp_path: Path) -> None:
+    fs = TroubledFs()
+    settings = {"readOnlyModeEnabled": "false", "diskCheckInterval": "10"}
+    async with running_bookie(tmp_path, fs=fs, **settings, **THRESHOLDS) as server:
+        fs.usage["ledgers"] = 0.96
+        error = await asyncio.wait_for(server.failed, 60)
+        assert str(error).endswith("and readOnlyModeEnabled=false")
 
 
 async def test_a_journal_that_fails_while_the_bookie_stops_does_not_hold_it_up(tmp_path: Path) -> None:

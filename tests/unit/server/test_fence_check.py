@@ -46,6 +46,7 @@ from tests.support.embedded_bookie import (
     read,
     running_bookie,
 )
+from tests.support.polling import eventually_async
 
 ME = BookieId("bookie-1")
 OTHER, THIRD, FOURTH = BookieId("bookie-2"), BookieId("bookie-3"), BookieId("bookie-4")
@@ -193,9 +194,7 @@ async def test_a_ledger_that_is_closed_meanwhile_gets_its_replica_though_its_wri
         await c.make(7)
         store = SlowStore(c, monkeypatch)
         c.wire.send(add(7, 0).encode())
-        async with asyncio.timeout(60):
-            while not store.reads:
-                await asyncio.sleep(0.01)
+        await eventually_async(lambda: store.reads)
         await c.wire.close()
         await c.store.ledgers.write(LedgerId(7), OPEN.with_closed(EntryId(0), 7), 0)
         store.go_on.set()
@@ -377,16 +376,14 @@ async def test_trouble_with_one_ledger_is_not_that_of_others(
         store.errors[8] = trouble
         for ledger_id in (7, 8, 9):
             c.wire.send(add(ledger_id, 0).encode())
-        await asyncio.sleep(0.05)
+        await eventually_async(lambda: store.reads >= 3)
         store.go_on.set()
         answers = [v2.decode_response(await c.wire.frame()) for _ in range(3)]
         assert {a.ledger_id: a.rc == 0 for a in answers} == {7: True, 8: False, 9: True}
 
 
 async def old_ledgers_known(c: Cluster) -> None:
-    async with asyncio.timeout(60):
-        while not c.server.fence_lookup.old_ledgers.known:
-            await asyncio.sleep(0.01)
+    await eventually_async(lambda: c.server.fence_lookup.old_ledgers.known)
 
 
 @pytest.fixture
@@ -457,9 +454,7 @@ async def test_no_refusal_is_reported_where_the_store_answers_just_as_the_time_e
 
         monkeypatch.setattr(fence_lookup, "_ended", ended)
         c.server.fence_lookup(LedgerId(7), verdicts.append)
-        async with asyncio.timeout(60):
-            while not verdicts:
-                await asyncio.sleep(0.01)
+        await eventually_async(lambda: verdicts)
         assert (verdicts[0].rejection, len(waits)) == (None, 2)
         assert "rejected" not in caplog.text
 
@@ -474,9 +469,7 @@ async def test_a_store_that_fails_for_a_moment_fails_no_add(
         store.go_on.set()
         store.error = MetadataUnreachableError("away")
         c.wire.send(add(7, 0).encode())
-        async with asyncio.timeout(60):
-            while not store.reads:
-                await asyncio.sleep(0.01)
+        await eventually_async(lambda: store.reads)
         store.error = None
         assert v2.decode_response(await c.wire.frame()).rc == 0
 
@@ -489,9 +482,7 @@ async def test_a_ledger_whose_answer_is_late_holds_up_no_other_one(
         await c.make(7)
         store = SlowStore(c, monkeypatch)
         c.wire.send(add(7, 0).encode())
-        async with asyncio.timeout(60):
-            while not store.reads:
-                await asyncio.sleep(0.01)
+        await eventually_async(lambda: store.reads)
         late, store.go_on = store.go_on, asyncio.Event()
         store.go_on.set()
         assert await c.add(8) == ResultCode.EFENCED.rc, "there is no such ledger"

@@ -40,34 +40,31 @@ def _watched(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_watched")
-def test_the_event_loop_never_goes_through_all_ledgers(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with running_bookie(tmp_path, gcOverreplicatedLedgerWaitTime="1") as server:
-            wire = await Wire.to(server)
-            for ledger_id in (7, 8, 9):
-                assert (await wire.ask(add(ledger_id, 0))).rc == 0
-                await wire.ask(fence(ledger_id))
-            await server.flush()
-            service = AdminService(server)
-            pages = [page async for page in service.list_ledgers(pb.ListLedgersRequest())]
-            assert [ledger.ledger_id for page in pages for ledger in page.ledgers] == [7, 8, 9]
-            assert "bookie_ledgers_count" in BookieMetrics(server).text()
-            assert [stats async for stats in service.watch_stats(pb.WatchStatsRequest(once=True))]
-            server.storage.set_needs_integrity_check(True)
-            check = IntegrityCheck(
-                server.bookie,
-                server.bookie_id,
-                server.store.ledgers,
-                NoPeers(),  # type: ignore[arg-type]
-                flush=server.flush,
-                bytes_per_s=1,
-            )
-            await check.run()
-            assert await server.collector.run_now(force=True)
-            assert server.collector.status().error is None
-            assert server.collector.status().counters.deleted_ledgers == 3
-            server.index_compaction.start(server.index_compaction.paths)
-            await asyncio.wait_for(server.index_compaction._requested, 60)
-            assert server.index_compaction.count == 1
-
-    asyncio.run(scenario())
+async def test_the_event_loop_never_goes_through_all_ledgers(tmp_path: Path) -> None:
+    async with running_bookie(tmp_path, gcOverreplicatedLedgerWaitTime="1") as server:
+        wire = await Wire.to(server)
+        for ledger_id in (7, 8, 9):
+            assert (await wire.ask(add(ledger_id, 0))).rc == 0
+            await wire.ask(fence(ledger_id))
+        await server.flush()
+        service = AdminService(server)
+        pages = [page async for page in service.list_ledgers(pb.ListLedgersRequest())]
+        assert [ledger.ledger_id for page in pages for ledger in page.ledgers] == [7, 8, 9]
+        assert "bookie_ledgers_count" in BookieMetrics(server).text()
+        assert [stats async for stats in service.watch_stats(pb.WatchStatsRequest(once=True))]
+        server.storage.set_needs_integrity_check(True)
+        check = IntegrityCheck(
+            server.bookie,
+            server.bookie_id,
+            server.store.ledgers,
+            NoPeers(),  # type: ignore[arg-type]
+            flush=server.flush,
+            bytes_per_s=1,
+        )
+        await check.run()
+        assert await server.collector.run_now(force=True)
+        assert server.collector.status().error is None
+        assert server.collector.status().counters.deleted_ledgers == 3
+        server.index_compaction.start(server.index_compaction.paths)
+        await asyncio.wait_for(server.index_compaction._requested, 60)
+        assert server.index_compaction.count == 1

@@ -28,10 +28,6 @@ from tests.support.embedded_bookie import (
 from tests.support.ports import free_port
 
 
-def run(scenario: object) -> None:
-    asyncio.run(scenario)  # type: ignore[arg-type]
-
-
 async def refusal(directory: Path, metadata: MemoryStore, **overrides: str) -> str:
     with pytest.raises(BookieStartError) as caught:
         async with running_bookie(directory, metadata=metadata, **overrides):
@@ -72,7 +68,7 @@ def test_everything_is_there_after_an_orderly_stop(tmp_path: Path, caplog: pytes
         replayed = [m.split()[1] for m in caplog.messages if m.startswith("replayed")]
         assert replayed == ["0", "0", "0"]
 
-    run(scenario())
+    asyncio.run(scenario())
 
 
 def test_peers_do_not_wait_until_it_has_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -104,28 +100,25 @@ def test_peers_do_not_wait_until_it_has_started(tmp_path: Path, monkeypatch: pyt
 
     port = free_port()
     monkeypatch.setattr(BookieServer, "_open_storage", long_start)
-    run(scenario())
+    asyncio.run(scenario())
 
 
-def test_everything_acknowledged_is_there_after_a_crash(tmp_path: Path) -> None:
+async def test_everything_acknowledged_is_there_after_a_crash(tmp_path: Path) -> None:
     """The directories as they are while the bookie still runs are those that a kill leaves."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        home, left = tmp_path / "bookie", tmp_path / "left"
-        async with running_bookie(home, metadata=metadata) as server:
-            wire = await Wire.to(server)
-            for n in range(20):
-                assert (await wire.ask(add(7, n, b"x" * n))).rc == 0
-            assert (await wire.ask(fence(8))).rc == ResultCode.ENOENTRY.rc
-            shutil.copytree(home, left)
-        shutil.rmtree(home)
-        left.rename(home)
-        remove_labels(home, metadata)
-        assert (home / "ledgers" / "current" / "DIRTY").exists()
-        await check_some(home, metadata)
-
-    run(scenario())
+    metadata = MemoryStore()
+    home, left = tmp_path / "bookie", tmp_path / "left"
+    async with running_bookie(home, metadata=metadata) as server:
+        wire = await Wire.to(server)
+        for n in range(20):
+            assert (await wire.ask(add(7, n, b"x" * n))).rc == 0
+        assert (await wire.ask(fence(8))).rc == ResultCode.ENOENTRY.rc
+        shutil.copytree(home, left)
+    shutil.rmtree(home)
+    left.rename(home)
+    remove_labels(home, metadata)
+    assert (home / "ledgers" / "current" / "DIRTY").exists()
+    await check_some(home, metadata)
 
 
 def test_a_bookie_that_is_killed_again_and_again_replays_each_record_once(
@@ -156,137 +149,104 @@ def test_a_bookie_that_is_killed_again_and_again_replays_each_record_once(
             wire = await Wire.to(server)
             assert (await wire.ask(read(7, 19))).entry == entry(7, 19)
 
-    run(scenario())
+    asyncio.run(scenario())
 
 
-def test_directories_of_another_bookie_are_refused(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await write_some(tmp_path, metadata)
-        reason = await refusal(tmp_path, metadata, bookieId="bookie-2")
-        assert "VERSION does not match this bookie" in reason
-        assert "'bookie-2'" in reason
-        await check_some(tmp_path, metadata)  # nothing was harmed
-
-    run(scenario())
+async def test_directories_of_another_bookie_are_refused(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    await write_some(tmp_path, metadata)
+    reason = await refusal(tmp_path, metadata, bookieId="bookie-2")
+    assert "VERSION does not match this bookie" in reason
+    assert "'bookie-2'" in reason
+    await check_some(tmp_path, metadata)  # nothing was harmed
 
 
-def test_a_wiped_directory_is_refused(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await write_some(tmp_path, metadata)
-        shutil.rmtree(tmp_path / "ledgers")
-        assert "a disk is missing, empty or foreign" in await refusal(tmp_path, metadata)
-
-    run(scenario())
+async def test_a_wiped_directory_is_refused(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    await write_some(tmp_path, metadata)
+    shutil.rmtree(tmp_path / "ledgers")
+    assert "a disk is missing, empty or foreign" in await refusal(tmp_path, metadata)
 
 
-def test_directories_without_their_stored_cookie_are_refused(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await write_some(tmp_path, metadata)
-        store = await metadata_store(metadata)
-        await store.cookies.delete(BookieId("bookie-1"))
-        await store.close()
-        said = await refusal(tmp_path, metadata)
-        assert "has no cookie of it" in said
-        assert Path(said.rpartition(" --file ")[2]).read_text().startswith("5\n")
-
-    run(scenario())
+async def test_directories_without_their_stored_cookie_are_refused(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    await write_some(tmp_path, metadata)
+    store = await metadata_store(metadata)
+    await store.cookies.delete(BookieId("bookie-1"))
+    await store.close()
+    said = await refusal(tmp_path, metadata)
+    assert "has no cookie of it" in said
+    assert Path(said.rpartition(" --file ")[2]).read_text().startswith("5\n")
 
 
-def test_a_first_start_that_was_interrupted_continues(tmp_path: Path) -> None:
+async def test_a_first_start_that_was_interrupted_continues(tmp_path: Path) -> None:
     """The files were stamped, the metadata store was not: nothing but the stamps is there."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await write_some(tmp_path, metadata)
-        store = await metadata_store(metadata)
-        await store.cookies.delete(BookieId("bookie-1"))
-        await store.close()
-        for name in ("journal", "ledgers"):
-            current = tmp_path / name / "current"
-            version = (current / "VERSION").read_bytes()
-            shutil.rmtree(current)
-            current.mkdir()
-            (current / "VERSION").write_bytes(version)
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            assert await server.store.cookies.read(BookieId("bookie-1")) is not None
-
-    run(scenario())
+    metadata = MemoryStore()
+    await write_some(tmp_path, metadata)
+    store = await metadata_store(metadata)
+    await store.cookies.delete(BookieId("bookie-1"))
+    await store.close()
+    for name in ("journal", "ledgers"):
+        current = tmp_path / name / "current"
+        version = (current / "VERSION").read_bytes()
+        shutil.rmtree(current)
+        current.mkdir()
+        (current / "VERSION").write_bytes(version)
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        assert await server.store.cookies.read(BookieId("bookie-1")) is not None
 
 
-def test_another_cluster_is_refused(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        await write_some(tmp_path, MemoryStore())
-        assert "instanceId" in await refusal(tmp_path, MemoryStore())
-
-    run(scenario())
+async def test_another_cluster_is_refused(tmp_path: Path) -> None:
+    await write_some(tmp_path, MemoryStore())
+    assert "instanceId" in await refusal(tmp_path, MemoryStore())
 
 
-def test_a_new_bookie_takes_only_empty_directories(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        current = tmp_path / "journal" / "current"
-        current.mkdir(parents=True)
-        (current / "1.txn").write_bytes(b"whose is this?")
-        assert "not empty" in await refusal(tmp_path, MemoryStore())
-        assert not (tmp_path / "ledgers" / "current" / "VERSION").exists()
-
-    run(scenario())
+async def test_a_new_bookie_takes_only_empty_directories(tmp_path: Path) -> None:
+    current = tmp_path / "journal" / "current"
+    current.mkdir(parents=True)
+    (current / "1.txn").write_bytes(b"whose is this?")
+    assert "not empty" in await refusal(tmp_path, MemoryStore())
+    assert not (tmp_path / "ledgers" / "current" / "VERSION").exists()
 
 
-def test_a_port_in_use_is_named(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        with socket.create_server(("127.0.0.1", 0)) as taken:
-            port = taken.getsockname()[1]
-            reason = await refusal(tmp_path, MemoryStore(), bookiePort=str(port))
-        assert f"port {port} cannot be used" in reason
-        assert not (tmp_path / "journal").exists()
-
-    run(scenario())
+async def test_a_port_in_use_is_named(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        reason = await refusal(tmp_path, MemoryStore(), bookiePort=str(port))
+    assert f"port {port} cannot be used" in reason
+    assert not (tmp_path / "journal").exists()
 
 
-def test_directories_serve_one_process_at_a_time(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        async with running_bookie(tmp_path, metadata=metadata):
-            assert "in use by another bookie" in await refusal(tmp_path, metadata)
-
-    run(scenario())
+async def test_directories_serve_one_process_at_a_time(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    async with running_bookie(tmp_path, metadata=metadata):
+        assert "in use by another bookie" in await refusal(tmp_path, metadata)
 
 
-def test_a_loopback_address_needs_consent(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        assert "allowLoopback" in await refusal(tmp_path, MemoryStore(), allowLoopback="false")
-
-    run(scenario())
+async def test_a_loopback_address_needs_consent(tmp_path: Path) -> None:
+    assert "allowLoopback" in await refusal(tmp_path, MemoryStore(), allowLoopback="false")
 
 
-def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        (tmp_path / "file").write_text("not a directory")
-        reason = await refusal(tmp_path, MemoryStore(), ledgerDirectories=str(tmp_path / "file"))
-        assert str(tmp_path / "file") in reason
-
-    run(scenario())
+async def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("not a directory")
+    reason = await refusal(tmp_path, MemoryStore(), ledgerDirectories=str(tmp_path / "file"))
+    assert str(tmp_path / "file") in reason
 
 
 @pytest.mark.parametrize("count", [2, 3])
-def test_several_journals_and_ledger_directories(tmp_path: Path, count: int) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        directories = {
-            "journalDirectories": ",".join(str(tmp_path / f"j{n}") for n in range(2)),
-            "ledgerDirectories": ",".join(str(tmp_path / f"l{n}") for n in range(count)),
-        }
-        async with running_bookie(tmp_path, metadata=metadata, **directories) as server:
-            wire = await Wire.to(server)
-            for ledger in range(6):
-                assert (await wire.ask(add(ledger, 0))).rc == 0
-        async with running_bookie(tmp_path, metadata=metadata, **directories) as server:
-            wire = await Wire.to(server)
-            for ledger in range(6):
-                assert (await wire.ask(read(ledger, 0))).entry == entry(ledger, 0)
-            assert (tmp_path / "l0" / "current" / "lastMark.1").exists()
-
-    run(scenario())
+async def test_several_journals_and_ledger_directories(tmp_path: Path, count: int) -> None:
+    metadata = MemoryStore()
+    directories = {
+        "journalDirectories": ",".join(str(tmp_path / f"j{n}") for n in range(2)),
+        "ledgerDirectories": ",".join(str(tmp_path / f"l{n}") for n in range(count)),
+    }
+    async with running_bookie(tmp_path, metadata=metadata, **directories) as server:
+        wire = await Wire.to(server)
+        for ledger in range(6):
+            assert (await wire.ask(add(ledger, 0))).rc == 0
+    async with running_bookie(tmp_path, metadata=metadata, **directories) as server:
+        wire = await Wire.to(server)
+        for ledger in range(6):
+            assert (await wire.ask(read(ledger, 0))).entry == entry(ledger, 0)
+        assert (tmp_path / "l0" / "current" / "lastMark.1").exists()

@@ -54,14 +54,11 @@ def told(status: str, body: bytes) -> bytes:
         (b"", BookieHandleNotAvailableError, "http://127.0.0.1"),
     ],
 )
-def test_a_bad_answer_is_one_clear_line(answer: bytes, error: type[Exception], words: str) -> None:
-    async def scenario() -> None:
-        async with answering(answer) as java:
-            with pytest.raises(error, match=words) as caught:
-                await java.gc_details()
-            assert "\n" not in str(caught.value)
-
-    asyncio.run(scenario())
+async def test_a_bad_answer_is_one_clear_line(answer: bytes, error: type[Exception], words: str) -> None:
+    async with answering(answer) as java:
+        with pytest.raises(error, match=words) as caught:
+            await java.gc_details()
+        assert "\n" not in str(caught.value)
 
 
 def test_a_server_that_says_nothing_is_not_awaited() -> None:
@@ -71,17 +68,14 @@ def test_a_server_that_says_nothing_is_not_awaited() -> None:
             asyncio.run(java.state())
 
 
-def test_settings_are_reported_as_a_file_has_them() -> None:
-    async def scenario() -> None:
-        said = b'{"ledgerDirectories": ["/a", "/b"], "bookiePort": "3181", "gcWaitTime": 600000}'
-        async with answering(told("200 OK", said)) as java:
-            assert await java.settings() == {
-                "ledgerDirectories": "/a,/b",
-                "bookiePort": "3181",
-                "gcWaitTime": "600000",
-            }
-
-    asyncio.run(scenario())
+async def test_settings_are_reported_as_a_file_has_them() -> None:
+    said = b'{"ledgerDirectories": ["/a", "/b"], "bookiePort": "3181", "gcWaitTime": 600000}'
+    async with answering(told("200 OK", said)) as java:
+        assert await java.settings() == {
+            "ledgerDirectories": "/a,/b",
+            "bookiePort": "3181",
+            "gcWaitTime": "600000",
+        }
 
 
 def test_an_endpoint_that_listens_everywhere_is_at_the_bookies_host() -> None:

@@ -26,6 +26,7 @@ from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import Wire, add, entry, fence, metadata_store, read, running_bookie
+from tests.support.polling import eventually_async
 
 BOOKIE = BookieId("bookie-1")
 
@@ -421,8 +422,7 @@ async def test_a_pause_ends_a_compaction_that_runs_and_loses_nothing(tmp_path: P
         await w.delete(1)
         run = asyncio.create_task(w.collector.run_now(major=True))
         async with asyncio.timeout(60):
-            while w.collector.status().current_log is None:
-                await asyncio.sleep(0.01)
+            await eventually_async(lambda: w.collector.status().current_log is not None)
             assert (w.collector.status().phase, run.done()) == (GcPhase.COMPACTING, False)
             w.collector.pause()
             await run
@@ -437,9 +437,7 @@ async def test_full_disks_force_a_run_if_the_settings_say_so(tmp_path: Path) -> 
         await w.write(1, listed=False)
         w.collector.update_disk_usage([0.9999])
         assert w.collector.status().paused == {}
-        async with asyncio.timeout(60):
-            while w.held():
-                await asyncio.sleep(0.01)
+        await eventually_async(lambda: not w.held())
 
 
 async def test_one_run_at_a_time(tmp_path: Path) -> None:

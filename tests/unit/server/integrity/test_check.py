@@ -162,285 +162,242 @@ def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(integrity_check, "_RETRY_S_MAX", 0.1)
 
 
-def test_what_is_missing_is_copied_byte_for_byte(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        ledgers = {
-            1: ledger(CLOSED, (ME, A, B), last=9),
-            2: ledger(CLOSED, (A, B, C), (A, ME, C), (A, B, C), last=24),
-            3: ledger(CLOSED, (A, B, C), last=9),
-        }
-        async with checked_bookie(tmp_path, metadata, peers, ledgers) as (server, check):
-            await whole(server, check)
-            assert in_limbo(server) == []
-            assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
-            assert await entries(server, 2) == {n: stored(2, n) for n in range(10, 20)}
-            assert server.storage.ledger(3) is None
-            status = check.status
-            assert (status.ledgers_done, status.ledgers_failed, status.entries_copied) == (2, 0, 20)
-            assert status.bytes_copied == 20 * len(stored(1, 0))
-            assert str(status) == ""
-            assert not peers.recovered
-        async with checked_bookie(tmp_path, metadata, peers) as (server, check):
-            assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
-            assert check.status.entries_copied == 0
-
-    asyncio.run(scenario())
+async def test_what_is_missing_is_copied_byte_for_byte(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers()
+    ledgers = {
+        1: ledger(CLOSED, (ME, A, B), last=9),
+        2: ledger(CLOSED, (A, B, C), (A, ME, C), (A, B, C), last=24),
+        3: ledger(CLOSED, (A, B, C), last=9),
+    }
+    async with checked_bookie(tmp_path, metadata, peers, ledgers) as (server, check):
+        await whole(server, check)
+        assert in_limbo(server) == []
+        assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
+        assert await entries(server, 2) == {n: stored(2, n) for n in range(10, 20)}
+        assert server.storage.ledger(3) is None
+        status = check.status
+        assert (status.ledgers_done, status.ledgers_failed, status.entries_copied) == (2, 0, 20)
+        assert status.bytes_copied == 20 * len(stored(1, 0))
+        assert str(status) == ""
+        assert not peers.recovered
+    async with checked_bookie(tmp_path, metadata, peers) as (server, check):
+        assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
+        assert check.status.entries_copied == 0
 
 
-def test_only_entries_of_the_bookies_own_stripe_are_copied(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        striped = ledger(CLOSED, (A, ME, B), last=8, write_quorum_size=2)
-        async with checked_bookie(tmp_path, metadata, peers, {1: striped}) as (server, check):
-            await whole(server, check)
-            assert sorted(await entries(server, 1)) == [0, 1, 3, 4, 6, 7]
-            assert {(peer, ids) for peer, _, ids in peers.asked} == {(A, (0, 3, 6)), (B, (1, 4, 7))}
-
-    asyncio.run(scenario())
+async def test_only_entries_of_the_bookies_own_stripe_are_copied(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers()
+    striped = ledger(CLOSED, (A, ME, B), last=8, write_quorum_size=2)
+    async with checked_bookie(tmp_path, metadata, peers, {1: striped}) as (server, check):
+        await whole(server, check)
+        assert sorted(await entries(server, 1)) == [0, 1, 3, 4, 6, 7]
+        assert {(peer, ids) for peer, _, ids in peers.asked} == {(A, (0, 3, 6)), (B, (1, 4, 7))}
 
 
-def test_a_corrupt_replica_is_not_taken_and_another_one_is(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        flipped = bytearray(stored(1, 3))
-        flipped[-1] ^= 1
-        for peer in (A, B):
-            peers.answers[peer, 1, 4 if peer is A else 5] = stored(1, 6)  # another entry's
-        peers.answers[A, 1, 3] = bytes(flipped)
-        peers.answers[B, 1, 2] = NoSuchEntryError("no entry 2")
-        described = ledger(CLOSED, (ME, A, B), last=9)
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
-            await whole(server, check)
-            assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
-
-    asyncio.run(scenario())
+async def test_a_corrupt_replica_is_not_taken_and_another_one_is(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers()
+    flipped = bytearray(stored(1, 3))
+    flipped[-1] ^= 1
+    for peer in (A, B):
+        peers.answers[peer, 1, 4 if peer is A else 5] = stored(1, 6)  # another entry's
+    peers.answers[A, 1, 3] = bytes(flipped)
+    peers.answers[B, 1, 2] = NoSuchEntryError("no entry 2")
+    described = ledger(CLOSED, (ME, A, B), last=9)
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
+        await whole(server, check)
+        assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
 
 
-def test_a_ledger_that_cannot_be_settled_stays_in_limbo_and_is_tried_again(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        denied = {(peer, 1, 3): NoSuchEntryError("no entry 3 of ledger 1 here") for peer in (A, B)}
-        peers.answers.update(denied)
-        ledgers = {n: ledger(CLOSED, (ME, A, B), last=9) for n in (1, 2)}
-        async with checked_bookie(tmp_path, metadata, peers, ledgers) as (server, check):
-            await eventually_async(lambda: check.status.ledgers_failed == 1 and not in_limbo(server)[1:])
-            assert in_limbo(server) == [1]
-            assert "entry 3 has no intact replica on a:1, b:1" in str(check.status)
-            assert server.storage.needs_integrity_check()
-            peers.answers.clear()
-            await whole(server, check)
-            assert in_limbo(server) == []
-            assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
-
-    asyncio.run(scenario())
+async def test_a_ledger_that_cannot_be_settled_stays_in_limbo_and_is_tried_again(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers()
+    denied = {(peer, 1, 3): NoSuchEntryError("no entry 3 of ledger 1 here") for peer in (A, B)}
+    peers.answers.update(denied)
+    ledgers = {n: ledger(CLOSED, (ME, A, B), last=9) for n in (1, 2)}
+    async with checked_bookie(tmp_path, metadata, peers, ledgers) as (server, check):
+        await eventually_async(lambda: check.status.ledgers_failed == 1 and not in_limbo(server)[1:])
+        assert in_limbo(server) == [1]
+        assert "entry 3 has no intact replica on a:1, b:1" in str(check.status)
+        assert server.storage.needs_integrity_check()
+        peers.answers.clear()
+        await whole(server, check)
+        assert in_limbo(server) == []
+        assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
 
 
 @pytest.mark.parametrize("other", ["is corrupt, too", "is down"])
-def test_a_lost_entry_blocks_no_other_and_limbo_ends_once_it_is_given_up(tmp_path: Path, other: str) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        peers.answers.update({(peer, 1, 3): stored(1, 3)[:-1] + b"?" for peer in (A, B)})
-        peers.down = {B} if other == "is down" else set()
-        ledgers = {1: ledger(CLOSED, (ME, A, B), (ME, B, A), last=19)}
-        async with checked_bookie(tmp_path, metadata, peers, ledgers) as (server, check):
-            await eventually_async(
-                lambda: check.status.entries_copied == 19 and check.status.ledgers_failed == 1
-            )
-            assert in_limbo(server) == [1]
-            found = await peers.store.ledgers.read(1)
-            record = LossRecord.of(found.value).with_entries(EntrySet(1, [(3, 3)]), 0)
-            await peers.store.ledgers.write(1, record.stored_in(found.value), found.version)
-            await eventually_async(lambda: not in_limbo(server))
-            await whole(server, check)
-            assert await entries(server, 1) == {n: stored(1, n) for n in range(20) if n != 3}
-
-    asyncio.run(scenario())
+async def test_a_lost_entry_blocks_no_other_and_limbo_ends_once_it_is_given_up(
+    tmp_path: Path, other: str
+) -> None:
+    metadata, peers = MemoryStore(), FakePeers()
+    peers.answers.update({(peer, 1, 3): stored(1, 3)[:-1] + b"?" for peer in (A, B)})
+    peers.down = {B} if other == "is down" else set()
+    ledgers = {1: ledger(CLOSED, (ME, A, B), (ME, B, A), last=19)}
+    async with checked_bookie(tmp_path, metadata, peers, ledgers) as (server, check):
+        await eventually_async(lambda: check.status.entries_copied == 19 and check.status.ledgers_failed == 1)
+        assert in_limbo(server) == [1]
+        found = await peers.store.ledgers.read(1)
+        record = LossRecord.of(found.value).with_entries(EntrySet(1, [(3, 3)]), 0)
+        await peers.store.ledgers.write(1, record.stored_in(found.value), found.version)
+        await eventually_async(lambda: not in_limbo(server))
+        await whole(server, check)
+        assert await entries(server, 1) == {n: stored(1, n) for n in range(20) if n != 3}
 
 
-def test_peers_that_are_unavailable_delay_the_check(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        peers.down = {A, B}
-        described = ledger(CLOSED, (ME, A, B), last=9)
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
-            await eventually_async(lambda: check.status.ledgers_failed == 1)
-            assert in_limbo(server) == [1]
-            peers.down = {A}
-            await whole(server, check)
-            assert len(await entries(server, 1)) == 10
-
-    asyncio.run(scenario())
-
-
-def test_a_bookie_that_does_not_answer_is_asked_once_for_a_segment(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers(size=200_000)
+async def test_peers_that_are_unavailable_delay_the_check(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers()
+    peers.down = {A, B}
+    described = ledger(CLOSED, (ME, A, B), last=9)
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
+        await eventually_async(lambda: check.status.ledgers_failed == 1)
+        assert in_limbo(server) == [1]
         peers.down = {A}
-        described = ledger(CLOSED, (ME, A, B), last=39)
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
-            await whole(server, check)
-            assert len(await entries(server, 1)) == 40
-            assert [peer for peer, _, _ in peers.asked].count(A) == 1
-
-    asyncio.run(scenario())
+        await whole(server, check)
+        assert len(await entries(server, 1)) == 10
 
 
-def test_a_ledger_that_is_not_closed_is_recovered_first(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        peers.ends = {1: 12, 2: -1}
-        ledgers = {
-            1: ledger(OPEN, (A, B, C), (A, ME, B)),
-            2: ledger(IN_RECOVERY, (A, B, C)),  # the recovery may have written here
-            3: ledger(OPEN, (ME, A, B)),
-        }
-        async with checked_bookie(tmp_path, metadata, peers, ledgers) as (server, check):
-            await eventually_async(lambda: in_limbo(server) == [3] and check.status.ledgers_failed == 1)
-            assert "too few bookies answer" in check.status.error
-            assert await entries(server, 1) == {n: stored(1, n) for n in (10, 11, 12)}
-            assert await entries(server, 2) == {}
-            assert server.bookie.ledger(1).fenced
-            peers.ends[3] = 4
-            await whole(server, check)
-            assert {1, 2, 3} == set(peers.recovered)
-
-    asyncio.run(scenario())
+async def test_a_bookie_that_does_not_answer_is_asked_once_for_a_segment(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers(size=200_000)
+    peers.down = {A}
+    described = ledger(CLOSED, (ME, A, B), last=39)
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
+        await whole(server, check)
+        assert len(await entries(server, 1)) == 40
+        assert [peer for peer, _, _ in peers.asked].count(A) == 1
 
 
-def test_a_writer_that_continues_elsewhere_is_not_disturbed(tmp_path: Path) -> None:
+async def test_a_ledger_that_is_not_closed_is_recovered_first(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers()
+    peers.ends = {1: 12, 2: -1}
+    ledgers = {
+        1: ledger(OPEN, (A, B, C), (A, ME, B)),
+        2: ledger(IN_RECOVERY, (A, B, C)),  # the recovery may have written here
+        3: ledger(OPEN, (ME, A, B)),
+    }
+    async with checked_bookie(tmp_path, metadata, peers, ledgers) as (server, check):
+        await eventually_async(lambda: in_limbo(server) == [3] and check.status.ledgers_failed == 1)
+        assert "too few bookies answer" in check.status.error
+        assert await entries(server, 1) == {n: stored(1, n) for n in (10, 11, 12)}
+        assert await entries(server, 2) == {}
+        assert server.bookie.ledger(1).fenced
+        peers.ends[3] = 4
+        await whole(server, check)
+        assert {1, 2, 3} == set(peers.recovered)
+
+
+async def test_a_writer_that_continues_elsewhere_is_not_disturbed(tmp_path: Path) -> None:
     """Its earlier segments are copied; only where it came back it has to leave again first."""
 
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        left, back = ledger(OPEN, (ME, A, B), (A, B, C)), ledger(OPEN, (ME, A, B), (A, B, C), (A, ME, C))
-        async with checked_bookie(tmp_path, metadata, peers, {1: left, 2: left}) as (server, check):
-            await whole(server, check)
-            for ledger_id in (1, 2):
-                assert sorted(await entries(server, ledger_id)) == list(range(10))
-                assert not server.bookie.ledger(ledger_id).fenced
-            descriptor = server.bookie.ledger(2)
-            descriptor.directory.set_limbo(descriptor)
-            server.storage.set_needs_integrity_check(True)
-            found = await server.store.ledgers.read(LedgerId(2))
-            await server.store.ledgers.write(LedgerId(2), back, found.version)
-        async with checked_bookie(tmp_path, metadata, peers) as (server, check):
-            await eventually_async(lambda: check.status.ledgers_failed == 1)
-            assert "its writer is still active" in check.status.error
-            assert check.status.error.startswith(f"ledger {check.status.failed_ledger}: ")
-            assert not peers.recovered
-            found = await server.store.ledgers.read(LedgerId(2))
-            closed = found.value.with_closed(EntryId(19), 0)
-            await server.store.ledgers.write(LedgerId(2), closed, found.version)
-            await whole(server, check)
-            assert in_limbo(server) == []
-
-    asyncio.run(scenario())
+    metadata, peers = MemoryStore(), FakePeers()
+    left, back = ledger(OPEN, (ME, A, B), (A, B, C)), ledger(OPEN, (ME, A, B), (A, B, C), (A, ME, C))
+    async with checked_bookie(tmp_path, metadata, peers, {1: left, 2: left}) as (server, check):
+        await whole(server, check)
+        for ledger_id in (1, 2):
+            assert sorted(await entries(server, ledger_id)) == list(range(10))
+            assert not server.bookie.ledger(ledger_id).fenced
+        descriptor = server.bookie.ledger(2)
+        descriptor.directory.set_limbo(descriptor)
+        server.storage.set_needs_integrity_check(True)
+        found = await server.store.ledgers.read(LedgerId(2))
+        await server.store.ledgers.write(LedgerId(2), back, found.version)
+    async with checked_bookie(tmp_path, metadata, peers) as (server, check):
+        await eventually_async(lambda: check.status.ledgers_failed == 1)
+        assert "its writer is still active" in check.status.error
+        assert check.status.error.startswith(f"ledger {check.status.failed_ledger}: ")
+        assert not peers.recovered
+        found = await server.store.ledgers.read(LedgerId(2))
+        closed = found.value.with_closed(EntryId(19), 0)
+        await server.store.ledgers.write(LedgerId(2), closed, found.version)
+        await whole(server, check)
+        assert in_limbo(server) == []
 
 
-def test_a_writer_that_left_before_its_first_entry_is_not_fenced(tmp_path: Path) -> None:
+async def test_a_writer_that_left_before_its_first_entry_is_not_fenced(tmp_path: Path) -> None:
     """When the bookie started without its data, the writer still counted on it."""
 
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        async with checked_bookie(tmp_path, metadata, peers, {1: ledger(OPEN, (C, A, B))}) as (server, check):
-            apply_loss_action(server.storage, LedgerId(1), LossAction.FENCED, master_key(PASSWORD))
-            server.storage.set_needs_integrity_check(True)
-        async with checked_bookie(tmp_path, metadata, peers) as (server, check):
-            await whole(server, check)
-            assert (in_limbo(server), peers.recovered) == ([], [])
-            assert server.bookie.ledger(1).fenced, "a fence is never forgotten"
-
-    asyncio.run(scenario())
+    metadata, peers = MemoryStore(), FakePeers()
+    async with checked_bookie(tmp_path, metadata, peers, {1: ledger(OPEN, (C, A, B))}) as (server, check):
+        apply_loss_action(server.storage, LedgerId(1), LossAction.FENCED, master_key(PASSWORD))
+        server.storage.set_needs_integrity_check(True)
+    async with checked_bookie(tmp_path, metadata, peers) as (server, check):
+        await whole(server, check)
+        assert (in_limbo(server), peers.recovered) == ([], [])
+        assert server.bookie.ledger(1).fenced, "a fence is never forgotten"
 
 
-def test_a_deleted_ledger_is_left_to_the_garbage_collection(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        peers.down = {A, B}
-        described = ledger(CLOSED, (ME, A, B), last=9)
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
-            await eventually_async(lambda: check.status.ledgers_failed == 1)
-            await server.store.ledgers.delete(LedgerId(1))
-            await eventually_async(lambda: check.status.ledgers_done == 1)
-            assert in_limbo(server) == [1]
-            assert server.storage.needs_integrity_check()
-            server.bookie.delete_ledger(1)
-            await whole(server, check)
-            assert server.storage.ledger(1) is None
-
-    asyncio.run(scenario())
+async def test_a_deleted_ledger_is_left_to_the_garbage_collection(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers()
+    peers.down = {A, B}
+    described = ledger(CLOSED, (ME, A, B), last=9)
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
+        await eventually_async(lambda: check.status.ledgers_failed == 1)
+        await server.store.ledgers.delete(LedgerId(1))
+        await eventually_async(lambda: check.status.ledgers_done == 1)
+        assert in_limbo(server) == [1]
+        assert server.storage.needs_integrity_check()
+        server.bookie.delete_ledger(1)
+        await whole(server, check)
+        assert server.storage.ledger(1) is None
 
 
-def test_a_check_that_another_server_began_is_ended(tmp_path: Path) -> None:
+async def test_a_check_that_another_server_began_is_ended(tmp_path: Path) -> None:
     """It has the flag set, and closed ledgers out of limbo that lack entries."""
 
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        async with checked_bookie(tmp_path, metadata, peers) as (server, check):
-            server.storage.set_needs_integrity_check(True)
-        described = ledger(CLOSED, (ME, A, B), last=9)
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
-            await whole(server, check)
-            assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
-
-    asyncio.run(scenario())
+    metadata, peers = MemoryStore(), FakePeers()
+    async with checked_bookie(tmp_path, metadata, peers) as (server, check):
+        server.storage.set_needs_integrity_check(True)
+    described = ledger(CLOSED, (ME, A, B), last=9)
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
+        await whole(server, check)
+        assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
 
 
-def test_more_than_the_caches_hold_is_copied(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers(size=200_000)
-        described = ledger(CLOSED, (ME, A, B), last=49)
-        small = {"dbStorage_writeCacheMaxSizeMb": "4", "bkctl.queuedAddBytesMax": str(1 << 20)}
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}, **small) as (server, check):
-            await whole(server, check)
-            found = await entries(server, 1)
-            assert found == {n: stored(1, n, 200_000) for n in range(50)}
-
-    asyncio.run(scenario())
+async def test_more_than_the_caches_hold_is_copied(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers(size=200_000)
+    described = ledger(CLOSED, (ME, A, B), last=49)
+    small = {"dbStorage_writeCacheMaxSizeMb": "4", "bkctl.queuedAddBytesMax": str(1 << 20)}
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}, **small) as (server, check):
+        await whole(server, check)
+        found = await entries(server, 1)
+        assert found == {n: stored(1, n, 200_000) for n in range(50)}
 
 
-def test_the_rate_is_kept(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers(size=10_000)
-        described = ledger(CLOSED, (ME, A, B), last=99)
-        slow = {"bkctl.integrityBytesPerSecond": str(2_000_000)}
-        now = asyncio.get_running_loop().time
-        began: list[float] = []
-        read = peers.read
+async def test_the_rate_is_kept(tmp_path: Path) -> None:
+    metadata, peers = MemoryStore(), FakePeers(size=10_000)
+    described = ledger(CLOSED, (ME, A, B), last=99)
+    slow = {"bkctl.integrityBytesPerSecond": str(2_000_000)}
+    now = asyncio.get_running_loop().time
+    began: list[float] = []
+    read = peers.read
 
-        async def timed(*asked: Any) -> dict[EntryId, bytes]:
-            began.append(now())
-            return await read(*asked)
+    async def timed(*asked: Any) -> dict[EntryId, bytes]:
+        began.append(now())
+        return await read(*asked)
 
-        peers.read = timed  # type: ignore[method-assign]
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}, **slow) as (server, check):
-            await whole(server, check)
-            assert now() - began[0] > 0.3  # 1 MB takes half a second
-
-    asyncio.run(scenario())
+    peers.read = timed  # type: ignore[method-assign]
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}, **slow) as (server, check):
+        await whole(server, check)
+        assert now() - began[0] > 0.3  # 1 MB takes half a second
 
 
-def test_a_metadata_store_that_fails_ends_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        described = ledger(CLOSED, (ME, A, B), last=9)
-        calls = 0
+async def test_a_metadata_store_that_fails_ends_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    metadata, peers = MemoryStore(), FakePeers()
+    described = ledger(CLOSED, (ME, A, B), last=9)
+    calls = 0
 
-        async def failing(_ledgers: Any) -> AsyncIterator[Any]:
-            nonlocal calls
-            calls += 1
-            if calls < 3:
-                raise BkctlError("no metadata store")
-            for nothing in ():
-                yield nothing
+    async def failing(_ledgers: Any) -> AsyncIterator[Any]:
+        nonlocal calls
+        calls += 1
+        if calls < 3:
+            raise BkctlError("no metadata store")
+        for nothing in ():
+            yield nothing
 
-        monkeypatch.setattr(integrity_check, "read_all_ledgers", failing)
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
-            await whole(server, check)
-            assert calls == 3
-
-    asyncio.run(scenario())
+    monkeypatch.setattr(integrity_check, "read_all_ledgers", failing)
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
+        await whole(server, check)
+        assert calls == 3
 
 
 def test_a_ledger_leaves_limbo_only_when_its_replicas_are_synced(
@@ -465,26 +422,23 @@ def test_a_ledger_leaves_limbo_only_when_its_replicas_are_synced(
     asyncio.run(scenario())
 
 
-def test_the_need_of_a_check_lasts_until_its_result_is_flushed(
+async def test_the_need_of_a_check_lasts_until_its_result_is_flushed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        described = ledger(CLOSED, (ME, A, B), last=9)
-        flush, failures = BookieServer.flush, 3
-        seen: list[bool] = []
+    metadata, peers = MemoryStore(), FakePeers()
+    described = ledger(CLOSED, (ME, A, B), last=9)
+    flush, failures = BookieServer.flush, 3
+    seen: list[bool] = []
 
-        async def failing(server: BookieServer) -> None:
-            nonlocal failures
-            if failures:
-                failures -= 1
-                seen.append(server.storage.needs_integrity_check())
-                raise OSError("the disk is ill")
-            await flush(server)
+    async def failing(server: BookieServer) -> None:
+        nonlocal failures
+        if failures:
+            failures -= 1
+            seen.append(server.storage.needs_integrity_check())
+            raise OSError("the disk is ill")
+        await flush(server)
 
-        monkeypatch.setattr(BookieServer, "flush", failing)
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
-            await whole(server, check)
-            assert seen == [True] * 3
-
-    asyncio.run(scenario())
+    monkeypatch.setattr(BookieServer, "flush", failing)
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
+        await whole(server, check)
+        assert seen == [True] * 3

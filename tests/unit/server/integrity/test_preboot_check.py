@@ -70,10 +70,6 @@ def traces(server: BookieServer) -> dict[int, tuple[bool, bool]]:
     return {d.ledger_id: (bool(d.limbo), d.fenced) for d in sorted(found, key=lambda d: d.ledger_id)}
 
 
-def run(scenario: Any) -> None:
-    asyncio.run(scenario)
-
-
 async def refusal(directory: Path, metadata: MemoryStore, **overrides: str) -> str:
     with pytest.raises(BkctlError) as caught:
         async with running_bookie(directory, metadata=metadata, **overrides):
@@ -142,113 +138,93 @@ _TRACES = {1: (True, True), 2: (True, False), 3: (True, True), 4: (True, True)}
 
 
 @pytest.mark.fault("F33")
-def test_a_first_start_notes_every_ledger_that_names_the_bookie(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await cluster(metadata, _LEDGERS)
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            assert traces(server) == _TRACES
-            assert server.storage.needs_integrity_check()
-            await create(server.store, 6, ledger(OPEN, (ME, A, B)))
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            assert traces(server) == _TRACES  # ledger 6 came later, and keeps its writer
-            assert server.storage.needs_integrity_check()
-
-    run(scenario())
+async def test_a_first_start_notes_every_ledger_that_names_the_bookie(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    await cluster(metadata, _LEDGERS)
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        assert traces(server) == _TRACES
+        assert server.storage.needs_integrity_check()
+        await create(server.store, 6, ledger(OPEN, (ME, A, B)))
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        assert traces(server) == _TRACES  # ledger 6 came later, and keeps its writer
+        assert server.storage.needs_integrity_check()
 
 
-def test_a_new_bookie_of_a_cluster_without_its_traces_needs_no_check(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await cluster(metadata, {5: _LEDGERS[5]})
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            assert traces(server) == {}
-            assert not server.storage.needs_integrity_check()
-
-    run(scenario())
+async def test_a_new_bookie_of_a_cluster_without_its_traces_needs_no_check(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    await cluster(metadata, {5: _LEDGERS[5]})
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        assert traces(server) == {}
+        assert not server.storage.needs_integrity_check()
 
 
-def test_everything_negative_about_a_ledger_in_limbo_is_unknown(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await cluster(metadata, _LEDGERS)
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            wire, plain = await Wire.to(server), await Wire.to(server)
-            for ledger_id in (1, 2, 3):
-                assert (
-                    await wire.ask_v3(pb.READ_ENTRY, ledgerId=ledger_id, entryId=0)
-                ).status == EUNKNOWN.status
-                assert (
-                    await wire.ask_v3(pb.READ_ENTRY, ledgerId=ledger_id, entryId=-1)
-                ).status == EUNKNOWN.status
-                assert (await wire.ask_v3(pb.READ_LAC, ledgerId=ledger_id)).status == EUNKNOWN.status
-                long_poll = {"ledgerId": ledger_id, "entryId": -1, "previousLAC": 5, "timeOut": 60_000}
-                assert (await wire.ask_v3(pb.READ_ENTRY, **long_poll)).status == EUNKNOWN.status
-                listed = await wire.ask_v3(pb.GET_LIST_OF_ENTRIES_OF_LEDGER, ledgerId=ledger_id)
-                assert listed.status == EUNKNOWN.status
-                assert (
-                    await wire.ask_v3(pb.FORCE_LEDGER, ledgerId=ledger_id)
-                ).status == ResultCode.EFENCED.status
-                assert (await plain.ask(read(ledger_id, 0))).rc == ResultCode.EIO.rc  # v2 has no code for it
-                assert (await plain.ask(fence(ledger_id))).rc == ResultCode.EIO.rc
-            assert (await plain.ask(read(5, 0))).rc == ResultCode.ENOLEDGER.rc  # it never had one of these
-
-    run(scenario())
+async def test_everything_negative_about_a_ledger_in_limbo_is_unknown(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    await cluster(metadata, _LEDGERS)
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire, plain = await Wire.to(server), await Wire.to(server)
+        for ledger_id in (1, 2, 3):
+            assert (await wire.ask_v3(pb.READ_ENTRY, ledgerId=ledger_id, entryId=0)).status == EUNKNOWN.status
+            assert (
+                await wire.ask_v3(pb.READ_ENTRY, ledgerId=ledger_id, entryId=-1)
+            ).status == EUNKNOWN.status
+            assert (await wire.ask_v3(pb.READ_LAC, ledgerId=ledger_id)).status == EUNKNOWN.status
+            long_poll = {"ledgerId": ledger_id, "entryId": -1, "previousLAC": 5, "timeOut": 60_000}
+            assert (await wire.ask_v3(pb.READ_ENTRY, **long_poll)).status == EUNKNOWN.status
+            listed = await wire.ask_v3(pb.GET_LIST_OF_ENTRIES_OF_LEDGER, ledgerId=ledger_id)
+            assert listed.status == EUNKNOWN.status
+            assert (
+                await wire.ask_v3(pb.FORCE_LEDGER, ledgerId=ledger_id)
+            ).status == ResultCode.EFENCED.status
+            assert (await plain.ask(read(ledger_id, 0))).rc == ResultCode.EIO.rc  # v2 has no code for it
+            assert (await plain.ask(fence(ledger_id))).rc == ResultCode.EIO.rc
+        assert (await plain.ask(read(5, 0))).rc == ResultCode.ENOLEDGER.rc  # it never had one of these
 
 
-def test_what_is_there_of_a_ledger_in_limbo_is_served(tmp_path: Path) -> None:
+async def test_what_is_there_of_a_ledger_in_limbo_is_served(tmp_path: Path) -> None:
     """A recovery or a repair may bring entries; what is newer may be missing all the same."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await cluster(metadata, _LEDGERS)
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            wire, plain = await Wire.to(server), await Wire.to(server)
-            assert (await plain.ask(add(1, 4, flags=v2.RECOVERY_ADD))).rc == 0
-            assert (await plain.ask(read(1, 4))).entry == entry(1, 4)
-            answer = await wire.ask_v3(pb.READ_ENTRY, ledgerId=1, entryId=4)
-            assert (answer.status, answer.readResponse.body) == (0, entry(1, 4))
-            assert not answer.readResponse.HasField("maxLAC")
-            packet = (1).to_bytes(8, "big") + (4).to_bytes(8, "big") + bytes(4)
-            kept = await wire.ask_v3(pb.WRITE_LAC, ledgerId=1, lac=4, masterKey=KEY, body=packet)
-            assert kept.status == 0
-            lac = await wire.ask_v3(pb.READ_LAC, ledgerId=1)
-            last = await wire.ask_v3(pb.READ_ENTRY, ledgerId=1, entryId=-1)
-            waiting = {"ledgerId": 1, "entryId": -1, "previousLAC": 50, "timeOut": 60_000}
-            polled = await wire.ask_v3(pb.READ_ENTRY, **waiting)
-            assert [lac.status, last.status, polled.status] == [EUNKNOWN.status] * 3
-
-    run(scenario())
+    metadata = MemoryStore()
+    await cluster(metadata, _LEDGERS)
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire, plain = await Wire.to(server), await Wire.to(server)
+        assert (await plain.ask(add(1, 4, flags=v2.RECOVERY_ADD))).rc == 0
+        assert (await plain.ask(read(1, 4))).entry == entry(1, 4)
+        answer = await wire.ask_v3(pb.READ_ENTRY, ledgerId=1, entryId=4)
+        assert (answer.status, answer.readResponse.body) == (0, entry(1, 4))
+        assert not answer.readResponse.HasField("maxLAC")
+        packet = (1).to_bytes(8, "big") + (4).to_bytes(8, "big") + bytes(4)
+        kept = await wire.ask_v3(pb.WRITE_LAC, ledgerId=1, lac=4, masterKey=KEY, body=packet)
+        assert kept.status == 0
+        lac = await wire.ask_v3(pb.READ_LAC, ledgerId=1)
+        last = await wire.ask_v3(pb.READ_ENTRY, ledgerId=1, entryId=-1)
+        waiting = {"ledgerId": 1, "entryId": -1, "previousLAC": 50, "timeOut": 60_000}
+        polled = await wire.ask_v3(pb.READ_ENTRY, **waiting)
+        assert [lac.status, last.status, polled.status] == [EUNKNOWN.status] * 3
 
 
-def test_no_writer_continues_in_limbo(tmp_path: Path) -> None:
+async def test_no_writer_continues_in_limbo(tmp_path: Path) -> None:
     """One whose ledger names the bookie last is fenced; another finds a bookie that lost nothing."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await cluster(metadata, _LEDGERS)
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            wire = await Wire.to(server)
-            codes = [(await wire.ask(add(ledger_id, 0))).rc for ledger_id in (1, 2, 3, 4)]
-            fenced, io_error = ResultCode.EFENCED.rc, ResultCode.EIO.rc
-            assert codes == [fenced, io_error, fenced, fenced]
-
-    run(scenario())
+    metadata = MemoryStore()
+    await cluster(metadata, _LEDGERS)
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire = await Wire.to(server)
+        codes = [(await wire.ask(add(ledger_id, 0))).rc for ledger_id in (1, 2, 3, 4)]
+        fenced, io_error = ResultCode.EFENCED.rc, ResultCode.EIO.rc
+        assert codes == [fenced, io_error, fenced, fenced]
 
 
-def test_the_key_of_a_lost_ledger_is_that_of_its_metadata(tmp_path: Path) -> None:
+async def test_the_key_of_a_lost_ledger_is_that_of_its_metadata(tmp_path: Path) -> None:
     """Not the first one that somebody offers."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await cluster(metadata, {1: ledger(OPEN, (ME, A, B), password=b"secret")})
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask(fence(1, key=master_key(b"wrong")))).rc == ResultCode.EUA.rc
-            right = add(1, 0, key=master_key(b"secret"), flags=v2.RECOVERY_ADD)
-            assert (await wire.ask(right)).rc == 0
-
-    run(scenario())
+    metadata = MemoryStore()
+    await cluster(metadata, {1: ledger(OPEN, (ME, A, B), password=b"secret")})
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(fence(1, key=master_key(b"wrong")))).rc == ResultCode.EUA.rc
+        right = add(1, 0, key=master_key(b"secret"), flags=v2.RECOVERY_ADD)
+        assert (await wire.ask(right)).rc == 0
 
 
 def test_limbo_is_stored_as_apache_bookkeeper_stores_it(tmp_path: Path) -> None:
@@ -258,7 +234,7 @@ def test_limbo_is_stored_as_apache_bookkeeper_stores_it(tmp_path: Path) -> None:
         async with running_bookie(tmp_path, metadata=metadata):
             pass
 
-    run(scenario())
+    asyncio.run(scenario())
     with open_ledgers_offline(tmp_path / "ledgers" / "current") as ledgers:
         records = dict(record for batch in ledgers.records() for record in batch)
     key = master_key(b"")
@@ -273,21 +249,18 @@ def test_limbo_is_stored_as_apache_bookkeeper_stores_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.fault("F42")
-def test_a_ledger_with_corrupt_metadata_may_have_been_here(tmp_path: Path) -> None:
+async def test_a_ledger_with_corrupt_metadata_may_have_been_here(tmp_path: Path) -> None:
     """A new bookie starts all the same, beside a node among the ledgers that is none."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await cluster(metadata, _LEDGERS)
-        store = await metadata_store(metadata)
-        path = ledger_path(store.root, store.layout.manager, LedgerId(3))
-        await store.tree.set(path, b"no metadata", -1)
-        await store.tree.create(f"{path}-backup", b"")
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            assert traces(server) == _TRACES | {3: (True, True)}
-        await store.close()
-
-    run(scenario())
+    metadata = MemoryStore()
+    await cluster(metadata, _LEDGERS)
+    store = await metadata_store(metadata)
+    path = ledger_path(store.root, store.layout.manager, LedgerId(3))
+    await store.tree.set(path, b"no metadata", -1)
+    await store.tree.create(f"{path}-backup", b"")
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        assert traces(server) == _TRACES | {3: (True, True)}
+    await store.close()
 
 
 class KilledError(Exception):
@@ -331,24 +304,21 @@ STEPS: list[tuple[str, Any, str, int, bool]] = [
 @pytest.mark.parametrize(
     ("owner", "name", "number", "after"), [s[1:] for s in STEPS], ids=[s[0] for s in STEPS]
 )
-def test_a_start_that_dies_at_any_step_is_repeated(
+async def test_a_start_that_dies_at_any_step_is_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, number: int, *, after: bool
 ) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await cluster(metadata, _LEDGERS)
-        with monkeypatch.context() as patched:
-            _fails_at(patched, owner, name, number, after=after)
-            with pytest.raises(KilledError):
-                async with running_bookie(tmp_path, metadata=metadata):
-                    pass
-        async with running_bookie(tmp_path, metadata=metadata) as server:
-            assert traces(server) == _TRACES
-            assert await server.store.cookies.read(ME) is not None
-        assert not list(tmp_path.glob(f"*/current/{identity.UNCHECKED}"))
-        assert len(list(tmp_path.glob("*/current/VERSION"))) == 2
-
-    run(scenario())
+    metadata = MemoryStore()
+    await cluster(metadata, _LEDGERS)
+    with monkeypatch.context() as patched:
+        _fails_at(patched, owner, name, number, after=after)
+        with pytest.raises(KilledError):
+            async with running_bookie(tmp_path, metadata=metadata):
+                pass
+    async with running_bookie(tmp_path, metadata=metadata) as server:
+        assert traces(server) == _TRACES
+        assert await server.store.cookies.read(ME) is not None
+    assert not list(tmp_path.glob(f"*/current/{identity.UNCHECKED}"))
+    assert len(list(tmp_path.glob("*/current/VERSION"))) == 2
 
 
 # -- a known bookie that lost a directory -----------------------------------------------------------
@@ -376,117 +346,99 @@ async def _written(tmp_path: Path, metadata: MemoryStore) -> None:
 
 
 @pytest.mark.fault("F32")
-def test_a_wiped_directory_is_taken_in_when_asked(tmp_path: Path) -> None:
+async def test_a_wiped_directory_is_taken_in_when_asked(tmp_path: Path) -> None:
     """Only the ledgers that were in it are in limbo."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await _written(tmp_path, metadata)
-        shutil.rmtree(tmp_path / "l1")
-        reason = await refusal(tmp_path, metadata, **_two(tmp_path))
-        assert str(tmp_path / "l1") in reason
-        assert "--accept-empty" in reason
-        assert not list(tmp_path.glob(f"*/current/{identity.UNCHECKED}"))
-        async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path, **ACCEPT)) as server:
-            assert traces(server) == {2: (False, False), 3: (True, True), 4: (False, False), 5: (True, True)}
-            wire = await Wire.to(server)
-            assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
-            assert (await wire.ask(read(2, 1))).rc == ResultCode.ENOENTRY.rc
-            assert (await wire.ask(read(3, 1))).rc == ResultCode.EIO.rc
-        async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path)) as server:
-            assert traces(server)[3] == (True, True)
-
-    run(scenario())
+    metadata = MemoryStore()
+    await _written(tmp_path, metadata)
+    shutil.rmtree(tmp_path / "l1")
+    reason = await refusal(tmp_path, metadata, **_two(tmp_path))
+    assert str(tmp_path / "l1") in reason
+    assert "--accept-empty" in reason
+    assert not list(tmp_path.glob(f"*/current/{identity.UNCHECKED}"))
+    async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path, **ACCEPT)) as server:
+        assert traces(server) == {2: (False, False), 3: (True, True), 4: (False, False), 5: (True, True)}
+        wire = await Wire.to(server)
+        assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
+        assert (await wire.ask(read(2, 1))).rc == ResultCode.ENOENTRY.rc
+        assert (await wire.ask(read(3, 1))).rc == ResultCode.EIO.rc
+    async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path)) as server:
+        assert traces(server)[3] == (True, True)
 
 
-def test_a_start_on_a_wiped_directory_that_dies_continues_without_being_asked_again(
+async def test_a_start_on_a_wiped_directory_that_dies_continues_without_being_asked_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await _written(tmp_path, metadata)
-        shutil.rmtree(tmp_path / "l0")
-        with monkeypatch.context() as patched:
-            _fails_at(patched, data_integrity, "_make_durable")
-            with pytest.raises(KilledError):
-                async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path, **ACCEPT)):
-                    pass
-        async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path)) as server:
-            assert traces(server) == {2: (True, True), 3: (False, False), 4: (True, True), 5: (False, False)}
-            assert server.storage.needs_integrity_check()
-
-    run(scenario())
+    metadata = MemoryStore()
+    await _written(tmp_path, metadata)
+    shutil.rmtree(tmp_path / "l0")
+    with monkeypatch.context() as patched:
+        _fails_at(patched, data_integrity, "_make_durable")
+        with pytest.raises(KilledError):
+            async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path, **ACCEPT)):
+                pass
+    async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path)) as server:
+        assert traces(server) == {2: (True, True), 3: (False, False), 4: (True, True), 5: (False, False)}
+        assert server.storage.needs_integrity_check()
 
 
 @pytest.mark.fault("F32")
-def test_foreign_data_is_never_taken_in(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await _written(tmp_path, metadata)
-        version = tmp_path / "l1" / "current" / "VERSION"
-        ours = version.read_bytes()
-        version.unlink()
-        assert "is not empty" in await refusal(tmp_path, metadata, **_two(tmp_path, **ACCEPT))
-        foreign = cookie_format.make_cookie("bookie-9", ["/j"], ["/l"])
-        version.write_bytes(cookie_format.encode(foreign))
-        assert "VERSION does not match this bookie" in await refusal(
-            tmp_path, metadata, **_two(tmp_path, **ACCEPT)
-        )
-        version.write_bytes(ours)
-        async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path)) as server:
-            assert not any(limbo for limbo, _ in traces(server).values())
-
-    run(scenario())
+async def test_foreign_data_is_never_taken_in(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    await _written(tmp_path, metadata)
+    version = tmp_path / "l1" / "current" / "VERSION"
+    ours = version.read_bytes()
+    version.unlink()
+    assert "is not empty" in await refusal(tmp_path, metadata, **_two(tmp_path, **ACCEPT))
+    foreign = cookie_format.make_cookie("bookie-9", ["/j"], ["/l"])
+    version.write_bytes(cookie_format.encode(foreign))
+    assert "VERSION does not match this bookie" in await refusal(
+        tmp_path, metadata, **_two(tmp_path, **ACCEPT)
+    )
+    version.write_bytes(ours)
+    async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path)) as server:
+        assert not any(limbo for limbo, _ in traces(server).values())
 
 
 @pytest.mark.fault("F16", "F32")
-def test_a_lost_journal_puts_everything_of_it_in_limbo(tmp_path: Path) -> None:
+async def test_a_lost_journal_puts_everything_of_it_in_limbo(tmp_path: Path) -> None:
     """What entry logs have is served; the mark of the lost files is forgotten."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await _written(tmp_path, metadata)
-        shutil.rmtree(tmp_path / "journal")
-        assert "--accept-empty" in await refusal(tmp_path, metadata, **_two(tmp_path))
-        for _ in range(2):
-            async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path, **ACCEPT)) as server:
-                assert traces(server) == dict.fromkeys((2, 3, 4, 5), (True, True))
-                wire = await Wire.to(server)
-                assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
-                assert (await wire.ask(read(3, 7))).rc == ResultCode.EIO.rc
-
-    run(scenario())
-
-
-def test_a_bookie_formatted_with_its_cookie_kept_needs_consent(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await _written(tmp_path, metadata)
-        for name in ("journal", *TWO):
-            shutil.rmtree(tmp_path / name)
-        assert "--accept-empty" in await refusal(tmp_path, metadata, **_two(tmp_path))
+    metadata = MemoryStore()
+    await _written(tmp_path, metadata)
+    shutil.rmtree(tmp_path / "journal")
+    assert "--accept-empty" in await refusal(tmp_path, metadata, **_two(tmp_path))
+    for _ in range(2):
         async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path, **ACCEPT)) as server:
             assert traces(server) == dict.fromkeys((2, 3, 4, 5), (True, True))
+            wire = await Wire.to(server)
+            assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
+            assert (await wire.ask(read(3, 7))).rc == ResultCode.EIO.rc
 
-    run(scenario())
+
+async def test_a_bookie_formatted_with_its_cookie_kept_needs_consent(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    await _written(tmp_path, metadata)
+    for name in ("journal", *TWO):
+        shutil.rmtree(tmp_path / name)
+    assert "--accept-empty" in await refusal(tmp_path, metadata, **_two(tmp_path))
+    async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path, **ACCEPT)) as server:
+        assert traces(server) == dict.fromkeys((2, 3, 4, 5), (True, True))
 
 
-def test_a_directory_with_nothing_but_its_stamp_is_an_empty_one(tmp_path: Path) -> None:
+async def test_a_directory_with_nothing_but_its_stamp_is_an_empty_one(tmp_path: Path) -> None:
     """A cookie that was written anew by hand proves no data."""
 
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await _written(tmp_path, metadata)
-        current = tmp_path / "l1" / "current"
-        version = (current / "VERSION").read_bytes()
-        shutil.rmtree(current)
-        current.mkdir()
-        (current / "VERSION").write_bytes(version)
-        async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path)) as server:
-            assert traces(server)[3] == (True, True)
-            assert traces(server)[2] == (False, False)
-
-    run(scenario())
+    metadata = MemoryStore()
+    await _written(tmp_path, metadata)
+    current = tmp_path / "l1" / "current"
+    version = (current / "VERSION").read_bytes()
+    shutil.rmtree(current)
+    current.mkdir()
+    (current / "VERSION").write_bytes(version)
+    async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path)) as server:
+        assert traces(server)[3] == (True, True)
+        assert traces(server)[2] == (False, False)
 
 
 # -- unclean stops ----------------------------------------------------------------------------------
@@ -506,35 +458,31 @@ async def _killed(home: Path, metadata: MemoryStore, **overrides: str) -> None:
 
 
 @pytest.mark.parametrize("lost", [False, True])
-def test_unsynced_entries_are_lost_only_with_the_kernel_that_had_them(tmp_path: Path, *, lost: bool) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await _killed(tmp_path / "bookie", metadata, journalSyncData="false")
-        dirty = tmp_path / "bookie" / "ledgers" / "current" / "DIRTY"
-        assert dirty.read_text().startswith("unsynced ")
-        if lost:
-            dirty.write_text("unsynced 00000000-0000-0000-0000-000000000000\n")
-        async with running_bookie(tmp_path / "bookie", metadata=metadata) as server:
-            assert traces(server) == {2: (lost, lost)}
-
-    run(scenario())
+async def test_unsynced_entries_are_lost_only_with_the_kernel_that_had_them(
+    tmp_path: Path, *, lost: bool
+) -> None:
+    metadata = MemoryStore()
+    await _killed(tmp_path / "bookie", metadata, journalSyncData="false")
+    dirty = tmp_path / "bookie" / "ledgers" / "current" / "DIRTY"
+    assert dirty.read_text().startswith("unsynced ")
+    if lost:
+        dirty.write_text("unsynced 00000000-0000-0000-0000-000000000000\n")
+    async with running_bookie(tmp_path / "bookie", metadata=metadata) as server:
+        assert traces(server) == {2: (lost, lost)}
 
 
 @pytest.mark.parametrize(
     ("overrides", "lost"),
     [({}, False), ({"journalSyncData": "false"}, True), ({"journalWriteData": "false"}, True)],
 )
-def test_what_another_server_left_is_judged_by_the_settings(
+async def test_what_another_server_left_is_judged_by_the_settings(
     tmp_path: Path, overrides: dict[str, str], *, lost: bool
 ) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        await _killed(tmp_path / "bookie", metadata)
-        (tmp_path / "bookie" / "ledgers" / "current" / "DIRTY").write_bytes(b"")
-        async with running_bookie(tmp_path / "bookie", metadata=metadata, **overrides) as server:
-            assert traces(server) == {2: (lost, lost)}
-
-    run(scenario())
+    metadata = MemoryStore()
+    await _killed(tmp_path / "bookie", metadata)
+    (tmp_path / "bookie" / "ledgers" / "current" / "DIRTY").write_bytes(b"")
+    async with running_bookie(tmp_path / "bookie", metadata=metadata, **overrides) as server:
+        assert traces(server) == {2: (lost, lost)}
 
 
 def test_a_clean_stop_loses_nothing(tmp_path: Path) -> None:
@@ -548,22 +496,19 @@ def test_a_clean_stop_loses_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.fault("F14")
-def test_records_that_a_replay_skips_may_be_entries(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        metadata = MemoryStore()
-        home = tmp_path / "bookie"
-        await _killed(home, metadata)
-        (path,) = (home / "journal" / "current").glob("*.txn")
-        data = bytearray(path.read_bytes())
-        start = len(journal_format.entry_log_header(6))
-        data[start : start + 4] = b"\xff\xff\xff\x00"  # the length of the first record
-        path.write_bytes(data)
-        with pytest.raises(Exception, match="is corrupt at byte"):
-            async with running_bookie(home, metadata=metadata):
-                pass
-        async with running_bookie(home, metadata=metadata, skipReplayJournalInvalidRecord="true") as server:
-            assert traces(server) == {2: (True, True)}
-        async with running_bookie(home, metadata=metadata) as server:
-            assert traces(server) == {2: (True, True)}
-
-    run(scenario())
+async def test_records_that_a_replay_skips_may_be_entries(tmp_path: Path) -> None:
+    metadata = MemoryStore()
+    home = tmp_path / "bookie"
+    await _killed(home, metadata)
+    (path,) = (home / "journal" / "current").glob("*.txn")
+    data = bytearray(path.read_bytes())
+    start = len(journal_format.entry_log_header(6))
+    data[start : start + 4] = b"\xff\xff\xff\x00"  # the length of the first record
+    path.write_bytes(data)
+    with pytest.raises(Exception, match="is corrupt at byte"):
+        async with running_bookie(home, metadata=metadata):
+            pass
+    async with running_bookie(home, metadata=metadata, skipReplayJournalInvalidRecord="true") as server:
+        assert traces(server) == {2: (True, True)}
+    async with running_bookie(home, metadata=metadata) as server:
+        assert traces(server) == {2: (True, True)}
