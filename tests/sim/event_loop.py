@@ -53,6 +53,22 @@ class _Task(asyncio.Task[Any]):
         return self.place
 
 
+def _switch_to(loop: Any, task: Any = None) -> tuple[Any, Any]:
+    """Set the running loop and its current task, and return the previous pair.
+
+    A task of one process may run the loop of another, for example to kill it. Python 3.14 allows only one
+    current task for each thread, so the outer task must be left meanwhile.
+    """
+    outer_loop = asyncio._get_running_loop()
+    outer_task = outer_loop and asyncio.current_task(outer_loop)
+    if outer_task:
+        asyncio._leave_task(outer_loop, outer_task)
+    asyncio._set_running_loop(loop)
+    if task:
+        asyncio._enter_task(loop, task)
+    return outer_loop, outer_task
+
+
 class SimLoop(asyncio.AbstractEventLoop):
     """An event loop in virtual time.
 
@@ -129,8 +145,7 @@ class SimLoop(asyncio.AbstractEventLoop):
             return
         self._iteration_due = True
         ready = self._ready
-        outer = asyncio._get_running_loop()
-        asyncio._set_running_loop(self)
+        outer = _switch_to(self)
         try:
             for _ in range(_ITERATIONS_MAX):
                 for _ in range(len(ready)):
@@ -144,18 +159,17 @@ class SimLoop(asyncio.AbstractEventLoop):
         except Exception as error:
             self.fail(error)
         finally:
-            asyncio._set_running_loop(outer)
+            _switch_to(*outer)
             self._iteration_due = False
 
     @contextmanager
     def running(self) -> Iterator[None]:
         """Make this the loop that `asyncio.get_running_loop()` returns."""
-        outer = asyncio._get_running_loop()
-        asyncio._set_running_loop(self)
+        outer = _switch_to(self)
         try:
             yield
         finally:
-            asyncio._set_running_loop(outer)
+            _switch_to(*outer)
 
     # -- lifecycle -----------------------------------------------------------------------------------
 
