@@ -4,7 +4,7 @@ import click
 import pytest
 
 from bkctl.cli.command_tree import CommandNode, nodes
-from bkctl.cli.options import DRY_RUN, GlobalOptions
+from bkctl.cli.options import GlobalOptions
 
 _SPELLINGS = ("--dry-run", "--plan")
 _COMMANDS = [
@@ -17,7 +17,7 @@ def _parsed(node: CommandNode, *words: str) -> dict[str, object]:
     options = GlobalOptions()
     parent = click.Context(click.Group("bkctl"), obj=options)
     context = node.command.make_context(node.path[-1], list(words), parent, resilient_parsing=True)
-    return context.params | ({"dry_run": options.dry_run} if DRY_RUN in node.command.params else {})
+    return context.params | {"dry_run": options.dry_run}
 
 
 def test_commands_with_a_dry_run_are_found() -> None:
