@@ -227,17 +227,6 @@ static int note_highest(const Run *run, const Turn *turn)
     return PyList_Append(run->raised, (PyObject *)turn->ledger);
 }
 
-/* Index the record at `position` in the arena under the key at `ids`. Return -1 on error. */
-static int note_record(PyObject *index, const unsigned char *ids, Py_ssize_t position)
-{
-    PyObject *key = PyBytes_FromStringAndSize((const char *)ids, IDS_BYTES);
-    PyObject *at = PyLong_FromSsize_t(position);
-    int failed = !key || !at || PyDict_SetItem(index, key, at);
-    Py_XDECREF(key);
-    Py_XDECREF(at);
-    return failed ? -1 : 0;
-}
-
 /* Process the frames from `position` to `end`, and write their responses. Return their number, or -1 on error. */
 static Py_ssize_t take(const Run *run, const unsigned char *in, Py_ssize_t *position, Py_ssize_t end,
                        const Py_buffer *arena, Py_ssize_t *used, PyObject *index, unsigned char **answers)
@@ -269,7 +258,7 @@ static Py_ssize_t take(const Run *run, const unsigned char *in, Py_ssize_t *posi
         unsigned char *record = (unsigned char *)arena->buf + *used;
         write_u32(record, (uint32_t)add.entry_bytes);
         copy_entry(&later, record + LENGTH_BYTES, &add);
-        if (note_record(index, add.entry, *used) < 0) {
+        if (index_record(index, add.entry, *used) < 0) {
             going = -1;
             break;
         }
@@ -298,7 +287,7 @@ PyObject *take_add_run(PyObject *module, PyObject *arguments)
     PyObject *ledger, *index, *result = NULL;
     if (!PyArg_ParseTuple(arguments, "y*nnOO!Lw*nO!O!:take_add_run", &buffer, &position, &end,
                           &ledger, &PyTuple_Type, &run.ledgers, &journals, &arena, &used,
-                          &PyDict_Type, &index, &PyDict_Type, &run.last_entry))
+                          run.names->record_index_type, &index, &PyDict_Type, &run.last_entry))
         return NULL;
     if (position < 0 || end < position || end > buffer.len || used < 0 || used > arena.len || journals < 1
         || PyTuple_Size(run.ledgers) < 1) {

@@ -33,7 +33,7 @@ typedef struct {
     PyObject *copy_context_function, *outcome_type, *run_callbacks_function; /* of outcome.c */
     PyObject *acks_type, *adds_type, *path_type, *pending_type; /* of fast_path.c */
     PyObject *appends_type; /* of append_queue.c */
-    PyObject *ledger_state_type, *read_cache_type;
+    PyObject *ledger_state_type, *read_cache_type, *record_index_type;
 } Names;
 #undef DECLARE
 
@@ -71,6 +71,12 @@ typedef struct {
 
 /* Return whether the ledger accepts adds with this key without further checks, or -1 on error. */
 int ready_for(const LedgerState *ledger, const char *key, Py_ssize_t key_bytes);
+
+/* Store the position of an entry key's record in a RecordIndex. Return -1 on error. */
+int index_record(PyObject *index, const unsigned char *key, Py_ssize_t position);
+
+/* Return the position of an entry's record from a RecordIndex, or -1 if it has none. */
+Py_ssize_t indexed_position(PyObject *index, int64_t ledger_id, int64_t entry_id);
 
 /* Add the types of the writer's structs to the module. Return -1 on error. */
 int add_counts(PyObject *module, Names *names);
@@ -191,7 +197,7 @@ void summarize_part(GroupSummary *summary, const unsigned char *at, size_t size,
 /* Return whether the entry has a valid CRC32 or CRC32C. This does not need the GIL. */
 int entry_matches_crc(const unsigned char *entry, Py_ssize_t size);
 
-extern PyType_Spec appends_spec, intake_spec, ledger_state_spec, outcome_spec, read_cache_spec;
+extern PyType_Spec appends_spec, intake_spec, ledger_state_spec, outcome_spec, read_cache_spec, record_index_spec;
 
 PyObject *add_few(PyObject *module, PyObject *arguments);
 PyObject *count_values(PyObject *module, PyObject *arguments);
@@ -203,7 +209,6 @@ PyObject *new_outcome(PyObject *module, PyObject *loop);
 PyObject *note_stored(PyObject *module, PyObject *arguments);
 PyObject *open_response(PyObject *module, PyObject *arguments);
 PyObject *open_checked(PyObject *module, PyObject *arguments);
-PyObject *order_records(PyObject *module, PyObject *arguments);
 PyObject *pack_checked(PyObject *module, PyObject *arguments);
 PyObject *pack_records(PyObject *module, PyObject *arguments);
 PyObject *pack_batch(PyObject *module, PyObject *arguments);

@@ -13,7 +13,6 @@ static PyMethodDef methods[] = {
     {"note_stored", note_stored, METH_VARARGS, NULL},
     {"open_response", open_response, METH_VARARGS, NULL},
     {"open_checked", open_checked, METH_VARARGS, NULL},
-    {"order_records", order_records, METH_VARARGS, NULL},
     {"pack_checked", pack_checked, METH_VARARGS, NULL},
     {"pack_records", pack_records, METH_VARARGS, NULL},
     {"pack_batch", pack_batch, METH_VARARGS, NULL},
@@ -41,6 +40,18 @@ static PyMethodDef methods[] = {
     {NULL, NULL, 0, NULL},
 };
 
+/* Add a type to the module, and store a reference in `kept` unless that is NULL. Return -1 on error. */
+static int add_type(PyObject *module, PyType_Spec *spec, PyObject **kept)
+{
+    PyObject *type = PyType_FromModuleAndSpec(module, spec, NULL);
+    int result = type ? PyModule_AddType(module, (PyTypeObject *)type) : -1;
+    if (kept)
+        *kept = type;
+    else
+        Py_XDECREF(type);
+    return result;
+}
+
 static int fill(PyObject *module)
 {
     Names *names = PyModule_GetState(module);
@@ -55,24 +66,15 @@ static int fill(PyObject *module)
     names->run_callbacks_function = PyObject_GetAttrString(module, "run_callbacks");
     if (!names->copy_context_function || !names->outcome_type || !names->run_callbacks_function)
         return -1;
-    PyObject *intake_type = PyType_FromModuleAndSpec(module, &intake_spec, NULL);
-    int added = intake_type ? PyModule_AddObjectRef(module, "RecordBuffer", intake_type) : -1;
-    Py_XDECREF(intake_type);
-    names->appends_type = PyType_FromModuleAndSpec(module, &appends_spec, NULL);
-    if (added < 0 || !names->appends_type || PyModule_AddObjectRef(module, "AppendQueue", names->appends_type) < 0
-        || add_counts(module, names) < 0)
-        return -1;
-    names->ledger_state_type = PyType_FromModuleAndSpec(module, &ledger_state_spec, NULL);
-    if (!names->ledger_state_type || PyModule_AddObjectRef(module, "LedgerState", names->ledger_state_type) < 0)
-        return -1;
-    names->read_cache_type = PyType_FromModuleAndSpec(module, &read_cache_spec, NULL);
-    if (!names->read_cache_type || PyModule_AddObjectRef(module, "ReadCache", names->read_cache_type) < 0)
+    if (add_counts(module, names) < 0
+        || add_type(module, &appends_spec, &names->appends_type) < 0
+        || add_type(module, &ledger_state_spec, &names->ledger_state_type) < 0
+        || add_type(module, &read_cache_spec, &names->read_cache_type) < 0
+        || add_type(module, &intake_spec, NULL) < 0
+        || add_type(module, &record_index_spec, &names->record_index_type) < 0)
         return -1;
 #ifdef __linux__
-    PyObject *queue_type = PyType_FromModuleAndSpec(module, &group_queue_spec, NULL);
-    added = queue_type ? PyModule_AddObjectRef(module, "GroupQueue", queue_type) : -1;
-    Py_XDECREF(queue_type);
-    if (added < 0)
+    if (add_type(module, &group_queue_spec, NULL) < 0)
         return -1;
 #endif
     return PyModule_AddStringConstant(module, "CHECKSUM", BKCTL_CHECKSUM);
@@ -92,6 +94,7 @@ static int traverse(PyObject *module, visitproc visit, void *arg)
     VISIT(path_type)
     VISIT(pending_type)
     VISIT(read_cache_type)
+    VISIT(record_index_type)
     VISIT(run_callbacks_function)
     return 0;
 }
@@ -110,6 +113,7 @@ static int clear(PyObject *module)
     CLEAR(path_type)
     CLEAR(pending_type)
     CLEAR(read_cache_type)
+    CLEAR(record_index_type)
     CLEAR(run_callbacks_function)
     return 0;
 }

@@ -30,7 +30,7 @@ from bkctl.storage.fs import Buffer
 _SIZE = Struct(">i")
 _SIZE_BYTES = _SIZE.size
 _SORT_KEYS = 16384
-_BYTES_PER_ENTRY_MIN = 512  # an index key takes 200 bytes outside the arena, so small entries count as this
+_BYTES_PER_ENTRY_MIN = 512  # a key takes up to 200 bytes outside the arena, so small entries count as this
 _ENTRIES_MAX = 65_536  # regardless of size: with more, single steps of a flush would stall the event loop
 
 
@@ -62,7 +62,7 @@ class WriteCache:
         self.capacity = self._normal_capacity = capacity
         self.entries_max = min(capacity // _BYTES_PER_ENTRY_MIN, _ENTRIES_MAX)
         self.used = 0
-        self.index: dict[bytes, int] = {}
+        self.index = RecordIndex()
         self.last_entry: dict[int, int] = {}
         self.placements = array("q")
 
@@ -137,24 +137,17 @@ class WriteCache:
 
     def entry_ids(self, ledger_id: int) -> list[int]:
         """Return the entry ids of a ledger, unordered. Any thread may call this."""
-        if ledger_id not in self.last_entry:
-            return []
-        prefix = ledger_key(ledger_id)
-        # list() copies the keys atomically under the GIL, so the event loop cannot add any meanwhile.
-        return entry_ids_of_keys(key for key in list(self.index) if key.startswith(prefix))
+        return self.index.entry_ids(ledger_id) if ledger_id in self.last_entry else []
 
     def discard_ledger(self, ledger_id: int) -> None:
         """Remove the entries of a ledger. Their space is not reused until `clear`."""
         if self.last_entry.pop(ledger_id, None) is not None:
-            first = ledger_key(ledger_id)
-            last = first.ljust(ENTRY_KEY_BYTES, b"\xff")  # comparing is twice as fast as `startswith`
-            for key in [key for key in self.index if first <= key <= last]:
-                del self.index[key]
+            self.index.discard_ledger(ledger_id)
 
     def clear(self) -> None:
         """Empty the cache. The arena must no longer be in use."""
         self.used = 0
-        self.index = {}
+        self.index = RecordIndex()
         self.last_entry = {}
         self.placements = array("q")
         if self.capacity != self._normal_capacity:
@@ -171,7 +164,7 @@ class WriteCache:
 
         A size includes the record's own size field.
         """
-        keys, positions, sizes = order_records(self.index, self.view)
+        keys, positions, sizes = self.index.sorted_records(self.view)
         return keys, np.frombuffer(positions, np.int64), np.frombuffer(sizes, np.int64)
 
 
@@ -184,23 +177,40 @@ def _new_arena(size_bytes: int) -> memoryview:
 
 
 @loop
-def order_records(index: dict[bytes, int], arena: memoryview) -> tuple[list[bytes], Buffer, Buffer]:
-    """Implement `sorted_records`, returning positions and sizes as buffers of 64-bit integers.
+class RecordIndex(dict[bytes, int]):
+    """Maps entry keys to the positions of their records.
 
-    The keys are merge-sorted in short steps so that the event loop can run in between. A single sort of
-    240,000 keys would block it for 100 ms.
+    Of a dict's operations, the compiled class has only `get`, `in`, `len` and item assignment.
     """
-    unsorted = list(index)
-    runs = [sorted(unsorted[at : at + _SORT_KEYS]) for at in range(0, len(unsorted), _SORT_KEYS)]
-    while len(runs) > 1:
-        pairs = [runs[at : at + 2] for at in range(0, len(runs), 2)]
-        runs = [sorted(chain.from_iterable(pair)) for pair in pairs]
-    keys = runs[0] if runs else []
-    # A single writer's entries arrive in order, in which case the dict lookups can be skipped.
-    found = index.values() if keys == unsorted else map(index.__getitem__, keys)
-    positions = np.fromiter(found, np.int64, len(keys))
-    stored = np.frombuffer(arena, np.uint8)
-    sizes = np.full(len(keys), _SIZE_BYTES, np.int64)
-    for at in range(_SIZE_BYTES):  # the size is big-endian and not aligned
-        sizes += stored[positions + at].astype(np.int64) << 8 * (_SIZE_BYTES - 1 - at)
-    return keys, positions.data, sizes.data
+
+    def entry_ids(self, ledger_id: int) -> list[int]:
+        prefix = ledger_key(ledger_id)
+        # list() copies the keys atomically under the GIL, so the event loop cannot add any meanwhile.
+        return entry_ids_of_keys(key for key in list(self) if key.startswith(prefix))
+
+    def discard_ledger(self, ledger_id: int) -> None:
+        first = ledger_key(ledger_id)
+        last = first.ljust(ENTRY_KEY_BYTES, b"\xff")  # comparing is twice as fast as `startswith`
+        for key in [key for key in self if first <= key <= last]:
+            del self[key]
+
+    def sorted_records(self, arena: memoryview) -> tuple[list[bytes], Buffer, Buffer]:
+        """Implement `WriteCache.sorted_records`, with positions and sizes as buffers of int64.
+
+        The keys are merge-sorted in short steps so that the event loop can run in between. A single sort of
+        240,000 keys would block it for 100 ms.
+        """
+        unsorted = list(self)
+        runs = [sorted(unsorted[at : at + _SORT_KEYS]) for at in range(0, len(unsorted), _SORT_KEYS)]
+        while len(runs) > 1:
+            pairs = [runs[at : at + 2] for at in range(0, len(runs), 2)]
+            runs = [sorted(chain.from_iterable(pair)) for pair in pairs]
+        keys = runs[0] if runs else []
+        # A single writer's entries arrive in order, in which case the dict lookups can be skipped.
+        found = self.values() if keys == unsorted else map(self.__getitem__, keys)
+        positions = np.fromiter(found, np.int64, len(keys))
+        stored = np.frombuffer(arena, np.uint8)
+        sizes = np.full(len(keys), _SIZE_BYTES, np.int64)
+        for at in range(_SIZE_BYTES):  # the size is big-endian and not aligned
+            sizes += stored[positions + at].astype(np.int64) << 8 * (_SIZE_BYTES - 1 - at)
+        return keys, positions.data, sizes.data

@@ -146,7 +146,7 @@ def take_add_run(
     index: dict[bytes, int],
     last_entry: dict[int, int],
 ) -> tuple[int, int, int, bytes, list[_L]]:
-    """Copy the run at `position` into `arena` from offset `used` on, and add its records to `index`.
+    """Copy the run at `position` into `arena` from offset `used` on, and add it to a `RecordIndex`.
 
     The first frame must be valid for `first_add`, and `first` is its ledger, which the caller has checked.
     `ledgers` holds the shards of the bookie's ledger dictionary. The run ends before the first frame that
@@ -325,7 +325,8 @@ def _take_columns(
     shape = (count, record_bytes)
     end = used + count * record_bytes
     np.ndarray(shape, _BYTE, arena, used)[:] = np.ndarray(shape, _BYTE, buffer, start, (stride, 1))
-    index.update(zip(keys, range(used, end, record_bytes), strict=True))
+    for key, at in zip(keys, range(used, end, record_bytes), strict=True):
+        index[key] = at  # noqa: PERF403  (the compiled index has no `update`)
     run.keys.extend(keys)
     run.owners.extend(owners[:count])
     run.lacs.extend(lacs)

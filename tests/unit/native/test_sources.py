@@ -18,7 +18,7 @@ REVIEWED_MACROS = {
     "Py_CLEAR", "Py_DECREF", "Py_END_ALLOW_THREADS", "Py_EQ", "Py_False", "Py_LIMITED_API", "Py_NewRef",
     "Py_None", "Py_VISIT", "Py_XNewRef",
 }  # fmt: skip
-STABLE_CONSTANTS = ("Py_tp_", "Py_am_", "Py_mod_", "Py_TPFLAGS_")
+STABLE_CONSTANTS = ("Py_tp_", "Py_am_", "Py_mp_", "Py_sq_", "Py_mod_", "Py_TPFLAGS_")
 
 
 def used_names() -> set[str]:

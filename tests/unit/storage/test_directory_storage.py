@@ -456,13 +456,13 @@ def test_a_write_cache_forgets_all_of_a_ledger_and_nothing_of_its_neighbours() -
     for pair in ids:
         assert cache.put(*pair, entry_key(*pair) + bytes(16))
     cache.discard_ledger(255)
-    assert [*cache.index] == [entry_key(*pair) for pair in ids if pair[0] != 255]
+    assert cache.sorted_records()[0] == [entry_key(*pair) for pair in ids if pair[0] != 255]
 
 
 def test_records_are_sorted_by_ledger_and_entry_across_all_steps_of_the_sort(
     loops: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("bkctl.storage.write_cache.order_records", loops.order_records)
+    monkeypatch.setattr("bkctl.storage.write_cache.RecordIndex", loops.RecordIndex)
     cache = WriteCache(64 << 20)
     ids = [(ledger_id, e) for ledger_id in (*range(6), 2**40) for e in range(7000)]
     random.Random(3).shuffle(ids)
@@ -472,14 +472,6 @@ def test_records_are_sorted_by_ledger_and_entry_across_all_steps_of_the_sort(
     assert keys == [entry_key(*pair) for pair in sorted(ids)]
     assert [cache.entry_at(position)[:16] for position in positions] == keys
     assert sizes.tolist() == [4 + len(entry_of(0, 0, bytes(entry_id % 9))) for _, entry_id in sorted(ids)]
-
-
-def test_invalid_records_are_not_sorted(loops: Any) -> None:
-    key, arena = entry_key(1, 2), memoryview(bytes(20))
-    assert [list(column) for column in loops.order_records({}, arena)] == [[], [], []]
-    for index in ({key: 17}, {key: 2**70}, {key: None}):
-        with pytest.raises((ValueError, IndexError, OverflowError, TypeError)):
-            loops.order_records(index, arena)
 
 
 # The facade

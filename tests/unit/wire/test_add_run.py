@@ -4,10 +4,12 @@ import random
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+import bkctl.storage.write_cache  # noqa: F401  (registers the Python RecordIndex)
 from bkctl import native
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.pb import wire_pb2 as pb
@@ -65,6 +67,11 @@ def parts_of(ledgers: dict[int, Ledger]) -> tuple[dict[int, Ledger], ...]:
     return split.parts
 
 
+def as_dict(index: Any, arena: bytearray) -> dict[bytes, int]:
+    """Return the content of a `RecordIndex`, in the order of the arena."""
+    return {key: index.get(key) for key in sorted(index.sorted_records(memoryview(arena))[0], key=index.get)}
+
+
 def take(
     loops: Any,
     data: bytes,
@@ -77,7 +84,7 @@ def take(
 ) -> Run:
     first = Ledger(7, ready=False)  # the caller has checked it
     ledgers = {ledger.ledger_id: ledger for ledger in (first, *others)}
-    arena, index = bytearray(arena_bytes), dict[bytes, int]()
+    arena, index = bytearray(arena_bytes), loops.RecordIndex()
     last_entry = {} if last_entry is None else last_entry
     taken = loops.take_add_run(
         bytearray(data),
@@ -91,7 +98,7 @@ def take(
         index,
         last_entry,
     )
-    return Run(*taken, bytes(arena), ledgers, index, last_entry)
+    return Run(*taken, bytes(arena), ledgers, as_dict(index, arena), last_entry)
 
 
 def test_a_run_becomes_contiguous_records_of_size_and_entry(loops: Any) -> None:
@@ -339,15 +346,15 @@ def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
         data, journals = odd_frames(draw, v3_frame if number % 3 else frame), draw.choice((1, 1, 5))
         arena_bytes, used = draw.choice((60, 5_000, 1 << 17)), draw.randrange(60)
         found = []
-        for take_add_run in (native.python_implementations["take_add_run"], native.compiled.take_add_run):
+        for loops in (SimpleNamespace(**native.python_implementations), native.compiled):
             ledgers = {
                 7: Ledger(7),
                 8: Ledger(8, max_lac=50),
                 9: Ledger(9, ready=number % 2 == 0),
                 12: Ledger(12),
             }
-            arena, index, last_entry = bytearray(arena_bytes), dict[bytes, int](), {8: 44}
-            *taken, raised = take_add_run(
+            arena, index, last_entry = bytearray(arena_bytes), loops.RecordIndex(), {8: 44}
+            *taken, raised = loops.take_add_run(
                 bytearray(data),
                 0,
                 len(data),
@@ -361,7 +368,7 @@ def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
             )
             lacs = {ledger_id: ledger.max_lac for ledger_id, ledger in ledgers.items()}
             known = {ledger.ledger_id for ledger in raised}
-            found.append((taken, known, lacs, last_entry, list(index.items()), arena))
+            found.append((taken, known, lacs, last_entry, as_dict(index, arena), arena))
         assert found[0] == found[1], (seed, number)
 
 

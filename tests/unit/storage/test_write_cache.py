@@ -1,0 +1,43 @@
+"""Both implementations of the write cache's index behave like a dict."""
+
+import random
+from typing import Any
+
+import numpy as np
+import pytest
+
+import bkctl.storage.write_cache  # noqa: F401  (registers the Python implementation)
+from bkctl.formats.index import entry_key
+
+LEDGER_IDS = (0, 1, 255, 256, 1 << 32, 2**63 - 1)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_index_agrees_with_a_dict_through_growth_replacements_and_deletions(
+    loops: Any, seed: int
+) -> None:
+    draw, index, model = random.Random(seed), loops.RecordIndex(), dict[tuple[int, int], int]()
+    index.discard_ledger(0)
+    for position in range(6000):
+        ids = draw.choice(LEDGER_IDS), draw.randrange(600) << draw.choice((0, 53))
+        key = entry_key(*ids)
+        assert (index.get(key), key in index, len(index)) == (model.get(ids), ids in model, len(model))
+        index[key] = model[ids] = position
+        if position % 997 == 996:
+            assert sorted(index.entry_ids(ids[0])) == sorted(each[1] for each in model if each[0] == ids[0])
+            index.discard_ledger(ids[0])
+            model = {each: at for each, at in model.items() if each[0] != ids[0]}
+    keys, positions, _sizes = index.sorted_records(memoryview(bytes(6003)))
+    assert keys == [entry_key(*ids) for ids in sorted(model)]
+    expected = [model[ids] for ids in sorted(model)]
+    assert np.frombuffer(positions, np.int64).tolist() == [*map(index.get, keys)] == expected
+    assert index.get(b"short") is None
+
+
+@pytest.mark.parametrize("position", [17, 2**70, None])
+def test_an_invalid_position_is_an_error(loops: Any, position: Any) -> None:
+    index, arena = loops.RecordIndex(), memoryview(bytes(20))
+    assert [list(column) for column in index.sorted_records(arena)] == [[], [], []]
+    with pytest.raises((ValueError, IndexError, OverflowError, TypeError)):  # noqa: PT012
+        index[entry_key(1, 2)] = position
+        index.sorted_records(arena)
