@@ -57,7 +57,7 @@ static WriteCache write_cache(Source *source, PyObject *name)
     PyObject *cache = attribute(source, source->directory, name, NULL);
     if (!cache || cache == Py_None)
         return found;
-    found.index = attribute(source, cache, source->names->index, &PyDict_Type);
+    found.index = attribute(source, cache, source->names->index, (PyTypeObject *)source->names->record_index_type);
     found.last_entry = attribute(source, cache, source->names->last_entry, &PyDict_Type);
     PyObject *view = attribute(source, cache, source->names->view, &PyMemoryView_Type);
     Py_buffer arena;
@@ -113,13 +113,10 @@ static int select_ledger(Source *source, int64_t ledger_id)
 static const unsigned char *unflushed_record(const Source *source, Ids ids)
 {
     for (const WriteCache *cache = source->write_caches; cache < source->write_caches + 2; cache++) {
-        PyObject *key = cache->has_ledger ? new_key(ids, IDS_BYTES) : NULL;
-        PyObject *position = key ? PyDict_GetItemWithError(cache->index, key) : NULL;
-        Py_XDECREF(key);
-        if (!position)
+        Py_ssize_t at = cache->has_ledger ? indexed_position(cache->index, ids.ledger_id, ids.entry_id) : -1;
+        if (at < 0)
             continue;
-        Py_ssize_t at = PyLong_AsSsize_t(position);
-        if (at >= 0 && at <= cache->arena_bytes - SIZE_BYTES && record_bytes(cache->arena + at) <= cache->arena_bytes - at)
+        if (at <= cache->arena_bytes - SIZE_BYTES && record_bytes(cache->arena + at) <= cache->arena_bytes - at)
             return cache->arena + at;
         PyErr_SetString(PyExc_ValueError, "serve_reads: a record is outside its write cache");
     }
