@@ -197,10 +197,10 @@ void summarize_part(GroupSummary *summary, const unsigned char *at, size_t size,
 /* Return whether the entry has a valid CRC32 or CRC32C. This does not need the GIL. */
 int entry_matches_crc(const unsigned char *entry, Py_ssize_t size);
 
-extern PyType_Spec appends_spec, intake_spec, ledger_state_spec, outcome_spec, read_cache_spec, record_index_spec;
+extern PyType_Spec appends_spec, bucket_counts_spec, intake_spec, ledger_state_spec, outcome_spec,
+    read_cache_spec, record_index_spec;
 
 PyObject *add_few(PyObject *module, PyObject *arguments);
-PyObject *count_values(PyObject *module, PyObject *arguments);
 PyObject *decode_ledger(PyObject *module, PyObject *arguments);
 PyObject *fetch_reads(PyObject *module, PyObject *arguments);
 PyObject *gather_records(PyObject *module, PyObject *arguments);

@@ -4,7 +4,6 @@
 
 static PyMethodDef methods[] = {
     {"add_few", add_few, METH_VARARGS, NULL},
-    {"count_values", count_values, METH_VARARGS, NULL},
     {"decode_ledger", decode_ledger, METH_VARARGS, NULL},
     {"fetch_reads", fetch_reads, METH_VARARGS, NULL},
     {"gather_records", gather_records, METH_VARARGS, NULL},
@@ -68,6 +67,7 @@ static int fill(PyObject *module)
         return -1;
     if (add_counts(module, names) < 0
         || add_type(module, &appends_spec, &names->appends_type) < 0
+        || add_type(module, &bucket_counts_spec, NULL) < 0
         || add_type(module, &ledger_state_spec, &names->ledger_state_type) < 0
         || add_type(module, &read_cache_spec, &names->read_cache_type) < 0
         || add_type(module, &intake_spec, NULL) < 0

@@ -442,12 +442,12 @@ class Bookie:
         """Send the responses and run the callbacks of tokens that the journal has completed."""
         by_peer: dict[Peer, list[bytes]] = {}
         now_ns = self._now_ns()
-        added = self.statistics.added
+        record = self.statistics.adds.latency.record
         for token in tokens:
             if isinstance(token, tuple):
                 peer, response, received_ns, count = token
                 by_peer.setdefault(peer, []).append(response)
-                added(now_ns - received_ns, count)
+                record(now_ns - received_ns, count)
             else:
                 token()
         for peer, responses in by_peer.items():
@@ -474,7 +474,7 @@ class Bookie:
                 return tokens[number:]
             peer, response, received_ns, count = token
             # Count the add before the client can see it.
-            self.statistics.added(self._now_ns() - received_ns, count)
+            self.statistics.adds.latency.record(self._now_ns() - received_ns, count)
             if not peer.send_whole(response):
                 return [(peer, response, received_ns, 0), *tokens[number + 1 :]]
         return None

@@ -5,7 +5,6 @@ one clock reading on arrival and one `record` on acknowledgement. The values are
 compute rates, compare with an earlier `copy`.
 """
 
-import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -27,7 +26,7 @@ class OperationStatistics:
 
 @dataclass(slots=True)
 class BookieStatistics:
-    """The statistics of one bookie. Only the event loop changes them, except through `added`.
+    """The statistics of one bookie. Only the event loop changes them, except for `adds.latency`.
 
     `now_ns` is the clock for latencies.
     """
@@ -42,9 +41,3 @@ class BookieStatistics:
     coalescing: bool = False  # whether the add coalescer is active
     coalesced_adds: int = 0
     coalescing_wait_ns: int = 0  # of the adds that the coalescer is reading now; otherwise 0
-    _adding: threading.Lock = field(default_factory=threading.Lock)
-
-    def added(self, latency_ns: int, count: int) -> None:
-        """Record `count` acknowledged adds with the same latency. Any thread may call this."""
-        with self._adding:
-            self.adds.latency.record(latency_ns, count)

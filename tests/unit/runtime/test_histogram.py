@@ -1,13 +1,12 @@
 """Percentiles within 1 % of the truth, whatever the distribution."""
 
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bkctl.runtime import histogram
+from bkctl import native
 from bkctl.runtime.histogram import Histogram
 
 
@@ -26,21 +25,20 @@ def test_percentiles_are_within_one_percent(values: list[int], percent: float) -
 @pytest.mark.parametrize("top", [200, 2**40, 2**64 - 1])
 def test_many_values_count_as_one_by_one(loops: Any, top: int) -> None:
     values = [*range(130), *(top * n // 300 for n in range(301)), top - 1]
-    one_by_one, at_once = Histogram(), Histogram()
+    one_by_one, at_once = native.python_implementations["BucketCounts"](), loops.BucketCounts()
     for value in values:
         one_by_one.record(value)
-    with patch.object(histogram, "count_values", loops.count_values):
-        at_once.record_all(values[:7])
-        at_once.record_all([])
-        at_once.record_all(values[7:])
-    assert list(at_once.buckets()) == list(one_by_one.buckets())
+    at_once.record_all(values[:7])
+    at_once.record_all([])
+    at_once.record_all(values[7:])
+    assert at_once.counts() == one_by_one.counts() == loops.BucketCounts(at_once.counts()).counts()
     assert (at_once.count, at_once.sum_ns, at_once.max_ns) == (len(values), sum(values), top)
 
 
 @pytest.mark.parametrize("wrong", [[-1], ["1"], 7])
 def test_an_invalid_time_is_an_error_and_not_a_crash(loops: Any, wrong: Any) -> None:
     with pytest.raises((AssertionError, OverflowError, TypeError)):
-        loops.count_values({}, wrong)
+        loops.BucketCounts().record_all(wrong)
 
 
 def test_small_values_are_exact() -> None:
@@ -53,8 +51,8 @@ def test_small_values_are_exact() -> None:
 
 def test_a_batch_counts_for_each_of_its_entries() -> None:
     histogram = Histogram()
-    histogram.record(100, count=99)
-    histogram.record(10**9, count=1)
+    histogram.record(100, 99)
+    histogram.record(10**9, 1)
     assert histogram.count == 100
     assert histogram.percentile_ns(99) == 100
     assert histogram.percentile_ns(100) == histogram.max_ns == 10**9
@@ -67,9 +65,9 @@ def test_an_empty_histogram_has_zeros() -> None:
 
 def test_what_came_since_a_copy_is_distinguished() -> None:
     histogram = Histogram()
-    histogram.record(5_000_000, count=100)
+    histogram.record(5_000_000, 100)
     earlier = histogram.copy()
-    histogram.record(70, count=3)
+    histogram.record(70, 3)
     histogram.record(90)
     recent = histogram.since(earlier)
     assert (recent.count, recent.sum_ns, recent.max_ns) == (4, 300, 90)

@@ -27,11 +27,11 @@ def test_quantiles_are_those_of_the_last_complete_window(monkeypatch: pytest.Mon
     now_s = 0.0
     monkeypatch.setattr(summaries.time, "monotonic", lambda: now_s)
     window, total = summaries._Window(60), Histogram()
-    total.record(1_000_000, count=10)
+    total.record(1_000_000, 10)
     assert window.recent(total).count == 10  # so far
     now_s = 60
     assert window.recent(total).count == 10
-    total.record(9_000_000, count=3)
+    total.record(9_000_000, 3)
     now_s = 100
     assert window.recent(total).count == 10  # the second one is not complete
     now_s = 121
