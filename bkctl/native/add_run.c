@@ -109,16 +109,16 @@ static int read_v3(const unsigned char *at, const unsigned char *end, Add *add)
            && !(*at & 0x80);
 }
 
-/* Parse the frame at `frame`. Return its length, or 0 if it is incomplete or not of the run's kind. */
-static size_t read_add(const Run *run, const unsigned char *frame, Py_ssize_t left, Add *add)
+/* Parse an add with this packet header, or of version 3 if that is NULL. Return its length, or 0 if it is not one. */
+static size_t read_add(const unsigned char *header, const unsigned char *frame, Py_ssize_t left, Add *add)
 {
     if (left < V2_FRAME_BYTES_MIN)
         return 0;
     size_t frame_bytes = LENGTH_BYTES + (size_t)read_u32(frame);
     if (frame_bytes < V2_FRAME_BYTES_MIN || frame_bytes > (size_t)left)
         return 0;
-    if (run->header) {
-        if (memcmp(frame + LENGTH_BYTES, run->header, 4) != 0)
+    if (header) {
+        if (memcmp(frame + LENGTH_BYTES, header, 4) != 0)
             return 0;
         add->key = frame + V2_KEY_AT;
         add->entry = add->key + KEY_BYTES;
@@ -127,6 +127,28 @@ static size_t read_add(const Run *run, const unsigned char *frame, Py_ssize_t le
         return 0;
     }
     return add->entry[LEDGER_BYTES] & 0x80 ? 0 : frame_bytes; /* a negative entry id ends the run */
+}
+
+PyObject *first_add(PyObject *module, PyObject *arguments)
+{
+    (void)module;
+    Py_buffer buffer;
+    Py_ssize_t position;
+    if (!PyArg_ParseTuple(arguments, "y*n:first_add", &buffer, &position))
+        return NULL;
+    Add add;
+    int inside = position >= 0 && position <= buffer.len - V2_FRAME_BYTES_MIN;
+    const unsigned char *frame = (unsigned char *)buffer.buf + (inside ? position : 0);
+    const unsigned char *header = inside && frame[LENGTH_BYTES] != V3_FIRST_BYTE ? frame + LENGTH_BYTES : NULL;
+    PyObject *result;
+    if (inside && read_add(header, frame, buffer.len - position, &add))
+        result = Py_BuildValue("nIy#LL", LENGTH_BYTES + (Py_ssize_t)add.entry_bytes, header ? read_u32(header) & 0xFFFF : 0,
+                               add.key, (Py_ssize_t)KEY_BYTES, (long long)read_i64(add.entry),
+                               (long long)read_i64(add.entry + LEDGER_BYTES));
+    else
+        result = Py_NewRef(Py_None);
+    PyBuffer_Release(&buffer);
+    return result;
 }
 
 /* Write the response to a successful add, and return its end. */
@@ -240,7 +262,7 @@ static Py_ssize_t take(const Run *run, const unsigned char *in, Py_ssize_t *posi
     later.count = 0;
     later.size_bytes = 0;
 
-    while ((frame_bytes = read_add(run, in + *position, end - *position, &add)) != 0) {
+    while ((frame_bytes = read_add(run->header, in + *position, end - *position, &add)) != 0) {
         if (LENGTH_BYTES + add.entry_bytes > (size_t)(arena->len - *used))
             break;
         int64_t entry_id = read_i64(add.entry + LEDGER_BYTES), lac = read_i64(add.entry + IDS_BYTES);
@@ -309,7 +331,7 @@ PyObject *take_add_run(PyObject *module, PyObject *arguments)
     } else {
         unsigned char *answers_end = answers;
         Py_ssize_t count = 0;
-        if (read_add(&run, first, end - position, &run.first))
+        if (read_add(run.header, first, end - position, &run.first))
             count = take(&run, in, &position, end, &arena, &used, index, &answers_end);
         if (count >= 0)
             result = Py_BuildValue("nnny#O", position, used, count, answers, answers_end - answers, run.raised);

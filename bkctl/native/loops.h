@@ -203,6 +203,7 @@ extern PyType_Spec appends_spec, bucket_counts_spec, intake_spec, ledger_state_s
 PyObject *add_few(PyObject *module, PyObject *arguments);
 PyObject *decode_ledger(PyObject *module, PyObject *arguments);
 PyObject *fetch_reads(PyObject *module, PyObject *arguments);
+PyObject *first_add(PyObject *module, PyObject *arguments);
 PyObject *gather_records(PyObject *module, PyObject *arguments);
 PyObject *has_crc(PyObject *module, PyObject *entry);
 PyObject *new_outcome(PyObject *module, PyObject *loop);

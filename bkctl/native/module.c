@@ -6,6 +6,7 @@ static PyMethodDef methods[] = {
     {"add_few", add_few, METH_VARARGS, NULL},
     {"decode_ledger", decode_ledger, METH_VARARGS, NULL},
     {"fetch_reads", fetch_reads, METH_VARARGS, NULL},
+    {"first_add", first_add, METH_VARARGS, NULL},
     {"gather_records", gather_records, METH_VARARGS, NULL},
     {"has_crc", has_crc, METH_O, NULL},
     {"new_outcome", new_outcome, METH_O, NULL},

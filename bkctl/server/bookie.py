@@ -14,8 +14,7 @@ Invariants:
   add to a fenced ledger, because some of its entries must still be stored.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
 from hmac import compare_digest
@@ -32,7 +31,7 @@ from bkctl.errors import (
 )
 from bkctl.formats import journal as journal_format
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
-from bkctl.formats.request_v2 import HIGH_PRIORITY, MASTER_KEY_BYTES, RECOVERY_ADD
+from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode
 from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
 from bkctl.server.lac_waiters import LacWaiters
@@ -229,22 +228,23 @@ class Bookie:
     def process_adds(self, peer: Peer, buffer: bytearray, view: memoryview, position: int, end: int) -> int:
         """Process the run of add frames at `position`, and return the position after the last one accepted.
 
-        The first frame must be one that `first_add` can parse. The run continues across ledgers that share
+        The first frame must be a v2 add or a plain v3 add. The run continues across ledgers that share
         its directory and journal and need no checks. If `position` itself is returned, there is no capacity:
         the peer has been paused, and will be resumed later.
 
         Raises:
             BookKeeperError: The first frame is rejected. The others were not examined.
         """
-        received_ns = self._now_ns() - self.statistics.coalescing_wait_ns
-        record_bytes, flags, owner, entry_id = first_add(buffer, position)
-        master_key = owner[:MASTER_KEY_BYTES]
-        ledger_id = int.from_bytes(owner[MASTER_KEY_BYTES:], signed=True)
-        recovery = bool(flags & RECOVERY_ADD)
-        if entry_id < 0:
+        # Every call counts here: at low add rates, its code has left the CPU cache since the last run.
+        statistics = self.statistics
+        received_ns = self._now_ns() - statistics.coalescing_wait_ns
+        first = first_add(buffer, position)
+        if first is None:
             raise IncorrectParameterError("negative entry id")
+        record_bytes, flags, master_key, ledger_id, entry_id = first
+        recovery = flags & RECOVERY_ADD != 0
         descriptor = self._ledger_for_add(
-            ledger_id, master_key, entry_id, recovery=recovery, high_priority=bool(flags & HIGH_PRIORITY)
+            ledger_id, master_key, entry_id, recovery=recovery, high_priority=flags & HIGH_PRIORITY != 0
         )
         if not (descriptor.writer_checked or recovery):  # the ledger accepts only some entries
             assert self.fence_check is not None
@@ -255,7 +255,8 @@ class Bookie:
         if not directory.has_capacity(record_bytes):
             self._wait_for_capacity(peer, descriptor, record_bytes)
             return position
-        cache.enlarge_for(record_bytes)
+        if record_bytes > cache.capacity:
+            cache.enlarge_for(record_bytes)
         start = cache.used
         try:
             stop, cache.used, count, responses, raised = take_add_run(
@@ -278,7 +279,7 @@ class Bookie:
                 assert ledger.max_lac is not None
                 self.lac_waiters.advanced(ledger.ledger_id, ledger.max_lac)
         records = cache.view[start : cache.used]
-        self.statistics.adds.size_bytes += len(records)
+        statistics.adds.size_bytes += len(records)
         self.received_adds += count
         self._journal(descriptor, (records,), (peer, responses, received_ns, count), start=start)
         self._apply_backpressure(peer, descriptor)
@@ -389,18 +390,19 @@ class Bookie:
     @property
     def adds_overlap(self) -> bool:
         """Whether more than one append is waiting for the journals."""
-        return sum(journal.appended - journal.written for journal in self._journals) > 1
+        waiting = 0
+        for journal in self._journals:  # a generator would take twice as long, for each socket read
+            waiting += journal.appended - journal.written
+        return waiting > 1
 
-    @contextmanager
-    def one_group_commit(self) -> Iterator[None]:
-        """Pass the records of the enclosed requests to each journal together, at the end of the block."""
+    def hold_appends(self) -> None:
+        """Keep new records from the journals until `release_appends`, so that they share a group commit."""
         for journal in self._journals:
             journal.hold_appends()
-        try:
-            yield
-        finally:
-            for journal in self._journals:
-                journal.release_appends()
+
+    def release_appends(self) -> None:
+        for journal in self._journals:
+            journal.release_appends()
 
     def _journal_of(self, ledger_id: int) -> Journal:
         return self._journals[ledger_id % len(self._journals)]

@@ -31,6 +31,7 @@ from bkctl.wire.plain_v3 import plain_add
 
 # length i32 | packet header i32 | master key 20 + ledger id i64 | entry id i64 | LAC i64
 _FRAME = struct.Struct(">II28s8sq")
+_FIRST = struct.Struct(">I2xH20sqq")  # the length, flags, master key and ids of the same frame
 _SIZE = struct.Struct(">I")
 _ENTRY_ID = struct.Struct(">q")
 
@@ -83,18 +84,22 @@ class _Run(NamedTuple):
         return found
 
 
-def first_add(buffer: bytearray, position: int) -> tuple[int, int, bytes, int]:
-    """Return (record size, flags, owner, entry id) of the add at `position`.
+@loop
+def first_add(buffer: bytearray, position: int, /) -> tuple[int, int, bytes, int, int] | None:
+    """Return (record size, flags, master key, ledger id, entry id) of the add at `position`.
 
-    The caller must have checked that the frame is complete and holds an entry header, and that a v3 add is
-    plain.
+    The caller must have checked the opcode of a v2 frame. Returns None if the frame is incomplete, is shorter
+    than an entry header, has a negative entry id, or is a v3 request other than a plain add.
     """
+    if len(buffer) - position < _FRAME_BYTES_MIN:
+        return None
     if buffer[position + LENGTH_BYTES] == V3_FIRST_BYTE:
         add = plain_add(buffer, position, len(buffer))
-        assert add is not None
-        return LENGTH_BYTES + add.end - add.entry, 0, add.owner, add.ids[1]
-    length, header, owner, entry, _lac = _FRAME.unpack_from(buffer, position)
-    return length - MASTER_KEY_BYTES, header & 0xFFFF, owner, int.from_bytes(entry, signed=True)
+        return None if add is None else (LENGTH_BYTES + add.end - add.entry, 0, add.master_key, *add.ids)
+    length, flags, master_key, ledger_id, entry_id = _FIRST.unpack_from(buffer, position)
+    if entry_id < 0 or not _FRAME_BYTES_MIN <= LENGTH_BYTES + length <= len(buffer) - position:
+        return None
+    return length - MASTER_KEY_BYTES, flags, master_key, ledger_id, entry_id
 
 
 def end_of_same(
@@ -164,7 +169,10 @@ def take_add_run(
         The end of the run in `buffer` and in `arena`, the number of entries, their responses, and the ledgers
         whose LAC has advanced.
     """
-    own = first_add(buffer, position)[2]
+    add = first_add(buffer, position)
+    if add is None:
+        return position, used, 0, b"", []
+    own = add[2] + add[3].to_bytes(8, signed=True)
     admitted = {own: first}
     journal = int.from_bytes(own[MASTER_KEY_BYTES:]) % journals
 

@@ -18,9 +18,8 @@ Upstream instead delays its journal (journalMaxGroupWaitMSec), which saves the s
 import asyncio
 import os
 import select
-from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import Protocol, cast
+from typing import Any, Protocol
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.server.bookie import Bookie
@@ -31,7 +30,6 @@ _EXEMPT_S = 5.0  # after a request that is not an add
 _INTERVAL_MS_MAX = 2  # a longer interval would save little more
 _BULK_BYTES = 64 << 10  # with this much in one interval, the size of the socket buffer may limit the writer
 _BULK_EXEMPT_S = 0.1  # short, because a steady writer also sends that much after a stall
-_NO_CONTEXT = nullcontext()
 
 
 @dataclass(slots=True)
@@ -76,6 +74,7 @@ class AddCoalescer:
         self._interval_began_s = 0.0
         self._polled: dict[int, CoalescedPeer] = {}  # by file descriptor
         self._poll = select.poll()
+        self._call_later = asyncio.get_running_loop().call_later  # the lookup makes a system call
 
     def on_received(self, peer: CoalescedPeer) -> None:
         """Note that the data of one socket read has been processed."""
@@ -91,7 +90,7 @@ class AddCoalescer:
             if not self._policy.should_start(now_s, bookie.received_adds, overlapping=bookie.adds_overlap):
                 return
             self._statistics.coalescing, self._interval_began_s = True, now_s
-            asyncio.get_running_loop().call_later(self._interval_s, self._end_interval)
+            self._call_later(self._interval_s, self._end_interval)
         self._take_over(peer)
 
     def release(self, peer: CoalescedPeer) -> None:
@@ -118,36 +117,39 @@ class AddCoalescer:
             peer.update_reading()
 
     def _end_interval(self) -> None:
-        ready = [(fd, self._polled[fd]) for fd, _events in self._poll.poll(0)]
-        statistics, now_s, adds_before = self._statistics, self._now_s(), self._bookie.received_adds
+        bookie, statistics, ready = self._bookie, self._statistics, self._poll.poll(0)
+        now_s, adds_before, several = self._now_s(), bookie.received_adds, len(ready) > 1
         statistics.coalescing_wait_ns = round((now_s - self._interval_began_s) / 2 * 1e9)
         self._interval_began_s = now_s
+        if several:
+            bookie.hold_appends()
         try:
-            with self._bookie.one_group_commit() if len(ready) > 1 else _NO_CONTEXT:
-                for fd, peer in ready:
-                    state = peer.coalescing
-                    if state.polled_fd is not None and (not self._read(fd, peer) or state.other_request):
-                        self.return_to_loop(peer)
+            for fd, _events in ready:
+                peer = self._polled.get(fd)  # an earlier read may have released it
+                if peer is not None and (not self._read(fd, peer) or peer.coalescing.other_request):
+                    self.return_to_loop(peer)
         finally:  # whatever happens, no connection may be left without a reader
+            if several:
+                bookie.release_appends()
             statistics.coalescing_wait_ns = 0
-            statistics.coalesced_adds += self._bookie.received_adds - adds_before
-            self._continue_or_stop()
+            statistics.coalesced_adds += bookie.received_adds - adds_before
+            if self._policy.should_continue(now_s, bookie.received_adds):
+                self._call_later(self._interval_s, self._end_interval)
+            else:
+                self._stop()
 
-    def _continue_or_stop(self) -> None:
-        self._statistics.coalescing = self._policy.should_continue(self._now_s(), self._bookie.received_adds)
-        if self._statistics.coalescing:
-            asyncio.get_running_loop().call_later(self._interval_s, self._end_interval)
-        else:
-            for peer in list(self._polled.values()):
-                self.return_to_loop(peer)
+    def _stop(self) -> None:
+        self._statistics.coalescing = False
+        for peer in list(self._polled.values()):
+            self.return_to_loop(peer)
 
     def _read(self, fd: int, peer: CoalescedPeer) -> bool:
         """Read the socket once. Return False if its transport must handle an error, its end, or bulk data."""
         transport = peer.socket_transport
         if transport is None or transport.is_closing():
             return False
-        protocol = cast(asyncio.BufferedProtocol, transport.get_protocol())
-        buffer = cast(memoryview, protocol.get_buffer(-1))
+        protocol: Any = transport.get_protocol()  # a BufferedProtocol
+        buffer = protocol.get_buffer(-1)
         try:
             size_bytes = os.readv(fd, [buffer])
         except OSError:
@@ -158,7 +160,7 @@ class AddCoalescer:
         except Exception:
             peer.drop()  # as a transport does, because the connection's state is unknown
             raise
-        if size_bytes >= min(len(buffer), _BULK_BYTES):
+        if size_bytes >= _BULK_BYTES or size_bytes == len(buffer):
             peer.coalescing.exempt_until_s = self._now_s() + _BULK_EXEMPT_S
             return False
         return size_bytes > 0

@@ -27,8 +27,8 @@ from bkctl.server.requests.reads import ReadPeer, ReadProcessor, v2_rc
 from bkctl.server.requests.rejection_log import RejectionLog
 from bkctl.server.requests.v3 import RequestProcessorV3
 from bkctl.types import LedgerId
-from bkctl.wire.add_run import end_of_same
-from bkctl.wire.plain_v3 import begins_read, plain_add
+from bkctl.wire.add_run import end_of_same, first_add
+from bkctl.wire.plain_v3 import begins_read
 
 AUTH_DISABLED = "AuthDisabledPlugin"
 _ADD_KINDS = (0x0201, 0x0101)  # version and opcode; version 0 has no flags, so the slow path decodes it
@@ -147,7 +147,7 @@ class RequestProcessor:
             taken = self.plain_reads.serve(peer, buffer, start, end)
             if taken > start:
                 return taken
-        elif plain_add(buffer, start, stop) is not None:
+        elif first_add(buffer, start) is not None:
             peer.throttle_state.adds = True
             try:
                 return self._bookie.process_adds(peer, buffer, view, start, end)

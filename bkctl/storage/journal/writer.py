@@ -50,7 +50,7 @@ _GroupQueue = getattr(native.compiled, "GroupQueue", None)  # Linux only
 
 
 class _Append(NamedTuple):
-    """One queued call of `Journal.append`. The C queue reads the first four fields by position."""
+    """One call of `Journal.append`."""
 
     parts: Sequence[Buffer]
     size_bytes: int
@@ -60,7 +60,11 @@ class _Append(NamedTuple):
     copied: bool = False  # `parts` is the journal's own copy, and `written` already counts this append
 
 
-def _get_within(appends: "queue.SimpleQueue[_Append | None]", timeout_s: float | None) -> _Append | None:
+_Queued = tuple[Sequence[Buffer], int, Token | None, bool, PlacementCallback | None]
+"""An `_Append` in the queue, where a plain tuple is cheaper. The C queue reads its first four fields."""
+
+
+def _get_within(appends: "queue.SimpleQueue[_Queued | None]", timeout_s: float | None) -> _Queued | None:
     """Return the next item, or raise `queue.Empty` after the timeout. Only one thread may take items.
 
     In Python 3.11, `SimpleQueue.get` waits forever if its deadline passes while it consumes a stale wake-up.
@@ -106,9 +110,9 @@ class Journal:
         self._stalled = stalled
         self._resumed = resumed
         self._held: list[_Append] = []  # dequeued while the disk was full; forms the next group
-        self._queue: queue.SimpleQueue[_Append | None] = queue.SimpleQueue()
-        self._withheld: list[_Append] | None = None  # see `hold_appends`
-        self._put_all: Callable[[list[_Append]], None] = self._put_each
+        self._queue: queue.SimpleQueue[_Queued | None] = queue.SimpleQueue()
+        self._withheld: list[_Queued] | None = None  # see `hold_appends`
+        self._put_all: Callable[[list[_Queued]], None] = self._put_each
         self._write_group: Callable[..., Any] | None = None
         if _GroupQueue is not None and isinstance(fs, NativeFs) and settings.sync_data:
             self._queue = group_queue = _GroupQueue()
@@ -179,10 +183,10 @@ class Journal:
             placed: Receives the journal id and the offset of the first record. It is called on the journal
                 thread after the write, and before `written` counts the append.
         """
-        size_bytes = sum(map(len, parts))
+        size_bytes = len(parts[0]) if len(parts) == 1 else sum(map(len, parts))
         self.appended += 1
         self._appended_bytes += size_bytes
-        append = _Append(parts, size_bytes, token, deferred, placed)
+        append = parts, size_bytes, token, deferred, placed
         if self._withheld is None:
             self._queue.put(append)
         else:
@@ -196,7 +200,7 @@ class Journal:
         appends, self._withheld = self._withheld or [], None
         self._put_all(appends)
 
-    def _put_each(self, appends: list[_Append]) -> None:
+    def _put_each(self, appends: list[_Queued]) -> None:
         # Unlike a Python loop, this keeps the GIL, so the journal thread cannot take only some of them.
         deque(map(self._queue.put, appends), maxlen=0)
 
@@ -261,7 +265,7 @@ class Journal:
             if sync_errno:
                 raise SyncFailedError(OSError(sync_errno, os.strerror(sync_errno)))
             tokens = []
-            for _, append_bytes, token, _, placed, _ in appends:
+            for _, append_bytes, token, _, placed in appends:
                 if placed is not None:
                     placed(file.journal_id, position)
                 position += append_bytes
@@ -295,8 +299,8 @@ class Journal:
         group = []
         size_bytes = 0
         while append is not None:
-            group.append(append)
-            size_bytes += append.size_bytes
+            group.append(_Append(*append))
+            size_bytes += group[-1].size_bytes
             if size_bytes >= self._group_bytes_max or self._queue.empty():
                 return group, True
             append = self._queue.get()
@@ -407,7 +411,7 @@ class Journal:
                 continue
             if append is None:
                 return False
-            self._held += self._copied([append])
+            self._held += self._copied([_Append(*append)])
         if self.waits_for_space:
             self.waits_for_space = False
             self._resumed()

@@ -385,3 +385,18 @@ def test_large_entries_among_small_ones_become_the_same_records(loops: Any, coun
     frames = [frame(7, n, n - 1, random.Random(n).randbytes(size if n % 5 else 10)) for n in range(count)]
     run = take(loops, b"".join(frames) + frame(8, 0, -1, bytes(size)), arena_bytes=2 << 20)
     assert (run.count, run.arena[: run.used]) == (count, b"".join(map(record, frames)))
+
+
+@pytest.mark.parametrize(
+    ("add", "flags"),
+    [(frame(7, 3, 0, b"xy", header=HEADER | 6), 6), (v3_frame(7, 3, 0, b"xy"), 0)],
+    ids=["v2", "v3"],
+)
+def test_the_first_add_is_parsed_alike_whatever_is_corrupt(loops: Any, add: bytes, flags: int) -> None:
+    assert loops.first_add(bytearray(b"junk" + add), 4) == (42, flags, KEY, 7, 3)
+    for at in range(len(add)):
+        assert loops.first_add(bytearray(add[:at]), 0) is None
+        for value in (0, 1, 0x0A, 0x7F, 0x80, 0xFF):
+            changed = bytearray(add)
+            changed[at] = value
+            assert loops.first_add(changed, 0) == native.python_implementations["first_add"](changed, 0)

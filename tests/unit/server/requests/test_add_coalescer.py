@@ -325,11 +325,12 @@ async def test_the_timer_ends_the_intervals(tmp_path: Path) -> None:
 async def test_adds_overlap_while_an_earlier_one_waits_for_the_journal(tmp_path: Path) -> None:
     async with running_bookie(tmp_path, journalMaxGroupWaitMSec="0") as server:
         wire, bookie = await Wire.to(server), server.bookie
-        with bookie.one_group_commit():
-            for count in (1, 2):
-                wire.send(add(7, count).encode())
-                await eventually_async(lambda: bookie.received_adds == count)  # noqa: B023
-                assert bookie.adds_overlap == (count == 2)
+        bookie.hold_appends()
+        for count in (1, 2):
+            wire.send(add(7, count).encode())
+            await eventually_async(lambda: bookie.received_adds == count)  # noqa: B023
+            assert bookie.adds_overlap == (count == 2)
+        bookie.release_appends()
         assert [await response(wire) for _ in range(2)] == [(1, 0), (2, 0)]
         assert not bookie.adds_overlap
 
