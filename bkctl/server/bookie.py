@@ -44,7 +44,7 @@ from bkctl.types import LedgerId
 from bkctl.wire.add_run import end_of_same, first_add, rejected_responses, take_add_run
 
 _NO_CAPACITY = "no capacity"  # pause reason
-_DIRECT_RESPONSES_MAX = 4  # sending this many directly is cheaper than waking the event loop
+_DIRECT_PEERS_MAX = 4  # sending to this many directly is cheaper than waking the event loop
 _RETAINED = "this bookie retains entries of a ledger {} that the metadata store does not know"
 _OFFLINE = "the directory of ledger {} is offline on this bookie"
 _SIZE_BYTES = 4  # the size field that precedes an entry in the write cache
@@ -462,24 +462,33 @@ class Bookie:
             self.resume_writers()
 
     def respond_directly(self, tokens: Sequence[Token]) -> Sequence[Token] | None:
-        """Respond to a few adds from an otherwise idle journal thread, bypassing the event loop.
+        """Respond to the adds of a few peers from a journal thread, bypassing the event loop.
 
+        While records are waiting, it does so only for one peer, which takes no longer than waking the loop.
         Returns the tokens that remain for `completed`, or None if it need not be called.
         """
-        many = len(tokens) > _DIRECT_RESPONSES_MAX or (
-            len(tokens) > 1 and any(j.queued_bytes for j in self._journals)
-        )
-        if many or not tokens or self._paused or self._capacity_waiters:
+        if not tokens or self._paused or self._capacity_waiters:
             return tokens
-        for number, token in enumerate(tokens):
+        by_peer: dict[Peer, list[bytes]] = {}
+        for token in tokens:
             if not isinstance(token, tuple):
-                return tokens[number:]
-            peer, response, received_ns, count = token
-            # Count the add before the client can see it.
-            self.statistics.adds.latency.record(self._now_ns() - received_ns, count)
-            if not peer.send_whole(response):
-                return [(peer, response, received_ns, 0), *tokens[number + 1 :]]
-        return None
+                return tokens
+            if token[0] in by_peer:
+                by_peer[token[0]].append(token[1])
+            elif len(by_peer) < _DIRECT_PEERS_MAX:
+                by_peer[token[0]] = [token[1]]
+            else:
+                return tokens
+        if len(by_peer) > 1 and any(journal.queued_bytes for journal in self._journals):
+            return tokens
+        now_ns, latency, unsent = self._now_ns(), self.statistics.adds.latency, []
+        for _, _, received_ns, count in tokens:  # type: ignore[misc]  # all are tuples
+            latency.record(now_ns - received_ns, count)  # before the client can see the response
+        for peer, responses in by_peer.items():
+            joined = b"".join(responses)
+            if not peer.send_whole(joined):
+                unsent.append((peer, joined, now_ns, 0))
+        return unsent or None
 
     def reject_stalled(self, number: int, tokens: Sequence[Token]) -> None:
         """Reject the adds that wait for journal `number`, whose disk is full. Other tokens keep waiting.

@@ -1,12 +1,12 @@
 """Delivers a journal thread's callbacks, such as completed syncs and failures, to the event loop.
 
-The event loop normally sends the responses. Only the responses to a few adds are sent from the journal
+The event loop normally sends the responses. Only the responses to a few peers are sent from the journal
 thread, because at low add rates waking the loop is most of the work.
 
 Invariants:
 
-- A journal's responses are sent in the order of its adds, so the thread sends none while the loop still has
-  earlier callbacks to run.
+- A peer gets a journal's responses in the order of its adds, so the thread sends none while the loop still
+  has earlier callbacks to run.
 - While a peer waits for capacity, every sync is reported to the loop. A peer that starts to wait for the
   journal queue appends a no-op token to it; see `Bookie`.
 - One sync can complete thousands of fences or explicit LACs. The loop handles only a few per iteration.
@@ -52,6 +52,9 @@ class JournalCallbacks:
         """
         left = self._bookie().respond_directly(tokens) if self._posted == self._finished else tokens
         if left is None:
+            return
+        if not any(map(callable, left)):
+            self._post_all([(self._complete, (left,), 0)])
             return
         calls = [at for at, token in enumerate(left) if callable(token)]
         ends = pairwise([0, *calls[_CALLS_AT_ONCE::_CALLS_AT_ONCE], len(left)])

@@ -184,23 +184,26 @@ def test_only_the_event_loop_sends_through_transports_in_python() -> None:
     asyncio.run(scenario())
 
 
-def test_what_a_peer_cannot_take_at_once_is_left_to_the_event_loop_with_all_behind_it() -> None:
+def test_each_of_a_few_peers_gets_one_send_and_the_event_loop_gets_the_rest() -> None:
     sent: list[bytes] = []
 
     class Peer:
         def send_whole(self, data: bytes) -> bool:
-            if data == b"large":
+            if b"large" in data:
                 return False
             sent.append(data)
             return True
 
     journal, peer = SimpleNamespace(queued_bytes=0), Peer()
     bookie = Bookie(Any, [journal], queued_bytes_max=1, request_checkpoint=Any)  # type: ignore[arg-type,list-item]
-    adds = [(peer, answer, 0, 2) for answer in (b"a", b"b", b"large", b"c")]
-    assert bookie.respond_directly(adds) == [(peer, b"large", 0, 0), adds[3]]
-    assert (sent, bookie.statistics.adds.latency.count) == ([b"a", b"b"], 6)
-    assert bookie.respond_directly([adds[0], print, adds[1]]) == [print, adds[1]]
+    other, bookie._now_ns = Peer(), lambda: 9
+    adds = [(peer, b"a", 0, 2), (other, b"b", 0, 2), (peer, b"c", 0, 2), (other, b"large", 0, 2)]
+    assert bookie.respond_directly(adds) == [(other, b"blarge", 9, 0)]
+    for tokens in ([adds[0], print], [(Peer(), b"a", 0, 1) for _ in range(5)]):
+        assert bookie.respond_directly(tokens) == tokens
+    assert (sent, bookie.statistics.adds.latency.count) == ([b"ac"], 8)
     assert bookie.respond_directly(adds[:2]) is None
     journal.queued_bytes = 1  # the thread has other work
     assert bookie.respond_directly(adds[:2]) == adds[:2]
-    assert bookie.respond_directly(adds[:1]) is None
+    assert bookie.respond_directly(adds[:1] * 9) is None
+    assert sent[1:] == [b"a", b"b", b"a" * 9]
