@@ -39,6 +39,7 @@ _JOURNAL_POLL_SECONDS = 0.001
 # lower. The limit reaches the whole cache even if the flush hangs.
 _INITIAL_FILL_LIMIT = 0.25
 _CAPACITY_POLL_SECONDS = 0.01
+_CAPACITY_POLL_SECONDS_MAX = 0.05  # while the write caches are far from their fill limits
 _SLOW_SECONDS = 1.0  # after this, directories stop waiting for each other's flushes
 _STEP_SECONDS_MAX = 1.0  # a longer pause of the whole process does not count against a disk
 
@@ -249,7 +250,7 @@ class Checkpointer:
                     directory.fill_limit = _INITIAL_FILL_LIMIT + (1 - _INITIAL_FILL_LIMIT) * past
                 if all(directory.can_resume_adds for directory in self._storage.directories):
                     resume_writers()
-                await asyncio.wait(running.values(), timeout=_CAPACITY_POLL_SECONDS)
+                await asyncio.wait(running.values(), timeout=self._next_poll_s(now - began))
                 before, now = now, loop.time()
                 for directory in running:
                     waited_s[directory] += min(now - before, _STEP_SECONDS_MAX)
@@ -260,6 +261,15 @@ class Checkpointer:
                 directory.fill_limit = 1.0
             resume_writers()
         self._flush_seconds = max(loop.time() - began, _CAPACITY_POLL_SECONDS)
+
+    def _next_poll_s(self, elapsed_s: float) -> float:
+        """Return half the time until a write cache reaches its fill limit at its present rate, within bounds.
+
+        A poll costs as much CPU time as a group commit.
+        """
+        used = max(each.active.fill_ratio / each.fill_limit for each in self._storage.directories)
+        left_s = elapsed_s * (1 - used) / used if used else elapsed_s
+        return min(max(left_s / 2, _CAPACITY_POLL_SECONDS), _CAPACITY_POLL_SECONDS_MAX)
 
     async def _flush_others(
         self, flushes: dict[DirectoryStorage, asyncio.Future[None]], resume_writers: Callable[[], None]

@@ -418,7 +418,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             self._ledgers.sync()
         self._note_flushed(frozen.cache)
         # In `release`, 200,000 ledgers would block the loop for 40 ms.
-        for part in frozen.ledgers.changed.parts:
+        for part in filter(None, frozen.ledgers.changed.parts):
             part.clear()
         frozen.durable = True
 

@@ -18,6 +18,8 @@ from bkctl.storage.ledger_descriptor import Descriptor, Directory, SharedStates,
 from bkctl.storage.ledger_ids import LedgerIds, ascending_ids
 from bkctl.storage.tombstones import Tombstones
 
+_UNCHANGED = ShardedDict[fmt.LedgerData]()  # stays empty
+
 
 class LedgerChanges(NamedTuple):
     """The ledger changes that one flush stores; see `LedgersIndex.write`."""
@@ -132,9 +134,12 @@ class LedgerStates(Generic[Directory]):
 
     def _take_changes(self) -> LedgerChanges:
         """Return and reset the changes since the last call (event loop)."""
-        changes = LedgerChanges(self._changed, self._deleted, *self.tombstones.take_changes())
+        changed = _UNCHANGED
+        if self._changed:  # a new one costs a thousand dicts
+            changed, self._changed = self._changed, ShardedDict()
+        changes = LedgerChanges(changed, self._deleted, *self.tombstones.take_changes())
         self._being_deleted = self._deleted  # before the next line, as in `delete_ledger`
-        self._changed, self._deleted = ShardedDict(), set()
+        self._deleted = set()
         return changes
 
     def _changes_are_durable(self) -> None:
