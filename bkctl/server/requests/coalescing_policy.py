@@ -9,6 +9,7 @@ for as long as the rate stays the same, and samples again after a few seconds.
 Invariants:
 
 - A lone writer, whose adds never overlap, is not delayed.
+- Writers that send their adds in batches are not delayed, because a trial would tolerate a loss of 10%.
 - A trial that lowers the add rate ends within a few intervals, and the pause before the next trial doubles.
 """
 
@@ -17,6 +18,9 @@ from math import sqrt
 _SAMPLE_ARRIVALS = 256  # so that the rate has a standard error of about 6%
 _ARRIVALS_PER_S_MIN = 2000  # at lower rates, an interval would combine too few of them
 _OVERLAPPING_MIN = _SAMPLE_ARRIVALS // 10
+# At the lowest rate of arrivals, this many adds of 1 KiB fill half of the 64 KiB that exempt a connection. A
+# writer close to that limit would be exempt in its bursts, and delayed whenever it waits for responses.
+_ADDS_PER_ARRIVAL_MAX = 8
 _RATE_KEPT_MIN = 0.9  # of the sampled rate
 _RATE_GROWN_MAX = 2.0  # beyond this, the load has changed, and the sample says nothing about it
 _DEVIATIONS = 3  # tolerance for the randomness of arrivals, in standard deviations
@@ -54,7 +58,8 @@ class CoalescingPolicy:
         if self._arrivals < _SAMPLE_ARRIVALS:
             return False
         self._arrivals = 0
-        if self._overlapping < _OVERLAPPING_MIN or took_s <= 0:
+        batched = adds - self._since_adds > _ADDS_PER_ARRIVAL_MAX * _SAMPLE_ARRIVALS
+        if batched or self._overlapping < _OVERLAPPING_MIN or took_s <= 0:
             return False
         self._sampled_per_s = (adds - self._since_adds) / took_s
         self._began_s = self._since_s = now_s

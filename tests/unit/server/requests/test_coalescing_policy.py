@@ -78,8 +78,14 @@ def test_a_lone_writer_is_never_delayed_however_fast_the_disk_is() -> None:
 def test_writers_that_wait_for_responses_keep_their_throughput(writers: int, round_trip_s: float) -> None:
     reads = min(writers, 4)  # per round trip
     outcome = simulate(lambda _: (round_trip_s / reads, writers // reads, True), lambda _: writers, 30)
-    assert outcome.trials > 0
+    assert (outcome.trials > 0) == (writers < 100), "batches of 25 adds need no trial"
     assert outcome.adds > 0.99 * 30 * writers / round_trip_s
+
+
+def test_a_batching_writer_does_not_lose_the_throughput_that_a_trial_tolerates() -> None:
+    """Each arrival is a TLS record of 15 adds. Delayed, they stay just below 64 KiB per interval."""
+    outcome = simulate(lambda _: (15 / 32_000, 15, True), lambda _: 59, 10)
+    assert outcome.adds > 0.99 * 10 * 32_000
 
 
 def test_a_stall_of_the_client_does_not_end_the_coalescing() -> None:
