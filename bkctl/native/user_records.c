@@ -29,17 +29,19 @@ static PyObject *position_of(const Maker *maker, Py_ssize_t slot)
     return named_tuple(maker->position_type, 3, items);
 }
 
-static PyObject *record_of(Maker *maker, const unsigned char *at, uint32_t length, Py_ssize_t slot, int64_t before)
+static PyObject *record_of(Maker *maker, const unsigned char *at, uint32_t length, Py_ssize_t slot, PyObject *before)
 {
-    int64_t place = (int64_t)((uint64_t)read_i64(at) >> POSITION_SHIFT & UINT32_MAX);
+    PyObject *position = PyLong_FromUnsignedLong((uint32_t)((uint64_t)read_i64(at) >> POSITION_SHIFT));
+    PyObject *sequence_id = position ? PyNumber_Add(before, position) : NULL; /* the sum may exceed 64 bits */
+    Py_XDECREF(position);
     PyObject *items[] = {position_of(maker, slot), txid_of(maker, at),
                          PyBytes_FromStringAndSize((const char *)at + HEADER_BYTES, (Py_ssize_t)length),
-                         PyLong_FromLongLong(before + place)};
+                         sequence_id};
     return named_tuple(maker->record_type, 4, items);
 }
 
 /* Append all records to `found`. Return 1 on success, 0 if one is malformed or not a user record, or -1 on error. */
-static int read_all(Maker *maker, const unsigned char *at, Py_ssize_t size, int64_t before, PyObject *found)
+static int read_all(Maker *maker, const unsigned char *at, Py_ssize_t size, PyObject *before, PyObject *found)
 {
     const unsigned char *end = at + size;
     for (Py_ssize_t slot = 0; at < end; slot++) {
@@ -63,9 +65,9 @@ PyObject *user_records(PyObject *module, PyObject *arguments)
     (void)module;
     Py_buffer records;
     Maker maker = {0};
-    long long before;
-    if (!PyArg_ParseTuple(arguments, "y*O!O!LO!O!:user_records", &records, &PyLong_Type, &maker.number, &PyLong_Type,
-                          &maker.entry_id, &before, &PyType_Type, &maker.position_type, &PyType_Type,
+    PyObject *before;
+    if (!PyArg_ParseTuple(arguments, "y*O!O!O!O!O!:user_records", &records, &PyLong_Type, &maker.number, &PyLong_Type,
+                          &maker.entry_id, &PyLong_Type, &before, &PyType_Type, &maker.position_type, &PyType_Type,
                           &maker.record_type))
         return NULL;
     if (!PyType_IsSubtype(maker.position_type, &PyTuple_Type)

@@ -22,6 +22,12 @@ FOUND = [
 ]
 
 
+@pytest.mark.parametrize("before", [2**63 - 10, 2**63 - 1, 2**63 + 5])
+def test_sequence_ids_do_not_overflow(loops: SimpleNamespace, before: int) -> None:
+    records = loops.user_records(RECORDS, 2, 9, before, Dlsn, LogRecord)
+    assert [record.sequence_id - before for record in records] == [8, 9, 10]
+
+
 def test_records_for_users_are_read(loops: SimpleNamespace) -> None:
     found = loops.user_records(RECORDS, 2, 9, 99, Dlsn, LogRecord)
     assert found == FOUND
