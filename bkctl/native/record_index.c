@@ -1,7 +1,7 @@
 /* The index of a write cache, which needs no Python object per entry. Python version: storage/write_cache.py.
  *
  * The records are an array in arrival order. A hash table with linear probing, which is at most half full, finds them.
- * The GIL guards both. */
+ * Records with ascending keys, as from a single writer, enter it only when a lookup needs them. The GIL guards both. */
 
 #include "loops.h"
 
@@ -20,8 +20,18 @@ typedef struct {
     Record *records;
     uint32_t *slots; /* twice `capacity`; each is the number of a record plus one, or 0 */
     size_t count, capacity; /* the capacity is 0 or a power of two */
+    size_t hashed; /* the number of leading records that have slots; with 0, the slots are not initialized */
+    Record highest; /* no record has a higher key */
     uint64_t seed; /* random, because clients choose the ids */
 } RecordIndex;
+
+static int compare(const void *left, const void *right)
+{
+    const Record *one = left, *other = right;
+    if (one->ledger_id != other->ledger_id)
+        return one->ledger_id < other->ledger_id ? -1 : 1;
+    return (one->entry_id > other->entry_id) - (one->entry_id < other->entry_id);
+}
 
 static uint64_t mix(uint64_t value)
 {
@@ -31,7 +41,7 @@ static uint64_t mix(uint64_t value)
 }
 
 /* Return the slot of these ids, or the free one that they would get. */
-static uint32_t *find_slot(const RecordIndex *index, uint64_t ledger_id, uint64_t entry_id)
+static uint32_t *probe(const RecordIndex *index, uint64_t ledger_id, uint64_t entry_id)
 {
     for (uint64_t at = mix(mix(index->seed ^ ledger_id) + entry_id);; at++) {
         uint32_t *slot = &index->slots[at & (2 * index->capacity - 1)];
@@ -41,11 +51,16 @@ static uint32_t *find_slot(const RecordIndex *index, uint64_t ledger_id, uint64_
     }
 }
 
-static void rehash(RecordIndex *index)
+/* Complete the hash table, and then `probe` it. The index must not be empty. */
+static uint32_t *find_slot(RecordIndex *index, uint64_t ledger_id, uint64_t entry_id)
 {
-    memset(index->slots, 0, 2 * index->capacity * sizeof *index->slots);
-    for (uint32_t n = 0; n < index->count; n++)
-        *find_slot(index, index->records[n].ledger_id, index->records[n].entry_id) = n + 1;
+    if (!index->hashed)
+        memset(index->slots, 0, 2 * index->capacity * sizeof *index->slots);
+    while (index->hashed < index->count) {
+        const Record *record = &index->records[index->hashed++];
+        *probe(index, record->ledger_id, record->entry_id) = (uint32_t)index->hashed;
+    }
+    return probe(index, ledger_id, entry_id);
 }
 
 /* Double the capacity. Return -1 on error, which leaves the index usable. */
@@ -63,7 +78,7 @@ static int grow(RecordIndex *index)
     PyMem_Free(index->slots);
     index->slots = slots;
     index->capacity = capacity;
-    rehash(index);
+    index->hashed = 0;
     return 0;
 }
 
@@ -73,16 +88,20 @@ int index_record(PyObject *self, const unsigned char *key, Py_ssize_t position)
     if (index->count == index->capacity && grow(index) < 0)
         return -1;
     Record record = {(uint64_t)read_i64(key), (uint64_t)read_i64(key + 8), position};
+    if (!index->count || compare(&record, &index->highest) > 0) {
+        index->records[index->count++] = index->highest = record;
+        return 0;
+    }
     uint32_t *slot = find_slot(index, record.ledger_id, record.entry_id);
     if (!*slot)
-        *slot = (uint32_t)++index->count;
+        index->hashed = *slot = (uint32_t)++index->count;
     index->records[*slot - 1] = record;
     return 0;
 }
 
 Py_ssize_t indexed_position(PyObject *self, int64_t ledger_id, int64_t entry_id)
 {
-    const RecordIndex *index = (RecordIndex *)self;
+    RecordIndex *index = (RecordIndex *)self;
     uint32_t slot = index->count ? *find_slot(index, (uint64_t)ledger_id, (uint64_t)entry_id) : 0;
     return slot ? (Py_ssize_t)index->records[slot - 1].position : -1;
 }
@@ -154,17 +173,9 @@ static PyObject *discard_ledger(PyObject *self, PyObject *argument)
     }
     if (kept < index->count) {
         index->count = kept;
-        rehash(index);
+        index->hashed = 0;
     }
     return Py_NewRef(Py_None);
-}
-
-static int compare(const void *left, const void *right)
-{
-    const Record *one = left, *other = right;
-    if (one->ledger_id != other->ledger_id)
-        return one->ledger_id < other->ledger_id ? -1 : 1;
-    return (one->entry_id > other->entry_id) - (one->entry_id < other->entry_id);
 }
 
 /* Sort the records without the GIL, and store their positions and sizes. Return -1 on error. */

@@ -5,6 +5,8 @@ from collections.abc import ItemsView, Iterator, Mapping, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
+from bkctl.formats.index import LEDGER_KEY_BYTES
+
 _AT_ONCE = 4096  # batch size; other threads can run between batches
 _NEW_MIN = 256
 
@@ -22,6 +24,8 @@ class LedgerBytes(Mapping[int, int]):
 
     def add(self, keys: Sequence[bytes], sizes: NDArray[np.int64]) -> None:
         """Count records of these sizes. Their entry `keys` must be in ascending order."""
+        if keys and keys[0][:LEDGER_KEY_BYTES] == keys[-1][:LEDGER_KEY_BYTES]:  # a single writer
+            keys, sizes = keys[:1], sizes.sum(keepdims=True)
         joined = b"".join([b"".join(keys[at : at + _AT_ONCE]) for at in range(0, len(keys), _AT_ONCE)])
         ledger_ids = np.frombuffer(joined, ">i8")[::2].astype(np.int64)  # without the entry ids
         self._new.append(_summed(ledger_ids, sizes))

@@ -161,7 +161,8 @@ class JournalLogs:
         """Link the journal files of these entries as entry logs, sync them, and count the entries' bytes."""
         locations = offsets + fmt.SIZE_BYTES
         counts: list[tuple[LedgerBytes, Sequence[bytes], NDArray[np.int64]]] = []
-        for journal_id in np.unique(journal_ids).tolist():
+        changes = journal_ids[1:][journal_ids[1:] != journal_ids[:-1]]  # np.unique is several times slower
+        for journal_id in sorted({int(journal_ids[0]), *changes.tolist()}):
             journal_log = self._linked(journal_id)
             if journal_log is None:
                 return None

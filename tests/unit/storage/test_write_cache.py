@@ -41,3 +41,15 @@ def test_an_invalid_position_is_an_error(loops: Any, position: Any) -> None:
     with pytest.raises((ValueError, IndexError, OverflowError, TypeError)):  # noqa: PT012
         index[entry_key(1, 2)] = position
         index.sorted_records(arena)
+
+
+@pytest.mark.parametrize("repeated", [0, 1999])
+def test_ascending_keys_are_found_and_replaced(loops: Any, repeated: int) -> None:
+    index, keys = loops.RecordIndex(), [entry_key(0, entry_id) for entry_id in range(2000)]
+    for position, key in enumerate(keys):
+        index[key] = position
+        if position % 700 == 0:
+            assert index.get(key) == position
+    index[keys[repeated]] = 5000
+    assert len(index) == 2000
+    assert [*map(index.get, keys)] == [5000 if at == repeated else at for at in range(2000)]
