@@ -17,7 +17,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from bkctl.bench.stopwatch import time_answer
+from bkctl.bench.stopwatch import time_response
 from bkctl.errors import BadInputError
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime.histogram import Histogram
@@ -229,7 +229,7 @@ class InFlightWindow:
         self._free_slots = self._outstanding = load.outstanding
         self._measurement = measurement
         self._is_timed = load.rate is None  # with a rate, latency starts when an entry is due
-        self._finished: list[Any] = []  # not yet recorded; see `time_answer`
+        self._finished: list[Any] = []  # not yet recorded; see `time_response`
         self._collect_soon = partial(asyncio.get_running_loop().call_soon, self._collect)
         self._failed: asyncio.Future[Any] | None = None  # the first failed batch
         self._wanted = 0  # the capacity that `_waiter` waits for
@@ -238,7 +238,7 @@ class InFlightWindow:
     def add(self, future: "asyncio.Future[Any]", numbers: range) -> None:
         self._free_slots -= len(numbers)
         if self._is_timed and len(numbers) == 1:
-            time_answer(future, self._finished, self._collect_soon)
+            time_response(future, self._finished, self._collect_soon)
             return
         future.add_done_callback(partial(self._done, time.perf_counter_ns(), numbers))
 

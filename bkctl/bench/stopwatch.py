@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 @loop
-def time_answer(future: "asyncio.Future[Any]", finished: list[Any], begin: Callable[[], object]) -> None:
+def time_response(future: "asyncio.Future[Any]", finished: list[Any], begin: Callable[[], object]) -> None:
     """Append the nanoseconds until `future` is done to `finished`, or the future itself if it fails.
 
     `begin` is called if the list was empty before.

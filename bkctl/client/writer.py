@@ -347,7 +347,7 @@ class LedgerWriter:
     @property
     def writable(self) -> bool:
         """Whether `append` would accept an entry now. `wait_writable` waits for this."""
-        return self._appends.has_room() or (not self.closed and self._flow_control.has_capacity)
+        return self._appends.has_capacity() or (not self.closed and self._flow_control.has_capacity)
 
     async def wait_writable(self) -> None:
         """Wait until the writer can accept another add.
@@ -465,7 +465,7 @@ class LedgerWriter:
             self._flow_control.wake()
 
     def _fail_outcomes(self, error: BkctlError) -> None:
-        for outcome in self._appends.give_up():
+        for outcome in self._appends.drain():
             if not outcome.done():
                 outcome.set_exception(error)
 

@@ -10,8 +10,8 @@ enum {
     IDS_BYTES = 16, /* ledger id and entry id: the index key */
     V2_KEY_AT = 8, /* after the length and the packet header */
     V2_FRAME_BYTES_MIN = V2_KEY_AT + KEY_BYTES + ENTRY_HEADER_BYTES, /* the minimum in any version */
-    V2_ANSWER_BYTES = 28, /* length 4 | packet header 4 | result code 4 | ledger id 8 | entry id 8 */
-    V3_ANSWER_BYTES_MAX = 56,
+    V2_RESPONSE_BYTES = 28, /* length 4 | packet header 4 | result code 4 | ledger id 8 | entry id 8 */
+    V3_RESPONSE_BYTES_MAX = 56,
     V3_FIRST_BYTE = 0x0A,
     LARGE_ENTRY_BYTES = 8 << 10,
     LARGE_COPIES_MAX = 128, /* a socket read has no more large entries than this */
@@ -45,7 +45,7 @@ typedef struct {
     PyObject *ledger_id;
     int64_t entry_id;
     int64_t lac;
-} Turn;
+} LedgerRun;
 
 /* The copies of large entries, which are made together at the end of a run. */
 typedef struct {
@@ -58,24 +58,24 @@ typedef struct {
     size_t size_bytes;
 } LargeCopies;
 
-static void copy_entry(LargeCopies *later, void *to, const Add *add)
+static void copy_entry(LargeCopies *deferred, void *to, const Add *add)
 {
-    if (add->entry_bytes < LARGE_ENTRY_BYTES || later->count == LARGE_COPIES_MAX) {
+    if (add->entry_bytes < LARGE_ENTRY_BYTES || deferred->count == LARGE_COPIES_MAX) {
         memcpy(to, add->entry, add->entry_bytes);
         return;
     }
-    later->each[later->count].to = to;
-    later->each[later->count].from = add->entry;
-    later->each[later->count++].size = add->entry_bytes;
-    later->size_bytes += add->entry_bytes;
+    deferred->each[deferred->count].to = to;
+    deferred->each[deferred->count].from = add->entry;
+    deferred->each[deferred->count++].size = add->entry_bytes;
+    deferred->size_bytes += add->entry_bytes;
 }
 
 /* Other threads may meanwhile see the keys of these entries, but only the event loop reads the active arena. */
-static void finish_copies(const LargeCopies *later)
+static void finish_copies(const LargeCopies *deferred)
 {
-    PyThreadState *released = release_gil_for(later->size_bytes);
-    for (int number = 0; number < later->count; number++)
-        memcpy(later->each[number].to, later->each[number].from, later->each[number].size);
+    PyThreadState *released = release_gil_for(deferred->size_bytes);
+    for (int number = 0; number < deferred->count; number++)
+        memcpy(deferred->each[number].to, deferred->each[number].from, deferred->each[number].size);
     regain_gil(released);
 }
 
@@ -152,13 +152,13 @@ PyObject *first_add(PyObject *module, PyObject *arguments)
 }
 
 /* Write the response to a successful add, and return its end. */
-static unsigned char *write_answer(const Run *run, unsigned char *out, const Add *add)
+static unsigned char *write_response(const Run *run, unsigned char *out, const Add *add)
 {
     if (run->header) {
-        const unsigned char start[] = {0, 0, 0, V2_ANSWER_BYTES - LENGTH_BYTES, run->header[0], 1, 0, 0, 0, 0, 0, 0};
+        const unsigned char start[] = {0, 0, 0, V2_RESPONSE_BYTES - LENGTH_BYTES, run->header[0], 1, 0, 0, 0, 0, 0, 0};
         memcpy(out, start, sizeof start);
         memcpy(out + sizeof start, add->entry, IDS_BYTES);
-        return out + V2_ANSWER_BYTES;
+        return out + V2_RESPONSE_BYTES;
     }
     unsigned char *header = out + LENGTH_BYTES, *at = header + 2; /* a tag and one byte for the size */
     memcpy(at, "\x08\x03\x10\x02\x18", 5);
@@ -166,12 +166,12 @@ static unsigned char *write_answer(const Run *run, unsigned char *out, const Add
     header[0] = V3_FIRST_BYTE;
     header[1] = (unsigned char)(at - header - 2);
     memcpy(at, "\x10\x00\xAA\x06", 4); /* status; addResponse */
-    unsigned char *answer = at + 4;
-    memcpy(answer + 1, "\x08\x00\x10", 3);
-    at = write_varint(answer + 4, (uint64_t)read_i64(add->entry));
+    unsigned char *response = at + 4;
+    memcpy(response + 1, "\x08\x00\x10", 3);
+    at = write_varint(response + 4, (uint64_t)read_i64(add->entry));
     *at++ = 0x18;
     at = write_varint(at, (uint64_t)read_i64(add->entry + LEDGER_BYTES));
-    answer[0] = (unsigned char)(at - answer - 1);
+    response[0] = (unsigned char)(at - response - 1);
     write_u32(out, (uint32_t)(at - out - LENGTH_BYTES));
     return at;
 }
@@ -181,123 +181,123 @@ static int is_ledger(const Names *names, PyObject *object)
 {
     if (PyObject_TypeCheck(object, (PyTypeObject *)names->ledger_state_type))
         return 1;
-    PyErr_SetString(PyExc_TypeError, "take_add_run: no state of a ledger");
+    PyErr_SetString(PyExc_TypeError, "take_add_run: expected a LedgerState");
     return 0;
 }
 
-/* Look up the ledger of `add` into turn->ledger. Return whether the run may continue with it, or -1 on error. */
-static int admit(const Run *run, const Add *add, Turn *turn)
+/* Look up the ledger of `add` into current->ledger. Return whether the run may continue with it, or -1 on error. */
+static int admit(const Run *run, const Add *add, LedgerRun *current)
 {
     int64_t ledger_id = read_i64(add->entry);
-    turn->ledger_id = PyLong_FromLongLong(ledger_id);
-    if (!turn->ledger_id)
+    current->ledger_id = PyLong_FromLongLong(ledger_id);
+    if (!current->ledger_id)
         return -1;
     if (same_ledger(add, &run->first)) {
-        turn->ledger = (LedgerState *)Py_NewRef((PyObject *)run->first_ledger);
+        current->ledger = (LedgerState *)Py_NewRef((PyObject *)run->first_ledger);
         return 1;
     }
     if (ledger_id < 0 || ledger_id % run->journals != read_i64(run->first.entry) % run->journals)
         return 0;
-    PyObject *part = PyTuple_GetItem(run->ledgers, (Py_ssize_t)(ledger_id / NEIGHBOURS % PyTuple_Size(run->ledgers)));
-    PyObject *found = part ? PyDict_GetItemWithError(part, turn->ledger_id) : NULL;
+    PyObject *shard = PyTuple_GetItem(run->ledgers, (Py_ssize_t)(ledger_id / NEIGHBOURS % PyTuple_Size(run->ledgers)));
+    PyObject *found = shard ? PyDict_GetItemWithError(shard, current->ledger_id) : NULL;
     if (!found)
         return PyErr_Occurred() ? -1 : 0;
     if (!is_ledger(run->names, found))
         return -1;
-    turn->ledger = (LedgerState *)Py_NewRef(found);
-    return ready_for(turn->ledger, (const char *)add->key, KEY_BYTES);
+    current->ledger = (LedgerState *)Py_NewRef(found);
+    return ready_for(current->ledger, (const char *)add->key, KEY_BYTES);
 }
 
 /* Release the current ledger. */
-static void leave(Turn *turn)
+static void release_ledger(LedgerRun *current)
 {
-    Py_XDECREF((PyObject *)turn->ledger);
-    turn->ledger = NULL;
-    Py_CLEAR(turn->ledger_id);
-    turn->add.entry = NULL;
+    Py_XDECREF((PyObject *)current->ledger);
+    current->ledger = NULL;
+    Py_CLEAR(current->ledger_id);
+    current->add.entry = NULL;
 }
 
 /* Raise the ledger's last entry id and LAC to the highest in these frames. Return -1 on error. */
-static int note_highest(const Run *run, const Turn *turn)
+static int update_highest(const Run *run, const LedgerRun *current)
 {
-    if (!turn->add.entry)
+    if (!current->add.entry)
         return 0;
-    PyObject *before = PyDict_GetItemWithError(run->last_entry, turn->ledger_id);
+    PyObject *before = PyDict_GetItemWithError(run->last_entry, current->ledger_id);
     int64_t last = before ? PyLong_AsLongLong(before) : -1;
     if (last == -1 && PyErr_Occurred())
         return -1;
-    if (turn->entry_id > last) {
-        PyObject *entry_id = PyLong_FromLongLong(turn->entry_id);
-        int failed = !entry_id || PyDict_SetItem(run->last_entry, turn->ledger_id, entry_id);
+    if (current->entry_id > last) {
+        PyObject *entry_id = PyLong_FromLongLong(current->entry_id);
+        int failed = !entry_id || PyDict_SetItem(run->last_entry, current->ledger_id, entry_id);
         Py_XDECREF(entry_id);
         if (failed)
             return -1;
     }
-    PyObject *known = turn->ledger->max_lac;
+    PyObject *known = current->ledger->max_lac;
     if (known && known != Py_None) {
         int64_t max_lac = PyLong_AsLongLong(known);
         if (max_lac == -1 && PyErr_Occurred())
             return -1;
-        if (turn->lac <= max_lac)
+        if (current->lac <= max_lac)
             return 0;
     }
-    PyObject *lac = PyLong_FromLongLong(turn->lac);
+    PyObject *lac = PyLong_FromLongLong(current->lac);
     if (!lac)
         return -1;
-    turn->ledger->max_lac = lac;
+    current->ledger->max_lac = lac;
     Py_XDECREF(known);
-    return PyList_Append(run->raised, (PyObject *)turn->ledger);
+    return PyList_Append(run->raised, (PyObject *)current->ledger);
 }
 
 /* Process the frames from `position` to `end`, and write their responses. Return their number, or -1 on error. */
-static Py_ssize_t take(const Run *run, const unsigned char *in, Py_ssize_t *position, Py_ssize_t end,
-                       const Py_buffer *arena, Py_ssize_t *used, PyObject *index, unsigned char **answers)
+static Py_ssize_t process_frames(const Run *run, const unsigned char *in, Py_ssize_t *position, Py_ssize_t end,
+                                 const Py_buffer *arena, Py_ssize_t *used, PyObject *index, unsigned char **responses)
 {
-    Turn turn = {0};
+    LedgerRun current = {0};
     Add add = {0};
     Py_ssize_t count = 0;
     size_t frame_bytes;
-    int going = 1;
-    LargeCopies later;
-    later.count = 0;
-    later.size_bytes = 0;
+    int status = 1;
+    LargeCopies deferred;
+    deferred.count = 0;
+    deferred.size_bytes = 0;
 
     while ((frame_bytes = read_add(run->header, in + *position, end - *position, &add)) != 0) {
         if (LENGTH_BYTES + add.entry_bytes > (size_t)(arena->len - *used))
             break;
         int64_t entry_id = read_i64(add.entry + LEDGER_BYTES), lac = read_i64(add.entry + IDS_BYTES);
-        if (!turn.add.entry || !same_ledger(&add, &turn.add)) {
-            going = note_highest(run, &turn);
-            leave(&turn);
-            if (going == 0)
-                going = admit(run, &add, &turn);
-            if (going <= 0)
+        if (!current.add.entry || !same_ledger(&add, &current.add)) {
+            status = update_highest(run, &current);
+            release_ledger(&current);
+            if (status == 0)
+                status = admit(run, &add, &current);
+            if (status <= 0)
                 break;
-            turn.add = add;
-            turn.entry_id = entry_id;
-            turn.lac = lac;
+            current.add = add;
+            current.entry_id = entry_id;
+            current.lac = lac;
         }
         unsigned char *record = (unsigned char *)arena->buf + *used;
         write_u32(record, (uint32_t)add.entry_bytes);
-        copy_entry(&later, record + LENGTH_BYTES, &add);
+        copy_entry(&deferred, record + LENGTH_BYTES, &add);
         if (index_record(index, add.entry, *used) < 0) {
-            going = -1;
+            status = -1;
             break;
         }
-        *answers = write_answer(run, *answers, &add);
-        if (entry_id > turn.entry_id)
-            turn.entry_id = entry_id;
-        if (lac > turn.lac)
-            turn.lac = lac;
+        *responses = write_response(run, *responses, &add);
+        if (entry_id > current.entry_id)
+            current.entry_id = entry_id;
+        if (lac > current.lac)
+            current.lac = lac;
         *used += LENGTH_BYTES + (Py_ssize_t)add.entry_bytes;
         *position += (Py_ssize_t)frame_bytes;
         count++;
     }
-    if (going >= 0 && note_highest(run, &turn) < 0)
-        going = -1;
-    leave(&turn);
-    finish_copies(&later);
-    return going < 0 ? -1 : count;
+    if (status >= 0 && update_highest(run, &current) < 0)
+        status = -1;
+    release_ledger(&current);
+    finish_copies(&deferred);
+    return status < 0 ? -1 : count;
 }
 
 PyObject *take_add_run(PyObject *module, PyObject *arguments)
@@ -324,19 +324,19 @@ PyObject *take_add_run(PyObject *module, PyObject *arguments)
         run.header = first + LENGTH_BYTES;
     run.journals = journals;
     run.raised = PyList_New(0);
-    size_t most = (size_t)(end - position) / V2_FRAME_BYTES_MIN;
-    unsigned char *answers = PyMem_Malloc(most * (run.header ? V2_ANSWER_BYTES : V3_ANSWER_BYTES_MAX));
-    if (!run.raised || !answers) {
+    size_t count_max = (size_t)(end - position) / V2_FRAME_BYTES_MIN;
+    unsigned char *responses = PyMem_Malloc(count_max * (run.header ? V2_RESPONSE_BYTES : V3_RESPONSE_BYTES_MAX));
+    if (!run.raised || !responses) {
         PyErr_NoMemory();
     } else {
-        unsigned char *answers_end = answers;
+        unsigned char *responses_end = responses;
         Py_ssize_t count = 0;
         if (read_add(run.header, first, end - position, &run.first))
-            count = take(&run, in, &position, end, &arena, &used, index, &answers_end);
+            count = process_frames(&run, in, &position, end, &arena, &used, index, &responses_end);
         if (count >= 0)
-            result = Py_BuildValue("nnny#O", position, used, count, answers, answers_end - answers, run.raised);
+            result = Py_BuildValue("nnny#O", position, used, count, responses, responses_end - responses, run.raised);
     }
-    PyMem_Free(answers);
+    PyMem_Free(responses);
     Py_XDECREF(run.raised);
 done:
     PyBuffer_Release(&buffer);

@@ -16,7 +16,7 @@ typedef struct {
     char lagging, awaited;
 } AppendQueue;
 
-static PyObject *new_appends(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
+static PyObject *new_queue(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
     const Names *names = PyType_GetModuleState(type);
     PyObject *event_loop, *path, *digester, *joined, *steps;
@@ -82,7 +82,7 @@ static int has_capacity(const AppendQueue *self)
            && pending->bytes + self->payload_bytes < self->bytes_max;
 }
 
-static PyObject *has_room(AppendQueue *self, PyObject *unused)
+static PyObject *method_has_capacity(AppendQueue *self, PyObject *unused)
 {
     (void)unused;
     return PyBool_FromLong(has_capacity(self));
@@ -143,11 +143,11 @@ static int pack(const Names *names, AppendQueue *self, PyObject *blocks)
 }
 
 /* Return whether this is an AppendQueue; if not, set an exception. */
-static int is_appends(const Names *names, PyObject *object)
+static int is_append_queue(const Names *names, PyObject *object)
 {
-    if ((PyObject *)Py_TYPE(object) == names->appends_type)
+    if ((PyObject *)Py_TYPE(object) == names->append_queue_type)
         return 1;
-    PyErr_SetString(PyExc_TypeError, "these are no appends to a ledger");
+    PyErr_SetString(PyExc_TypeError, "expected an AppendQueue");
     return 0;
 }
 
@@ -160,7 +160,7 @@ PyObject *pack_batch(PyObject *module, PyObject *arguments)
         return NULL;
     for (Py_ssize_t i = 0; i < PyList_Size(joined); i++) {
         PyObject *appends = PyList_GetItem(joined, i);
-        int packed = is_appends(names, appends) ? pack(names, (AppendQueue *)appends, blocks) : -1;
+        int packed = is_append_queue(names, appends) ? pack(names, (AppendQueue *)appends, blocks) : -1;
         if (packed < 0 || (!packed && PyList_Append(rest, appends) < 0)) {
             Py_DECREF(rest);
             return NULL;
@@ -191,7 +191,7 @@ static int settle_future(const Names *names, AppendQueue *self, PyObject *call, 
     PyObject *future, *result;
     if (!PyTuple_Check(call) || !PyArg_ParseTuple(call, "LOO:settle", &last_of_call, &future, &result)) {
         if (!PyErr_Occurred())
-            PyErr_SetString(PyExc_TypeError, "settle: no call of an append");
+            PyErr_SetString(PyExc_TypeError, "settle: expected an outcome or a tuple");
         return -1;
     }
     if (last_of_call > last)
@@ -250,7 +250,7 @@ PyObject *settle_appends(PyObject *module, PyObject *arguments)
     for (Py_ssize_t i = 0; i < PyList_Size(acked); i++) {
         PyObject *each = PyList_GetItem(acked, i);
         if (!PyTuple_Check(each) || PyTuple_Size(each) != 2) {
-            PyErr_SetString(PyExc_TypeError, "settle_appends: no ledger and entry");
+            PyErr_SetString(PyExc_TypeError, "settle_appends: expected a ledger id and an entry id");
             goto failed;
         }
         PyObject *ledger_id = PyTuple_GetItem(each, 0);
@@ -260,7 +260,7 @@ PyObject *settle_appends(PyObject *module, PyObject *arguments)
         AppendQueue *self = (AppendQueue *)PyDict_GetItemWithError(appends, ledger_id);
         if (!self && !PyErr_Occurred())
             PyErr_SetObject(PyExc_KeyError, ledger_id);
-        if (!self || !is_appends(names, (PyObject *)self) || settle_calls(names, self, last, waiting) < 0
+        if (!self || !is_append_queue(names, (PyObject *)self) || settle_calls(names, self, last, waiting) < 0
             || (self->awaited && PyList_Append(awaited, (PyObject *)self) < 0))
             goto failed;
         event_loop = self->event_loop;
@@ -276,7 +276,7 @@ failed:
 }
 
 /* Remove all unresolved calls, and return their futures. */
-static PyObject *give_up(AppendQueue *self, PyObject *unused)
+static PyObject *drain(AppendQueue *self, PyObject *unused)
 {
     const Names *names = PyType_GetModuleState(Py_TYPE((PyObject *)self));
     Py_ssize_t count = PyList_Size(self->calls);
@@ -294,10 +294,10 @@ static PyObject *give_up(AppendQueue *self, PyObject *unused)
 }
 
 static PyMethodDef methods[] = {
-    {"has_room", (PyCFunction)has_room, METH_NOARGS, NULL},
+    {"has_capacity", (PyCFunction)method_has_capacity, METH_NOARGS, NULL},
     {"take", (PyCFunction)take, METH_O, NULL},
     {"settle", (PyCFunction)settle, METH_O, NULL},
-    {"give_up", (PyCFunction)give_up, METH_NOARGS, NULL},
+    {"drain", (PyCFunction)drain, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 
@@ -323,11 +323,11 @@ static PyMemberDef members[] = {
 
 /* No tp_clear is needed, because the objects that it refers to can break any cycle. */
 static PyType_Slot slots[] = {
-    {Py_tp_new, (void *)new_appends}, {Py_tp_dealloc, (void *)deallocate}, {Py_tp_traverse, (void *)visit_all},
+    {Py_tp_new, (void *)new_queue}, {Py_tp_dealloc, (void *)deallocate}, {Py_tp_traverse, (void *)visit_all},
     {Py_tp_methods, methods},         {Py_tp_members, members},            {0, NULL},
 };
 
-PyType_Spec appends_spec = {
+PyType_Spec append_queue_spec = {
     .name = "bkctl.native._loops.AppendQueue",
     .basicsize = sizeof(AppendQueue),
     .flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC,

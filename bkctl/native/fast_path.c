@@ -48,7 +48,7 @@ static PyObject *new_path(PyTypeObject *type, PyObject *arguments, PyObject *key
                           &blocks, &PyType_Type, &new_block))
         return NULL;
     if (!PyType_IsSubtype((PyTypeObject *)new_block, &PyTuple_Type)) {
-        PyErr_SetString(PyExc_TypeError, "FastPath: a block is a tuple");
+        PyErr_SetString(PyExc_TypeError, "FastPath: expected a subclass of tuple");
         return NULL;
     }
     FastPath *self = (FastPath *)PyType_GenericAlloc(type, 0);

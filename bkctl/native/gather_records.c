@@ -20,14 +20,14 @@ static int inside(const Py_buffer *arena, const int64_t *positions, const int64_
 PyObject *gather_records(PyObject *module, PyObject *arguments)
 {
     (void)module;
-    Py_buffer arena, places, lengths;
+    Py_buffer arena, position_view, size_view;
     PyObject *result = NULL;
-    if (!PyArg_ParseTuple(arguments, "y*y*y*:gather_records", &arena, &places, &lengths))
+    if (!PyArg_ParseTuple(arguments, "y*y*y*:gather_records", &arena, &position_view, &size_view))
         return NULL;
-    const int64_t *positions = places.buf, *sizes = lengths.buf;
-    Py_ssize_t count = places.len / (Py_ssize_t)sizeof *positions, total;
-    if (places.itemsize != sizeof *positions || lengths.itemsize != sizeof *sizes || lengths.len != places.len
-        || !inside(&arena, positions, sizes, count, &total))
+    const int64_t *positions = position_view.buf, *sizes = size_view.buf;
+    Py_ssize_t count = position_view.len / (Py_ssize_t)sizeof *positions, total;
+    if (position_view.itemsize != sizeof *positions || size_view.itemsize != sizeof *sizes
+        || size_view.len != position_view.len || !inside(&arena, positions, sizes, count, &total))
         PyErr_SetString(PyExc_ValueError, "gather_records: outside the arena");
     else
         result = PyBytes_FromStringAndSize(NULL, total);
@@ -41,7 +41,7 @@ PyObject *gather_records(PyObject *module, PyObject *arguments)
         Py_END_ALLOW_THREADS
     }
     PyBuffer_Release(&arena);
-    PyBuffer_Release(&places);
-    PyBuffer_Release(&lengths);
+    PyBuffer_Release(&position_view);
+    PyBuffer_Release(&size_view);
     return result;
 }

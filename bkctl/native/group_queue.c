@@ -13,7 +13,7 @@
 #include <sys/syscall.h>
 #include <time.h>
 
-enum { PARTS_MAX = 1000, FILLED_MAX = 4096 + 128, COMMIT_BYTES = 36, NS_IN_S = 1000000000 };
+enum { PARTS_MAX = 1000, FILLER_BYTES_MAX = 4096 + 128, COMMIT_BYTES = 36, NS_IN_S = 1000000000 };
 
 /* One journal append, with the buffers of its parts. */
 typedef struct Item {
@@ -42,7 +42,7 @@ typedef struct {
     const unsigned char *commit_prefix;
     Py_ssize_t commit_prefix_bytes;
     unsigned long long salt;
-} Place;
+} Target;
 
 /* The group that `write_group` wrote. */
 typedef struct {
@@ -50,7 +50,7 @@ typedef struct {
     struct iovec parts[PARTS_MAX + 1];
     int count;
     long long size_bytes, filler_bytes;
-    unsigned char filler[FILLED_MAX];
+    unsigned char filler[FILLER_BYTES_MAX];
     int64_t began_ns, written_ns, synced_ns;
     int sync_errno;
 } Group;
@@ -85,7 +85,7 @@ static Item *new_item(PyObject *append)
     int plain = 0;
     if (append != Py_None) {
         if (!PyTuple_Check(append) || PyTuple_Size(append) < 4) {
-            PyErr_SetString(PyExc_TypeError, "put: no append of a journal");
+            PyErr_SetString(PyExc_TypeError, "put: expected a journal append");
             return NULL;
         }
         parts = PyTuple_GetItem(append, 0);
@@ -139,7 +139,7 @@ static PyObject *put(PyObject *self, PyObject *append)
 static PyObject *put_all(PyObject *self, PyObject *appends)
 {
     if (!PyList_Check(appends)) {
-        PyErr_SetString(PyExc_TypeError, "put_all: no list");
+        PyErr_SetString(PyExc_TypeError, "put_all: expected a list");
         return NULL;
     }
     Item *first = NULL, *last = NULL;
@@ -198,16 +198,16 @@ static PyObject *get(PyObject *self, PyObject *arguments, PyObject *keywords)
     PyObject *timeout = Py_None;
     if (!PyArg_ParseTupleAndKeywords(arguments, keywords, "|O:get", names, &timeout))
         return NULL;
-    struct timespec longest = {0};
+    struct timespec limit = {0};
     if (timeout != Py_None) {
         double timeout_s = PyFloat_AsDouble(timeout);
         if (timeout_s == -1 && PyErr_Occurred())
             return NULL;
-        longest.tv_sec = (time_t)timeout_s;
-        longest.tv_nsec = (long)((timeout_s - (double)longest.tv_sec) * NS_IN_S);
+        limit.tv_sec = (time_t)timeout_s;
+        limit.tv_nsec = (long)((timeout_s - (double)limit.tv_sec) * NS_IN_S);
     }
     Py_BEGIN_ALLOW_THREADS
-    wait_for_item(queue, timeout == Py_None ? NULL : &longest);
+    wait_for_item(queue, timeout == Py_None ? NULL : &limit);
     Py_END_ALLOW_THREADS
     if (!queue->first) { /* only this thread removes items */
         PyObject *module = PyImport_ImportModule("queue");
@@ -224,21 +224,21 @@ static PyObject *get(PyObject *self, PyObject *arguments, PyObject *keywords)
     return append;
 }
 
-static PyObject *empty(PyObject *self, PyObject *nothing)
+static PyObject *empty(PyObject *self, PyObject *unused)
 {
-    (void)nothing;
+    (void)unused;
     return PyBool_FromLong(!((GroupQueue *)self)->first);
 }
 
 /* Add the next plain items to the group, up to its size limit. Return 0 if the first item is not plain. */
-static int gather(GroupQueue *queue, const Place *place, Group *group)
+static int gather(GroupQueue *queue, const Target *target, Group *group)
 {
     group->last = NULL;
     group->count = 0;
     group->size_bytes = group->filler_bytes = 0;
     pthread_mutex_lock(&queue->lock);
     for (Item *item = queue->first; item && item->plain; item = item->next) {
-        if (group->size_bytes >= place->bytes_max || group->count + item->count > PARTS_MAX)
+        if (group->size_bytes >= target->bytes_max || group->count + item->count > PARTS_MAX)
             break;
         for (int number = 0; number < item->count; number++)
             group->parts[group->count++] = (struct iovec){item->parts[number].buf, (size_t)item->parts[number].len};
@@ -250,57 +250,58 @@ static int gather(GroupQueue *queue, const Place *place, Group *group)
 }
 
 /* Write the commit record after `gap` bytes of padding, as formats/journal_commit.py does. All earlier groups are synced. */
-static void add_commit(const Place *place, Group *group, long long gap)
+static void add_commit(const Target *target, Group *group, long long gap)
 {
     GroupSummary summary = {0};
     for (int number = 0; number < group->count; number++)
         summarize_part(&summary, group->parts[number].iov_base, group->parts[number].iov_len, 1);
     summarize_part(&summary, group->filler, (size_t)gap, 0);
-    memcpy(group->filler + gap, place->commit_prefix, (size_t)place->commit_prefix_bytes);
-    unsigned char *at = group->filler + gap + place->commit_prefix_bytes;
-    uint64_t tag = place->salt + (uint64_t)(place->position + group->size_bytes + group->filler_bytes);
+    memcpy(group->filler + gap, target->commit_prefix, (size_t)target->commit_prefix_bytes);
+    unsigned char *at = group->filler + gap + target->commit_prefix_bytes;
+    uint64_t tag = target->salt + (uint64_t)(target->position + group->size_bytes + group->filler_bytes);
     write_i64(at, (int64_t)tag);
-    write_i64(at + 8, place->position);
+    write_i64(at + 8, target->position);
     write_u32(at + 16, summary.zero_sectors);
     write_i64(at + 20, (int64_t)summary.ids);
-    write_i64(at + 28, (int64_t)(tag ^ ((uint64_t)place->position * COMMIT_MULTIPLIER + summary.zero_sectors + summary.ids)));
+    write_i64(at + 28,
+              (int64_t)(tag ^ ((uint64_t)target->position * COMMIT_MULTIPLIER + summary.zero_sectors + summary.ids)));
 }
 
 /* Extend the group to the alignment with padding and a commit record. Return 0 if the padding is too large. */
-static int fill(const Place *place, Group *group)
+static int add_trailer(const Target *target, Group *group)
 {
-    if (!place->start_bytes)
+    if (!target->start_bytes)
         return 1;
-    long long commit_bytes = place->commit_prefix_bytes + COMMIT_BYTES;
-    long long over = (place->position + group->size_bytes + commit_bytes) % place->alignment;
-    long long gap = over ? place->alignment - over : 0;
-    if (gap && gap < place->start_bytes)
-        gap += place->alignment;
-    if (gap + commit_bytes > FILLED_MAX)
+    long long commit_bytes = target->commit_prefix_bytes + COMMIT_BYTES;
+    long long over = (target->position + group->size_bytes + commit_bytes) % target->alignment;
+    long long gap = over ? target->alignment - over : 0;
+    if (gap && gap < target->start_bytes)
+        gap += target->alignment;
+    if (gap + commit_bytes > FILLER_BYTES_MAX)
         return 0;
     if (gap) {
         memset(group->filler, 0, (size_t)gap);
-        memcpy(group->filler, place->start, (size_t)place->start_bytes);
-        write_u32(group->filler + place->size_at, (uint32_t)(gap - place->size_at - 4));
+        memcpy(group->filler, target->start, (size_t)target->start_bytes);
+        write_u32(group->filler + target->size_at, (uint32_t)(gap - target->size_at - 4));
     }
     group->filler_bytes = gap + commit_bytes;
-    add_commit(place, group, gap);
+    add_commit(target, group, gap);
     group->parts[group->count++] = (struct iovec){group->filler, (size_t)group->filler_bytes};
     return 1;
 }
 
 /* Return whether a group was written. It is durable if group->sync_errno is 0. */
-static int write_next(GroupQueue *queue, const Place *place, Group *group)
+static int write_next(GroupQueue *queue, const Target *target, Group *group)
 {
     wait_for_item(queue, NULL);
     group->began_ns = monotonic_ns();
-    if (!gather(queue, place, group) || !fill(place, group)
-        || place->position + group->size_bytes + group->filler_bytes > place->end)
+    if (!gather(queue, target, group) || !add_trailer(target, group)
+        || target->position + group->size_bytes + group->filler_bytes > target->end)
         return 0;
-    if (write_parts(place->fd, group->parts, group->count, place->position))
+    if (write_parts(target->fd, group->parts, group->count, target->position))
         return 0; /* the Python path writes these appends again, and reports the error */
     group->written_ns = monotonic_ns();
-    group->sync_errno = fdatasync(place->fd) ? errno : 0;
+    group->sync_errno = fdatasync(target->fd) ? errno : 0;
     group->synced_ns = monotonic_ns();
     return 1;
 }
@@ -322,14 +323,14 @@ static PyObject *appends_of(Item *item)
 static PyObject *write_group(PyObject *self, PyObject *arguments)
 {
     GroupQueue *queue = (GroupQueue *)self;
-    Place place;
-    if (!PyArg_ParseTuple(arguments, "iLLLLy#ny#K:write_group", &place.fd, &place.position, &place.end, &place.bytes_max,
-                          &place.alignment, &place.start, &place.start_bytes, &place.size_at, &place.commit_prefix,
-                          &place.commit_prefix_bytes, &place.salt))
+    Target target;
+    if (!PyArg_ParseTuple(arguments, "iLLLLy#ny#K:write_group", &target.fd, &target.position, &target.end,
+                          &target.bytes_max, &target.alignment, &target.start, &target.start_bytes, &target.size_at,
+                          &target.commit_prefix, &target.commit_prefix_bytes, &target.salt))
         return NULL;
-    if (place.alignment < 1 || (place.start_bytes && (place.size_at < 0 || place.size_at + 4 > place.start_bytes))
-        || place.start_bytes > FILLED_MAX) {
-        PyErr_SetString(PyExc_ValueError, "write_group: no such filler");
+    if (target.alignment < 1 || (target.start_bytes && (target.size_at < 0 || target.size_at + 4 > target.start_bytes))
+        || target.start_bytes > FILLER_BYTES_MAX) {
+        PyErr_SetString(PyExc_ValueError, "write_group: invalid alignment or filler");
         return NULL;
     }
     Group *group = PyMem_Malloc(sizeof *group);
@@ -337,7 +338,7 @@ static PyObject *write_group(PyObject *self, PyObject *arguments)
         return PyErr_NoMemory();
     int written;
     Py_BEGIN_ALLOW_THREADS
-    written = write_next(queue, &place, group);
+    written = write_next(queue, &target, group);
     Py_END_ALLOW_THREADS
     PyObject *result = NULL;
     if (!written) {
@@ -345,8 +346,8 @@ static PyObject *write_group(PyObject *self, PyObject *arguments)
     } else {
         PyObject *appends = appends_of(take_until(queue, group->last));
         if (appends)
-            result = Py_BuildValue("NLLLLLLi", appends, group->size_bytes, place.position,
-                                   place.position + group->size_bytes + group->filler_bytes,
+            result = Py_BuildValue("NLLLLLLi", appends, group->size_bytes, target.position,
+                                   target.position + group->size_bytes + group->filler_bytes,
                                    (long long)group->began_ns, (long long)group->written_ns,
                                    (long long)group->synced_ns, group->sync_errno);
     }

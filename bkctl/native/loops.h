@@ -32,7 +32,7 @@ typedef struct {
     FOR_EACH_NAME(DECLARE)
     PyObject *copy_context_function, *outcome_type, *run_callbacks_function; /* of outcome.c */
     PyObject *acks_type, *adds_type, *path_type, *pending_type; /* of fast_path.c */
-    PyObject *appends_type; /* of append_queue.c */
+    PyObject *append_queue_type; /* of append_queue.c */
     PyObject *ledger_state_type, *read_cache_type, *record_index_type;
 } Names;
 #undef DECLARE
@@ -144,11 +144,11 @@ int write_digest(PyObject *crc, const unsigned char *header, PyObject *payload, 
 /* Return a 3-tuple, stealing the references. Return NULL if one of them is NULL, or on error. */
 static inline PyObject *tuple_of(PyObject *first, PyObject *second, PyObject *third)
 {
-    PyObject *made = first && second && third ? PyTuple_Pack(3, first, second, third) : NULL;
+    PyObject *tuple = first && second && third ? PyTuple_Pack(3, first, second, third) : NULL;
     Py_XDECREF(first);
     Py_XDECREF(second);
     Py_XDECREF(third);
-    return made;
+    return tuple;
 }
 
 /* Return a NamedTuple of these items, stealing their references. Return NULL if one is NULL, or on error.
@@ -158,22 +158,22 @@ static inline PyObject *tuple_of(PyObject *first, PyObject *second, PyObject *th
 static inline PyObject *named_tuple(PyTypeObject *type, Py_ssize_t count, PyObject *const *items)
 {
     int in_place = Py_Version < 0x030E0000;
-    PyObject *made = in_place ? PyType_GenericAlloc(type, count) : PyTuple_New(count);
+    PyObject *tuple = in_place ? PyType_GenericAlloc(type, count) : PyTuple_New(count);
     for (Py_ssize_t i = 0; i < count; i++) {
         if (!items[i])
-            Py_CLEAR(made);
-        if (made)
-            PyTuple_SetItem(made, i, items[i]);
+            Py_CLEAR(tuple);
+        if (tuple)
+            PyTuple_SetItem(tuple, i, items[i]);
         else
             Py_XDECREF(items[i]);
     }
-    if (!made || in_place)
-        return made;
-    PyObject *arguments = PyTuple_Pack(1, made);
-    Py_DECREF(made);
-    made = arguments ? ((newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new))(type, arguments, NULL) : NULL;
+    if (!tuple || in_place)
+        return tuple;
+    PyObject *arguments = PyTuple_Pack(1, tuple);
+    Py_DECREF(tuple);
+    tuple = arguments ? ((newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new))(type, arguments, NULL) : NULL;
     Py_XDECREF(arguments);
-    return made;
+    return tuple;
 }
 
 /* Return the frames of these entries, and add their payload bytes to `*length`. Return NULL on error. */
@@ -197,7 +197,7 @@ void summarize_part(GroupSummary *summary, const unsigned char *at, size_t size,
 /* Return whether the entry has a valid CRC32 or CRC32C. This does not need the GIL. */
 int entry_matches_crc(const unsigned char *entry, Py_ssize_t size);
 
-extern PyType_Spec appends_spec, bucket_counts_spec, intake_spec, ledger_state_spec, outcome_spec,
+extern PyType_Spec append_queue_spec, bucket_counts_spec, record_buffer_spec, ledger_state_spec, outcome_spec,
     read_cache_spec, record_index_spec;
 
 PyObject *add_few(PyObject *module, PyObject *arguments);
@@ -226,7 +226,7 @@ PyObject *split_records(PyObject *module, PyObject *arguments);
 PyObject *stored_runs(PyObject *module, PyObject *arguments);
 PyObject *take_add_run(PyObject *module, PyObject *arguments);
 PyObject *summarize_group(PyObject *module, PyObject *arguments);
-PyObject *time_answer(PyObject *module, PyObject *arguments);
+PyObject *time_response(PyObject *module, PyObject *arguments);
 PyObject *user_records(PyObject *module, PyObject *arguments);
 PyObject *without_crc(PyObject *module, PyObject *entries);
 #ifdef __linux__

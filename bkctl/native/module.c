@@ -29,7 +29,7 @@ static PyMethodDef methods[] = {
     {"stored_runs", stored_runs, METH_VARARGS, NULL},
     {"take_add_run", take_add_run, METH_VARARGS, NULL},
     {"summarize_group", summarize_group, METH_VARARGS, NULL},
-    {"time_answer", time_answer, METH_VARARGS, NULL},
+    {"time_response", time_response, METH_VARARGS, NULL},
     {"user_records", user_records, METH_VARARGS, NULL},
     {"without_crc", without_crc, METH_O, NULL},
 #ifdef __linux__
@@ -52,7 +52,7 @@ static int add_type(PyObject *module, PyType_Spec *spec, PyObject **kept)
     return result;
 }
 
-static int fill(PyObject *module)
+static int initialize(PyObject *module)
 {
     Names *names = PyModule_GetState(module);
 #define INTERN(name) \
@@ -67,11 +67,11 @@ static int fill(PyObject *module)
     if (!names->copy_context_function || !names->outcome_type || !names->run_callbacks_function)
         return -1;
     if (add_counts(module, names) < 0
-        || add_type(module, &appends_spec, &names->appends_type) < 0
+        || add_type(module, &append_queue_spec, &names->append_queue_type) < 0
         || add_type(module, &bucket_counts_spec, NULL) < 0
         || add_type(module, &ledger_state_spec, &names->ledger_state_type) < 0
         || add_type(module, &read_cache_spec, &names->read_cache_type) < 0
-        || add_type(module, &intake_spec, NULL) < 0
+        || add_type(module, &record_buffer_spec, NULL) < 0
         || add_type(module, &record_index_spec, &names->record_index_type) < 0)
         return -1;
 #ifdef __linux__
@@ -88,7 +88,7 @@ static int traverse(PyObject *module, visitproc visit, void *arg)
     FOR_EACH_NAME(VISIT)
     VISIT(acks_type)
     VISIT(adds_type)
-    VISIT(appends_type)
+    VISIT(append_queue_type)
     VISIT(copy_context_function)
     VISIT(ledger_state_type)
     VISIT(outcome_type)
@@ -107,7 +107,7 @@ static int clear(PyObject *module)
     FOR_EACH_NAME(CLEAR)
     CLEAR(acks_type)
     CLEAR(adds_type)
-    CLEAR(appends_type)
+    CLEAR(append_queue_type)
     CLEAR(copy_context_function)
     CLEAR(ledger_state_type)
     CLEAR(outcome_type)
@@ -119,7 +119,7 @@ static int clear(PyObject *module)
     return 0;
 }
 
-static PyModuleDef_Slot slots[] = {{Py_mod_exec, fill}, {0, NULL}};
+static PyModuleDef_Slot slots[] = {{Py_mod_exec, initialize}, {0, NULL}};
 
 static struct PyModuleDef definition = {
     .m_base = PyModuleDef_HEAD_INIT,

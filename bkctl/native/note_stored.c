@@ -8,23 +8,23 @@ enum {
     BOOKIES_MAX = 32, /* larger ensembles are handled in Python */
 };
 
-/* Set `*last` to the last entry that `quorum` bookies have stored without gaps. `marks` has at most BOOKIES_MAX items.
- * Return -1 on error. */
-static int stored_by(PyObject *marks, int64_t quorum, int64_t *last)
+/* Set `*last` to the last entry that `quorum` bookies have stored without gaps. `stored_below` has at most
+ * BOOKIES_MAX items. Return -1 on error. */
+static int stored_by(PyObject *stored_below, int64_t quorum, int64_t *last)
 {
     int64_t below[BOOKIES_MAX];
-    Py_ssize_t size = PyList_Size(marks);
+    Py_ssize_t size = PyList_Size(stored_below);
     for (Py_ssize_t i = 0; i < size; i++) {
-        below[i] = PyLong_AsLongLong(PyList_GetItem(marks, i));
+        below[i] = PyLong_AsLongLong(PyList_GetItem(stored_below, i));
         if (below[i] == -1 && PyErr_Occurred())
             return -1;
     }
     *last = -1;
     for (Py_ssize_t i = 0; i < size; i++) {
-        int64_t copies = 0;
+        int64_t replicas = 0;
         for (Py_ssize_t j = 0; j < size; j++)
-            copies += below[j] >= below[i];
-        if (copies >= quorum && below[i] - 1 > *last)
+            replicas += below[j] >= below[i];
+        if (replicas >= quorum && below[i] - 1 > *last)
             *last = below[i] - 1;
     }
     return 0;
@@ -61,8 +61,8 @@ static int stored_next(const FastPath *path, PyObject *bookie_id, int64_t first,
     if (!index) /* the bookie was replaced */
         return PyErr_Occurred() ? -1 : 0;
     Py_ssize_t at = PyLong_AsSsize_t(index);
-    PyObject *mark = at == -1 && PyErr_Occurred() ? NULL : PyList_GetItem(path->stored_below, at);
-    int64_t next = mark ? PyLong_AsLongLong(mark) : -1;
+    PyObject *item = at == -1 && PyErr_Occurred() ? NULL : PyList_GetItem(path->stored_below, at);
+    int64_t next = item ? PyLong_AsLongLong(item) : -1;
     if (next == -1 && PyErr_Occurred())
         return -1;
     if (!path->adds->ordinary || next != first || last > path->pending->last_pushed
@@ -105,7 +105,7 @@ PyObject *note_stored(PyObject *module, PyObject *arguments)
     for (Py_ssize_t i = 0; i < PyList_Size(runs); i++) {
         PyObject *run = PyList_GetItem(runs, i);
         if (!PyTuple_Check(run) || PyTuple_Size(run) != 3) {
-            PyErr_SetString(PyExc_TypeError, "note_stored: no run of answers");
+            PyErr_SetString(PyExc_TypeError, "note_stored: expected a run of responses");
             goto done;
         }
         long long first = PyLong_AsLongLong(PyTuple_GetItem(run, 1)), last = PyLong_AsLongLong(PyTuple_GetItem(run, 2));

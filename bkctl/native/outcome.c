@@ -9,7 +9,7 @@
 #include "loops.h"
 #include <structmember.h>
 
-enum { PENDING, STORED, OVER }; /* OVER: `future` holds the error, or was cancelled */
+enum { PENDING, STORED, DELEGATED }; /* DELEGATED: `future` holds the error, or was cancelled */
 
 typedef struct {
     PyObject_HEAD
@@ -125,7 +125,7 @@ static PyObject *is_done(Outcome *self, PyObject *unused)
 static PyObject *is_cancelled(Outcome *self, PyObject *unused)
 {
     (void)unused;
-    return self->state == OVER ? of_future(self, names_of(self)->cancelled) : Py_NewRef(Py_False);
+    return self->state == DELEGATED ? of_future(self, names_of(self)->cancelled) : Py_NewRef(Py_False);
 }
 
 static PyObject *get_loop(Outcome *self, PyObject *unused)
@@ -241,7 +241,7 @@ PyObject *run_callbacks(PyObject *module, PyObject *waiting)
 }
 
 /* Schedule the callbacks of an outcome that has just completed. Return 0, or -1 on error. */
-static int tell(Outcome *self)
+static int schedule_callbacks(Outcome *self)
 {
     if (!self->callback && !(self->further && PyList_Size(self->further)))
         return 0;
@@ -271,7 +271,7 @@ static PyObject *add_done_callback(Outcome *self, PyObject *const *arguments, Py
     Py_ssize_t named = keywords ? PyTuple_Size(keywords) : 0;
     if (count != 1 || named > 1
         || (named && PyUnicode_CompareWithASCIIString(PyTuple_GetItem(keywords, 0), "context") != 0)) {
-        PyErr_SetString(PyExc_TypeError, "add_done_callback() takes a function, and perhaps context=");
+        PyErr_SetString(PyExc_TypeError, "add_done_callback() takes a function and an optional context");
         return NULL;
     }
     PyObject *callback = arguments[0], *done = NULL;
@@ -329,8 +329,8 @@ static PyObject *finish(Outcome *self, PyObject *name, PyObject *arguments, PyOb
     PyObject *done = method ? PyObject_Call(method, arguments, keywords) : NULL;
     Py_XDECREF(method);
     if (done && self->state == PENDING) {
-        self->state = OVER;
-        if (tell(self) < 0)
+        self->state = DELEGATED;
+        if (schedule_callbacks(self) < 0)
             Py_CLEAR(done);
     }
     return done;
@@ -436,7 +436,7 @@ PyObject *settle_records(PyObject *module, PyObject *arguments)
     if (!PyArg_ParseTuple(arguments, "O!O:settle_records", &PyList_Type, &outcomes, &first))
         return NULL;
     if (!PyTuple_Check(first) || PyTuple_Size(first) != 3) {
-        PyErr_SetString(PyExc_TypeError, "settle_records: the position is no DLSN");
+        PyErr_SetString(PyExc_TypeError, "settle_records: expected a DLSN");
         return NULL;
     }
     if (!(waiting = PyList_New(0)))
@@ -444,7 +444,7 @@ PyObject *settle_records(PyObject *module, PyObject *arguments)
     for (Py_ssize_t i = 0, count = PyList_Size(outcomes); i < count; i++) {
         Outcome *outcome = (Outcome *)PyList_GetItem(outcomes, i);
         if ((PyObject *)Py_TYPE((PyObject *)outcome) != names->outcome_type) {
-            PyErr_SetString(PyExc_TypeError, "settle_records: not an outcome");
+            PyErr_SetString(PyExc_TypeError, "settle_records: expected an outcome");
             goto failed;
         }
         if (outcome->state != PENDING)

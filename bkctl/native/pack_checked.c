@@ -41,7 +41,7 @@ PyObject *pack_frames(PyObject *crc, Py_ssize_t digest_bytes, PyObject *prefix, 
                       long long lac, long long *length, PyObject *payloads)
 {
     if (PyBytes_Size(prefix) != PREFIX_BYTES || digest_bytes < 4 || digest_bytes > DIGEST_BYTES_MAX) {
-        PyErr_SetString(PyExc_ValueError, "pack_checked: no such frame");
+        PyErr_SetString(PyExc_ValueError, "pack_checked: invalid frame layout");
         return NULL;
     }
     Py_ssize_t head_bytes = LENGTH_BYTES + PREFIX_BYTES + HEADER_BYTES + digest_bytes;

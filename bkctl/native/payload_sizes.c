@@ -5,7 +5,7 @@
 PyObject *payload_sizes(PyObject *module, PyObject *payloads)
 {
     (void)module;
-    PyObject *items = PySequence_Fast(payloads, "payload_sizes: no sequence");
+    PyObject *items = PySequence_Fast(payloads, "payload_sizes: expected a sequence");
     if (!items)
         return NULL;
     int is_list = PyList_Check(items);

@@ -108,7 +108,7 @@ static PyType_Slot slots[] = {
     {0, NULL},
 };
 
-PyType_Spec intake_spec = {
+PyType_Spec record_buffer_spec = {
     .name = "bkctl.native._loops.RecordBuffer",
     .basicsize = sizeof(RecordBuffer),
     .flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_HAVE_GC,

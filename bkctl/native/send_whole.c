@@ -13,7 +13,7 @@
 enum { SENT_MAX = 16384 };
 
 /* Call `method` and return its integer result, or -1 on error. */
-static long number_of(PyObject *method)
+static long call_for_long(PyObject *method)
 {
     PyObject *result = PyObject_CallNoArgs(method);
     if (!result)
@@ -31,17 +31,17 @@ PyObject *send_whole(PyObject *module, PyObject *arguments)
 {
     (void)module;
     PyObject *fileno, *unsent_bytes;
-    const char *answer;
+    const char *response;
     Py_ssize_t size;
     int before = 0;
-    if (!PyArg_ParseTuple(arguments, "OOy#:send_whole", &fileno, &unsent_bytes, &answer, &size))
+    if (!PyArg_ParseTuple(arguments, "OOy#:send_whole", &fileno, &unsent_bytes, &response, &size))
         return NULL;
-    long unsent = number_of(unsent_bytes), fd = unsent ? -1 : number_of(fileno);
+    long unsent = call_for_long(unsent_bytes), fd = unsent ? -1 : call_for_long(fileno);
     if (PyErr_Occurred())
         return NULL;
     if (unsent || fd < 0 || ioctl((int)fd, SIOCOUTQ, &before) || before + size > SENT_MAX)
         return Py_NewRef(Py_False);
-    ssize_t sent = send((int)fd, answer, (size_t)size, MSG_DONTWAIT | MSG_NOSIGNAL);
+    ssize_t sent = send((int)fd, response, (size_t)size, MSG_DONTWAIT | MSG_NOSIGNAL);
     if (sent > 0 && sent < size) /* the kernel is out of memory; nothing may follow the partial response */
         shutdown((int)fd, SHUT_RDWR);
     return PyBool_FromLong(sent > 0);

@@ -2,25 +2,25 @@
 
 #include "loops.h"
 
-enum { IDS_AT = 12, LEDGER_BYTES = 8, ANSWER_BYTES = 28 }; /* length 4 | packet header 4 | result code 4 | ids */
+enum { IDS_AT = 12, LEDGER_BYTES = 8, RESPONSE_BYTES = 28 }; /* length 4 | packet header 4 | result code 4 | ids */
 
-static const char good[IDS_AT] = {0, 0, 0, ANSWER_BYTES - 4, 2, 1};
+static const char SUCCESS_HEADER[IDS_AT] = {0, 0, 0, RESPONSE_BYTES - 4, 2, 1};
 
 PyObject *stored_runs(PyObject *module, PyObject *arguments)
 {
     (void)module;
-    Py_buffer answers;
+    Py_buffer responses;
     Py_ssize_t start;
-    if (!PyArg_ParseTuple(arguments, "y*n:stored_runs", &answers, &start))
+    if (!PyArg_ParseTuple(arguments, "y*n:stored_runs", &responses, &start))
         return NULL;
-    const unsigned char *at = answers.buf, *end = at + answers.len;
-    PyObject *runs = start < 0 || start > answers.len ? NULL : PyList_New(0);
+    const unsigned char *at = responses.buf, *end = at + responses.len;
+    PyObject *runs = start < 0 || start > responses.len ? NULL : PyList_New(0);
     if (!runs && !PyErr_Occurred())
         PyErr_SetString(PyExc_ValueError, "stored_runs: outside the buffer");
-    for (at += runs ? start : answers.len; end - at >= ANSWER_BYTES && memcmp(at, good, IDS_AT) == 0;) {
+    for (at += runs ? start : responses.len; end - at >= RESPONSE_BYTES && memcmp(at, SUCCESS_HEADER, IDS_AT) == 0;) {
         const unsigned char *first = at;
         int64_t entry_id = read_i64(at + IDS_AT + LEDGER_BYTES), last = entry_id;
-        for (at += ANSWER_BYTES; last < INT64_MAX && end - at >= ANSWER_BYTES; at += ANSWER_BYTES, last++) {
+        for (at += RESPONSE_BYTES; last < INT64_MAX && end - at >= RESPONSE_BYTES; at += RESPONSE_BYTES, last++) {
             if (memcmp(at, first, IDS_AT + LEDGER_BYTES) != 0 || read_i64(at + IDS_AT + LEDGER_BYTES) != last + 1)
                 break;
         }
@@ -33,8 +33,8 @@ PyObject *stored_runs(PyObject *module, PyObject *arguments)
             break;
         }
     }
-    PyObject *result = runs ? Py_BuildValue("On", runs, (Py_ssize_t)(at - (const unsigned char *)answers.buf)) : NULL;
+    PyObject *result = runs ? Py_BuildValue("On", runs, (Py_ssize_t)(at - (const unsigned char *)responses.buf)) : NULL;
     Py_XDECREF(runs);
-    PyBuffer_Release(&answers);
+    PyBuffer_Release(&responses);
     return result;
 }

@@ -64,7 +64,7 @@ class AppendQueue:
         self.payload_bytes = self.payload_bytes_max = self.entries_max = self.bytes_max = 0
         self.lagging = self.awaited = False
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return whether an append is certain to be accepted. If not, the writer makes the full check."""
         pending = self.path.pending
         return (
@@ -78,7 +78,7 @@ class AppendQueue:
         """Queue an entry and return a future for its id, or None if it needs the writer's slow path."""
         if type(payload) is not bytes or len(payload) > self.payload_bytes_max:
             return None
-        if not self.joined or not self.has_room():
+        if not self.joined or not self.has_capacity():
             return None
         if not self.payloads:
             self.joined.append(self)
@@ -101,7 +101,7 @@ class AppendQueue:
         del self.calls[:settled]
         return self.awaited
 
-    def give_up(self) -> "list[asyncio.Future[Any]]":
+    def drain(self) -> "list[asyncio.Future[Any]]":
         """Remove and return the futures of all pending calls, so that the writer can fail them."""
         futures = [outcome for _, outcome, _ in self.calls]
         self.calls.clear()

@@ -16,5 +16,5 @@ def test_every_registered_loop_has_a_compiled_form() -> None:
     for path in _ROOT.glob("bkctl/**/*.py"):
         if "from bkctl.native import" in path.read_text():
             importlib.import_module(".".join(path.relative_to(_ROOT).with_suffix("").parts))
-    assert {"AppendQueue", "take_add_run", "time_answer"} <= set(native.python_implementations)
+    assert {"AppendQueue", "take_add_run", "time_response"} <= set(native.python_implementations)
     assert [name for name in native.python_implementations if not hasattr(native.compiled, name)] == []

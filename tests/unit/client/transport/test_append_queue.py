@@ -76,7 +76,7 @@ async def test_a_cancelled_append_is_skipped(loops: Any) -> None:
     with pytest.raises(asyncio.CancelledError):
         await first
     assert await second == 2
-    assert (appends.give_up(), appends.give_up(), appends.calls) == ([third], [], [])
+    assert (appends.drain(), appends.drain(), appends.calls) == ([third], [], [])
     third.set_exception(ConnectionError("no bookie"))
     with pytest.raises(ConnectionError, match="no bookie"):
         await third
@@ -107,7 +107,7 @@ async def test_an_append_that_needs_the_general_path_is_not_accepted(
         joined.clear()
     elif name != "payload":
         setattr(appends.path.adds if name == "adds.ordinary" else appends, name.removeprefix("adds."), value)
-    assert appends.has_room() == (name in ("payload", "payload_bytes_max", "joined"))
+    assert appends.has_capacity() == (name in ("payload", "payload_bytes_max", "joined"))
     assert appends.take(value if name == "payload" else bytes(11)) is None
     assert (len(appends.payloads), appends.payload_bytes, len(appends.calls)) == (2, 22, 2)
 

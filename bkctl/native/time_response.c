@@ -11,7 +11,7 @@ static long long now_ns(void)
     return now.tv_sec * 1000000000LL + now.tv_nsec;
 }
 
-/* `timed` holds the module, the arguments of time_answer except the future, and the start time. */
+/* `timed` holds the module, the arguments of time_response except the future, and the start time. */
 static PyObject *done(PyObject *timed, PyObject *future)
 {
     const Names *names = PyModule_GetState(PyTuple_GetItem(timed, 0));
@@ -19,10 +19,10 @@ static PyObject *done(PyObject *timed, PyObject *future)
     long long took_ns = now_ns() - PyLong_AsLongLong(PyTuple_GetItem(timed, 3));
     PyObject *error = PyObject_CallMethodObjArgs(future, names->exception, NULL);
     PyErr_Clear(); /* the future was cancelled */
-    PyObject *found = error == Py_None ? PyLong_FromLongLong(took_ns) : Py_NewRef(future);
-    int failed = !found || PyList_Append(finished, found) < 0;
+    PyObject *result = error == Py_None ? PyLong_FromLongLong(took_ns) : Py_NewRef(future);
+    int failed = !result || PyList_Append(finished, result) < 0;
     Py_XDECREF(error);
-    Py_XDECREF(found);
+    Py_XDECREF(result);
     if (failed || PyList_Size(finished) > 1)
         return failed ? NULL : Py_NewRef(Py_None);
     return PyObject_CallNoArgs(begin);
@@ -30,11 +30,11 @@ static PyObject *done(PyObject *timed, PyObject *future)
 
 static PyMethodDef done_definition = {"done", done, METH_O, NULL};
 
-PyObject *time_answer(PyObject *module, PyObject *arguments)
+PyObject *time_response(PyObject *module, PyObject *arguments)
 {
     const Names *names = PyModule_GetState(module);
     PyObject *future, *finished, *begin, *added = NULL;
-    if (!PyArg_ParseTuple(arguments, "OO!O:time_answer", &future, &PyList_Type, &finished, &begin))
+    if (!PyArg_ParseTuple(arguments, "OO!O:time_response", &future, &PyList_Type, &finished, &begin))
         return NULL;
     PyObject *timed = Py_BuildValue("(OOOL)", module, finished, begin, now_ns());
     PyObject *callback = timed ? PyCFunction_New(&done_definition, timed) : NULL;
