@@ -125,8 +125,11 @@ class _Directory(DirectoryStorage):
     def load_last_entry_id(self, _ledger_id: int) -> int:
         return -1
 
+    def load_end_entry_ids(self, _ledger_id: int) -> list[int]:
+        return []
+
     def load_entries(
-        self, wanted: Sequence[tuple[int, int]], _bytes_max: int
+        self, wanted: Sequence[tuple[int, int]], _bytes_max: int = 0
     ) -> list[bytes | Exception | None]:
         return [None] * len(wanted)
 
