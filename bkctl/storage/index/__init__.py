@@ -46,7 +46,7 @@ _MIB = 1 << 20
 _LEDGERS_PER_WRITE = 256  # each range deletion delays lookups by about 5 us
 # The number of range deletions after which the memtable is flushed. RocksDB keeps every range deletion in
 # memory until a compaction drops it, and it sorts those of a memtable while lookups wait.
-_DELETED_MAX = 10_000
+_DELETED_MAX = 5_000
 # This key is never stored. Deleting it makes all files with range deletions overlap, so that RocksDB merges
 # them. It would move files that overlap nothing to the last level unchanged, and keep their deletions there.
 _OVERLAP_KEY = b"\0"

@@ -237,9 +237,10 @@ def _locations_options(block_cache: Cache) -> Options:
     table.set_block_cache(block_cache)
     options = _new_options(table)
     options.set_compression_type(DBCompressionType.lz4())
-    options.set_write_buffer_size(16 * _MIB)  # halving it would save 8 MiB but take 1.7 times the CPU
+    # The cost of compactions depends on the product of these two, but the memory only on the first.
+    options.set_write_buffer_size(8 * _MIB)
+    options.set_level_zero_file_num_compaction_trigger(8)
     options.set_max_write_buffer_number(4)
-    options.set_level_zero_file_num_compaction_trigger(4)
     options.set_max_bytes_for_level_base(256 * _MIB)
     options.set_target_file_size_base(4 * _MIB)
     options.set_max_total_wal_size(512 * _MIB)

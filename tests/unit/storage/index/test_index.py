@@ -86,7 +86,7 @@ def test_the_range_deletions_of_short_lived_ledgers_are_dropped(
 ) -> None:
     monkeypatch.setattr("bkctl.storage.index._DELETED_MAX", 100)
     locations = open_locations(tmp_path)
-    for first in range(0, 400, 100):  # four files with disjoint ledgers, which trigger a compaction
+    for first in range(0, 800, 100):  # eight files with disjoint ledgers, which trigger a compaction
         ledger_ids = range(first, first + 100)
         locations.put([fmt.entry_key(ledger_id, 0) for ledger_id in ledger_ids], ledger_ids)
         locations.delete_ledgers(ledger_ids)
@@ -284,14 +284,14 @@ MUST_MATCH = (
     "comparator", "format_version", "checksum", "compression", "merge_operator", "prefix_extractor", "ttl",
     "num_levels", "index_type", "block_size", "level_compaction_dynamic_level_bytes", "max_total_wal_size",
     "max_open_files", "delete_obsolete_files_period_micros", "keep_log_file_num", "log_file_time_to_roll",
-    "cache_index_and_filter_blocks", "max_write_buffer_number", "level0_file_num_compaction_trigger",
+    "cache_index_and_filter_blocks", "max_write_buffer_number",
     "max_bytes_for_level_base", "partition_filters", "data_block_index_type",
 )  # fmt: skip
 
 
 @pytest.mark.parametrize("name", ["ledgers", "locations"])
 def test_the_options_are_those_of_java(tmp_path: Path, name: str) -> None:
-    """Sizes of buffers, files and thread pools may differ."""
+    """Sizes of buffers, files and thread pools may differ, and so may the number of files in level 0."""
     LedgersIndex.open(tmp_path / "ledgers").close()
     open_locations(tmp_path).close()
     ours = options_of(tmp_path / name)
