@@ -36,6 +36,8 @@ _PROGRAM = (  # the first argument is the directory, for `ps`
     "import sys; sys.path += sys.argv[2:4]; from bkctl.storage.rocksdb.worker import main;"
     " main([*map(int, sys.argv[4:])])"
 )
+# By default, glibc keeps the freed blocks of memtables, separately for each thread; see mallopt(3).
+_MALLOC = {"MALLOC_ARENA_MAX": "1", "MALLOC_MMAP_THRESHOLD_": "524288", "MALLOC_TRIM_THRESHOLD_": "1048576"}
 
 # A process whose databases were dropped without `close` exits by itself, and the next start reaps it.
 _children: set[subprocess.Popen[bytes]] = set()
@@ -117,7 +119,12 @@ def _spawn(directory: Path, stdin: int, connections: list[int]) -> "subprocess.P
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED)  # the child inherits the mask
     try:
         return subprocess.Popen(
-            command, stdin=stdin, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, pass_fds=connections
+            command,
+            stdin=stdin,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+            pass_fds=connections,
+            env=_MALLOC | os.environ,
         )
     except FileNotFoundError as error:  # its own message would be mistaken for a corrupt index
         raise RuntimeError(f"{sys.executable} no longer exists; restart the bookie") from error
