@@ -34,7 +34,7 @@ class _Process:
     write_bytes: int | None = None
 
     def begin(self) -> None:
-        self.cpu_s, self.write_bytes, _ = _counters(self.process)
+        self.cpu_s, self.write_bytes, _ = _counters(self.process, memory=False)
 
     def row(self) -> dict[str, Any]:
         cpu_s, write_bytes, rss_bytes = _counters(self.process)
@@ -125,7 +125,23 @@ def _index_processes(process: "psutil.Process") -> list["psutil.Process"]:
     return found
 
 
-def _counters(process: "psutil.Process | None") -> tuple[float | None, int | None, int | None]:
+def _resident_bytes(family: list["psutil.Process"]) -> int:
+    """Return the resident memory of these processes, counting a shared library once. Raises psutil.Error."""
+    import psutil
+
+    if len(family) > 1 and psutil.LINUX:
+        with contextlib.suppress(psutil.AccessDenied):
+            anonymous_bytes, file_bytes = 0, dict[str, int]()
+            for mapped in _flat(each.memory_maps() for each in family):
+                anonymous_bytes += mapped.anonymous
+                file_bytes[mapped.path] = max(file_bytes.get(mapped.path, 0), mapped.rss - mapped.anonymous)
+            return anonymous_bytes + sum(file_bytes.values())
+    return sum(each.memory_info().rss for each in family)
+
+
+def _counters(
+    process: "psutil.Process | None", *, memory: bool = True
+) -> tuple[float | None, int | None, int | None]:
     """Return the CPU seconds, bytes written and resident bytes, with None where access is denied."""
     import psutil
 
@@ -134,7 +150,7 @@ def _counters(process: "psutil.Process | None") -> tuple[float | None, int | Non
     try:
         family = [process, *_index_processes(process)]
         cpu_s = sum(sum(each.cpu_times()[:2]) for each in family)
-        rss_bytes = sum(each.memory_info().rss for each in family)
+        rss_bytes = _resident_bytes(family) if memory else None  # this takes milliseconds
     except psutil.Error:
         return None, None, None
     try:
