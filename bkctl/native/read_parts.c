@@ -13,6 +13,8 @@
 #define RWF_NOWAIT 8
 #endif
 
+enum { PROBED_BYTES_MAX = 16 << 10 };
+
 typedef struct {
     PyObject *found;
     char *to;
@@ -45,10 +47,11 @@ static int read_resident(Part *part)
     return count == part->size;
 }
 
-/* From the first range that is not in the page cache, submit all to the disk at once, and then read them. */
+/* From the first range that is not in the page cache, submit all to the disk at once, and then read them.
+ * A large range is not probed, because its miss would start the kernel's read-ahead, which also loads the gaps. */
 static void read_all(Part *parts, Py_ssize_t count)
 {
-    while (count > 1 && read_resident(parts))
+    while (count > 1 && parts->size <= PROBED_BYTES_MAX && read_resident(parts))
         parts++, count--;
     for (Py_ssize_t i = 0; count > 1 && i < count; i++)
         posix_fadvise(parts[i].fd, parts[i].offset, parts[i].size, POSIX_FADV_WILLNEED);
