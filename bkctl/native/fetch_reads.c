@@ -1,6 +1,6 @@
 /* Serves plain reads from entry logs, on a read thread. Documentation: DirectoryStorage.fetch.
  *
- * The index and the logs are read through two Python functions, which release the GIL while they wait. */
+ * The index and the logs are read through Python functions, which release the GIL while they wait. */
 
 #include "reads.h"
 
@@ -9,7 +9,9 @@
 enum { SEEKS_MAX = 32, STRIDE_MAX = 16 }; /* a read needs a seek unless its id closely follows the previous one */
 enum { GUESS_BYTES_MAX = 4 << 10, GAP_BYTES_MAX = 16 << 10, AHEAD_BYTES_MAX = 128 << 10 };
 enum { NOT_INDEXED = -1, INVALID = -2 };
-enum { LOG_HEADER_BYTES = 1024 };
+enum { LOG_HEADER_BYTES = 1024, INDEX_RECORD_BYTES = IDS_BYTES + 8 };
+/* A run of at least RUN_ENTRIES_MIN entries is located by a scan of SCAN_FACTOR times as many ids. */
+enum { RUN_ENTRIES_MIN = 32, SCAN_FACTOR = 16, SCAN_IDS_MAX = ENTRIES_MAX, RUN_STRIDE_MAX = 8 };
 
 typedef struct {
     Ids ids;
@@ -90,6 +92,60 @@ static void list_entries(Fetch *fetch, int64_t spare, int64_t ahead_max)
     }
 }
 
+static int is_valid(int64_t location)
+{
+    return location > 0 && (int32_t)location >= LOG_HEADER_BYTES + SIZE_BYTES;
+}
+
+/* Return how many entries from `first` on lack a location and closely follow each other. */
+static int64_t unlocated_run(const Entry *first, const Entry *end)
+{
+    const Entry *entry = first;
+    while (entry < end && !entry->location && entry->ids.ledger_id == first->ids.ledger_id
+           && (uint64_t)(entry->ids.entry_id - first->ids.entry_id) <= (uint64_t)(entry - first) * RUN_STRIDE_MAX)
+        entry++;
+    return entry - first;
+}
+
+/* Cache the locations of `count` ids from `first` on. Return -1 on error. */
+static int scan_locations(Fetch *fetch, PyObject *scan, Ids first, int64_t count)
+{
+    Ids end = {first.ledger_id, first.entry_id + count};
+    PyObject *arguments = tuple_of(new_key(first, IDS_BYTES), new_key(end, IDS_BYTES), PyLong_FromLongLong(count));
+    PyObject *packed = arguments ? PyObject_CallObject(scan, arguments) : NULL;
+    Py_XDECREF(arguments);
+    char *bytes;
+    Py_ssize_t size;
+    int result = packed ? PyBytes_AsStringAndSize(packed, &bytes, &size) : -1;
+    if (result == 0 && size % INDEX_RECORD_BYTES == 0 && fetch->epoch == fetch->cache->epoch) {
+        for (const unsigned char *at = (unsigned char *)bytes; size; at += INDEX_RECORD_BYTES, size -= INDEX_RECORD_BYTES) {
+            if (read_i64(at) == first.ledger_id && is_valid(read_i64(at + IDS_BYTES)))
+                cache_location(fetch->cache, read_ids(at), read_i64(at + IDS_BYTES));
+        }
+    }
+    Py_XDECREF(packed);
+    return result;
+}
+
+/* Locate the entries of sequential readers, and their next ones, by scanning the index. That costs a fraction of the
+ * lookups, and does not fill the block cache. It never proves that an entry is missing. Return -1 on error. */
+static int locate_runs(Fetch *fetch, PyObject *scan)
+{
+    Entry *end = fetch->entries + fetch->starts[fetch->count], *scanned = fetch->entries;
+    for (int n = 0; n < fetch->count && fetch->epoch == fetch->cache->epoch; n++) {
+        Entry *first = fetch->entries + fetch->starts[n];
+        int64_t run = first < scanned ? 0 : unlocated_run(first, end);
+        if (run < RUN_ENTRIES_MIN)
+            continue;
+        if (scan_locations(fetch, scan, first->ids, least(run * SCAN_FACTOR, SCAN_IDS_MAX)) < 0)
+            return -1;
+        scanned = first + run;
+        for (Entry *entry = first; entry < end; entry++)
+            entry->location = entry->location ? entry->location : cached_location(fetch->cache, entry->ids);
+    }
+    return 0;
+}
+
 /* Look up the locations that are not cached. Return -1 on error. */
 static int locate(Fetch *fetch, PyObject *look_up)
 {
@@ -106,7 +162,7 @@ static int locate(Fetch *fetch, PyObject *look_up)
         if (!value)
             continue;
         int64_t location = value == Py_None ? 0 : PyLong_AsLongLong(value);
-        int valid = location > 0 && (int32_t)location >= LOG_HEADER_BYTES + SIZE_BYTES;
+        int valid = is_valid(location);
         entry->location = valid ? location : value == Py_None ? NOT_INDEXED : INVALID;
         if (valid && fetch->epoch == fetch->cache->epoch)
             cache_location(fetch->cache, entry->ids, location);
@@ -289,11 +345,11 @@ static void raise_trim_threshold(size_t size)
 PyObject *fetch_reads(PyObject *module, PyObject *arguments)
 {
     const Names *names = PyModule_GetState(module);
-    PyObject *queued, *cache, *look_up, *read_spans, *exempt_ledgers, *first = NULL, *second = NULL, *result = NULL;
+    PyObject *queued, *cache, *scan, *look_up, *read_spans, *exempt_ledgers, *first = NULL, *second = NULL, *result = NULL;
     int bytes_max;
     long long ahead_max;
-    if (!PyArg_ParseTuple(arguments, "O!iLO!OOO:fetch_reads", &PyList_Type, &queued, &bytes_max, &ahead_max,
-                          names->read_cache_type, &cache, &look_up, &read_spans, &exempt_ledgers))
+    if (!PyArg_ParseTuple(arguments, "O!iLO!OOOO:fetch_reads", &PyList_Type, &queued, &bytes_max, &ahead_max,
+                          names->read_cache_type, &cache, &scan, &look_up, &read_spans, &exempt_ledgers))
         return NULL;
     raise_trim_threshold(bytes_max > 0 ? 2 * (size_t)bytes_max : 0);
     Fetch *fetch = PyMem_Malloc(sizeof *fetch);
@@ -306,7 +362,7 @@ PyObject *fetch_reads(PyObject *module, PyObject *arguments)
     if (entries >= 0) {
         list_entries(fetch, ENTRIES_MAX - entries, ahead_max > 0 ? ahead_max : 0);
         /* The index has no sizes, so a second round reads the records that were larger than guessed. */
-        if (locate(fetch, look_up) == 0 && (first = read_round(fetch, read_spans))
+        if (locate_runs(fetch, scan) == 0 && locate(fetch, look_up) == 0 && (first = read_round(fetch, read_spans))
             && (first == Py_None || (second = read_round(fetch, read_spans))))
             result = finish(fetch, queued, exempt_ledgers);
     }

@@ -255,6 +255,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             bytes_max,
             self._read_ahead.count,
             self.read_cache,
+            self._locations.packed_records,
             self._locations.get,
             self._reader.read_spans,
             self.corruption.unchecked_ledgers,

@@ -151,6 +151,7 @@ class History:
         if self.chance.random() < 0.7:
             directory.read_cache.discard((), [ledger_id])
         steps = [(directory, "fetch"), (directory._locations, "get"), (directory._reader, "read_spans")]
+        steps.append((directory._locations, "packed_records"))
         (owner, name), before = self.chance.choice(steps), self.chance.random() < 0.5
         step = getattr(owner, name)
 
@@ -268,6 +269,41 @@ def test_a_sequential_reader_gets_read_ahead_without_the_index(disk, monkeypatch
         fetches -= len(missed)
         assert (response or disk.directory.fetch(missed, MIB)[1]).endswith(entry_of(1, entry_id))
     assert fetches == 0
+
+
+@pytest.mark.parametrize("stride", [1, 3])
+def test_a_sequential_reader_of_cold_entries_needs_one_scan_and_no_lookup(disk, monkeypatch, stride):
+    disk.add(1, *range(240))
+    disk.flush()
+    disk.directory.read_cache.discard((), [1])
+    disk.directory._read_ahead.count = 0
+    monkeypatch.setattr(disk.directory._locations, "get", None)
+    for first in range(0, 240, 120):
+        entry_ids = range(first, first + 120, stride)
+        _, missed = serve(disk, b"".join(read(1, entry_id).encode() for entry_id in entry_ids))
+        bodies = v2.unpack_records(disk.directory.fetch(missed, MIB)[1])
+        assert [*map(entries_in, bodies)] == [[((1, n), entry_of(1, n))] for n in entry_ids]
+        monkeypatch.setattr(disk.directory._locations, "packed_records", None)
+
+
+@pytest.mark.parametrize("fault", ["superseded", "short", "misaligned"])
+def test_a_faulty_scan_hides_no_entry_and_caches_no_stale_location(disk, monkeypatch, fault):
+    disk.add(1, *range(50))
+    disk.flush()
+    directory, scan = disk.directory, disk.directory._locations.packed_records
+    directory.read_cache.discard((), [1])
+
+    def faulty_scan(*arguments):
+        packed = scan(*arguments)
+        if fault == "superseded":
+            disk.add(1, 0)
+            disk.flush()
+        return {"superseded": packed, "short": packed[:48], "misaligned": packed[:20] + packed[21:]}[fault]
+
+    monkeypatch.setattr(directory._locations, "packed_records", faulty_scan)
+    _, missed = serve(disk, v2.BatchReadRequest(0, 1, 0, 0, 60, MIB).encode())
+    assert directory.fetch(missed, MIB)[2] == 50
+    assert directory.read_cache.consecutive_locations(1, 0, 1) == directory.locations([entry_key(1, 0)])
 
 
 def test_a_fetch_reports_entries_that_match_no_crc(disk):
