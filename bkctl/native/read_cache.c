@@ -54,6 +54,24 @@ const unsigned char *cached_record(const ReadCache *cache, Ids ids)
     return slot ? record_in(cache, *slot) : NULL;
 }
 
+/* A lookup misses the CPU's caches twice, for the slot and for the record. These misses can overlap between lookups. */
+void prefetch_records(const ReadCache *cache, const Ids *ids, int count)
+{
+    for (int n = 0; cache->head && n < count; n++) {
+        const uint64_t *set = slots_for(cache, hash_ids(ids[n]));
+        __builtin_prefetch(set);
+        __builtin_prefetch(set + SLOT_WAYS / 2);
+        __builtin_prefetch(set + SLOT_WAYS - 1);
+    }
+    for (int n = 0; cache->head && n < count; n++) {
+        uint64_t hash = hash_ids(ids[n]), *set = slots_for(cache, hash);
+        for (const uint64_t *slot = set; slot < set + SLOT_WAYS; slot++) {
+            if ((uint16_t)*slot == (uint16_t)hash)
+                __builtin_prefetch(record_in(cache, *slot));
+        }
+    }
+}
+
 void cache_entry(ReadCache *cache, const unsigned char *entry, int64_t entry_bytes)
 {
     uint64_t size = SIZE_BYTES + (uint64_t)entry_bytes, capacity = (uint64_t)cache->capacity_bytes;

@@ -67,6 +67,7 @@ typedef struct {
 
 /* Return the entry's record, which is valid until the GIL is released or Python code runs, or NULL. */
 const unsigned char *cached_record(const ReadCache *cache, Ids ids);
+void prefetch_records(const ReadCache *cache, const Ids *ids, int count);
 void cache_entry(ReadCache *cache, const unsigned char *entry, int64_t entry_bytes);
 
 /* Return the entry's location, or 0, which does not mean that the entry is missing. */

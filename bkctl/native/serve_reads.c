@@ -7,6 +7,7 @@
 
 enum { NEIGHBOURS = 66 }; /* must match runtime/sharded_dict.py */
 enum { RESPONSE_BYTES_ENOUGH = 256 << 10, BATCH_BYTES_MAX = 1 << 20 };
+enum { PREFETCHED = 32 };
 typedef enum { SERVED, MISSED, DECLINED } Verdict;
 
 typedef struct {
@@ -158,6 +159,18 @@ static Verdict serve(Source *source, Read *read, int version2, Responses *respon
     return SERVED;
 }
 
+/* Prefetch the records of the next reads, on the guess that they use the same directory. */
+static void prefetch_reads(const ReadCache *cache, const unsigned char *frames, Py_ssize_t available, int version2)
+{
+    Ids ids[PREFETCHED];
+    Read read;
+    int count = 0;
+    for (Py_ssize_t at = 0, size; count < PREFETCHED && (size = decode_read(frames + at, available - at, version2, 0, &read));
+         at += size)
+        ids[count++] = read.first;
+    prefetch_records(cache, ids, count);
+}
+
 /* Return a dict with a list of these reads for each of their directories, or NULL on error. */
 static PyObject *group_by_directory(PyObject *directories, const Read *reads, int count)
 {
@@ -203,6 +216,8 @@ PyObject *serve_reads(PyObject *module, PyObject *arguments)
         if (verdict == MISSED)
             misses[missed++] = read;
         position += size;
+        if ((responses.count + missed) % PREFETCHED == 1)
+            prefetch_reads(source.read_cache, (unsigned char *)input.buf + position, end - position, version2);
     }
     record_hits(&source);
     PyObject *frames = PyErr_Occurred() ? NULL : PyBytes_FromStringAndSize(NULL, responses.size_bytes), *result = NULL;

@@ -45,6 +45,10 @@ class _Queue:
         self.reads: list[bytes] = []
         self.received_ns: list[int] = []
 
+    def fetch(self) -> Fetched:
+        """Fetch the leading reads, including those that arrived while the job was waiting (read thread)."""
+        return self.directory.fetch(self.reads[:_FETCH_COUNT_MAX], DISK_BATCH_BYTES_MAX)
+
 
 class PlainReads:
     """Serves the plain reads of all connections. `general_path` processes the body of a declined frame."""
@@ -124,16 +128,17 @@ class PlainReads:
             self._fetch(queue)
 
     def _fetch(self, queue: _Queue) -> None:
-        peer, directory, reads = queue.peer, queue.directory, queue.reads[:_FETCH_COUNT_MAX]
+        peer = queue.peer
         peer.account.hold(DISK_BATCH_BYTES_MAX)
-        then = partial(self._on_fetched, queue, reads, self._now_ns())
-        self._reads.of(directory).submit(peer, then, directory.fetch, reads, DISK_BATCH_BYTES_MAX)
+        then = partial(self._on_fetched, queue, self._now_ns())
+        self._reads.of(queue.directory).submit(peer, then, queue.fetch)
 
     def _on_fetched(
-        self, queue: _Queue, reads: list[bytes], began_ns: int, fetched: Fetched, error: BaseException | None
+        self, queue: _Queue, began_ns: int, fetched: Fetched, error: BaseException | None
     ) -> None:
         peer = queue.peer
         if error is not None:
+            reads = queue.reads[:_FETCH_COUNT_MAX]
             fetched = len(reads), b"", 0, 0, reads
             if not isinstance(error, OSError | CorruptDataError):
                 drop_after_error(peer, error)
