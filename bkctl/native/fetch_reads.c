@@ -8,6 +8,7 @@
 
 enum { SEEKS_MAX = 32, STRIDE_MAX = 16 }; /* a read needs a seek unless its id closely follows the previous one */
 enum { GUESS_BYTES_MAX = 4 << 10, GAP_BYTES_MAX = 16 << 10, AHEAD_BYTES_MAX = 128 << 10 };
+enum { SEQUENTIAL_READS_PER_SEEK = 8, FETCHES_PER_ADMISSION = 4 };
 enum { NOT_INDEXED = -1, INVALID = -2 };
 enum { LOG_HEADER_BYTES = 1024, INDEX_RECORD_BYTES = IDS_BYTES + 8 };
 /* A run of at least RUN_ENTRIES_MIN entries is located by a scan of SCAN_FACTOR times as many ids. */
@@ -29,6 +30,7 @@ typedef struct {
     ReadCache *cache;
     long long epoch, bytes_max;
     int count, span_count;
+    int bypass_cache; /* except for the entries that are read ahead */
     Read reads[REQUESTS_MAX];
     int starts[REQUESTS_MAX + 1]; /* of each read's entries, which end with those that are read ahead */
     Entry entries[ENTRIES_MAX];
@@ -63,6 +65,11 @@ static int take_reads(Fetch *fetch, PyObject *queued)
             break;
         entries = more;
     }
+    /* A full cache admits only a part of a sequential reader's entries. Otherwise a range that exceeds the cache would
+     * evict everything else, and each of its own entries before the next reader needs it. */
+    ReadCache *cache = fetch->cache;
+    fetch->bypass_cache = cache->used_bytes == cache->capacity_bytes && fetch->count >= seeks * SEQUENTIAL_READS_PER_SEEK
+                          && ++cache->sequential_fetches % FETCHES_PER_ADMISSION;
     return entries;
 }
 
@@ -276,7 +283,7 @@ static int respond(Fetch *fetch, int number)
     add_response(&fetch->responses, read, records, count);
     if (is_batch(read)) /* a scan would evict everything else, and a thread costs it little */
         return 1;
-    for (int n = 0; n < found && fetch->epoch == fetch->cache->epoch; n++)
+    for (int n = fetch->bypass_cache ? count : 0; n < found && fetch->epoch == fetch->cache->epoch; n++)
         cache_entry(fetch->cache, records[n] + SIZE_BYTES, read_u32(records[n]));
     uint64_t next = hash_ids((Ids){read->first.ledger_id, read->first.entry_id + found});
     fetch->cache->sequences[next % SEQUENCES] = next;

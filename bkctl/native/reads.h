@@ -60,7 +60,7 @@ typedef struct {
     uint64_t *slots;
     struct Chunk *chunks;
     size_t slot_sets, chunk_sets;
-    uint32_t clock;
+    uint32_t clock, sequential_fetches;
     int64_t recent_bytes;          /* about the largest of the records that were fetched last */
     uint64_t sequences[SEQUENCES]; /* hashes of the ids that sequential readers would fetch next */
 } ReadCache;

@@ -306,6 +306,20 @@ def test_a_faulty_scan_hides_no_entry_and_caches_no_stale_location(disk, monkeyp
     assert directory.read_cache.consecutive_locations(1, 0, 1) == directory.locations([entry_key(1, 0)])
 
 
+def test_a_range_that_exceeds_the_cache_is_mostly_cached_when_it_is_read_again(tmp_path):
+    cache_bytes = 540 * len(entry_of(1, 0))
+    with closing(Disk(tmp_path, log_bytes=MIB, read_cache_bytes=cache_bytes)) as disk:
+        for first in range(0, 1800, 600):
+            disk.add(1, *range(first, first + 600, 3))
+            disk.flush()
+        for _ in range(4):
+            misses = 0
+            for first in range(0, 1800, 60):
+                _, missed = serve(disk, b"".join(read(1, n).encode() for n in range(first, first + 60, 3)))
+                misses += disk.directory.fetch(missed, MIB)[2] if missed else 0
+        assert 60 <= misses < 200
+
+
 def test_a_fetch_reports_entries_that_match_no_crc(disk):
     frames = b"".join(Digester(DigestType.CRC32C, b"").pack_adds(1, 0, -1, 0, [b"intact"])[0])
     for ledger_id in (1, 2):
