@@ -15,7 +15,7 @@ from bkctl.config.security import client_conf_of
 from bkctl.config.temporary import TEMPORARY_RISK, temporary_directories
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, CorruptDataError, MetadataStoreError
 from bkctl.runtime.background_log import BackgroundLog
-from bkctl.runtime.log_format import log_to
+from bkctl.runtime.log_format import configured_level, log_to, message_line
 from bkctl.runtime.python_gc import freeze_long_lived_objects
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ def run_bookie(
     `replaying` receives the progress of the journal replay, which is logged by default. `on_ready` is called
     just before the `ready` line.
     """
-    log_to(sys.stderr, logging.INFO, "%(asctime)s %(levelname)s %(message)s")
+    log_to(sys.stderr, configured_level(logging.INFO), "%(asctime)s %(levelname)s %(message)s")
     for warning in settings.warnings:
         log.warning("%s", warning)
     log_warnings(settings)
@@ -112,7 +112,7 @@ def _run_loop(
 
 
 def _fail_startup(write: Callable[[str], object], reason: str, exit_code: int) -> int:
-    write(f"bkctl: the bookie does not start: {reason}\n")
+    write(message_line(sys.stderr, logging.ERROR, f"bkctl: the bookie does not start: {reason}"))
     return exit_code
 
 

@@ -5,6 +5,7 @@ import threading
 from contextlib import suppress
 from typing import TextIO
 
+from bkctl.runtime.log_format import message_line
 from bkctl.runtime.text import count_of
 
 _QUEUED_CHARS_MAX = 4 << 20
@@ -60,7 +61,8 @@ class BackgroundLog:
                 self._unwritten_chars -= len(text)
                 if self._dropped and self._unwritten_chars < _QUEUED_CHARS_MAX:
                     records_were = count_of(self._dropped, "log record was", "log records were")
-                    self.write(f"bkctl: {records_were} dropped while the log was blocked\n")
+                    notice = f"bkctl: {records_were} dropped while the log was blocked"
+                    self.write(message_line(self._stream, logging.WARNING, notice))
                     self._dropped = 0
                 self._changed.notify_all()
 

@@ -1,19 +1,116 @@
-"""Formats each log record as one line, even if it contains user-supplied text."""
+"""Formats log records as text, for journald or as JSON. User-supplied text in a message stays on its line.
 
+Environment variables select the format and the level, so that they apply to every kind of process, and also
+to errors in its configuration file.
+
+Source: systemd.exec(5) for JOURNAL_STREAM, and sd-daemon(3) for the priority prefixes.
+"""
+
+import json
 import logging
-from typing import TextIO
+import os
+import sys
+import threading
+from typing import Any, TextIO
 
 from bkctl.runtime.text import one_line
+from bkctl.runtime.timestamps import iso_time
+
+log = logging.getLogger("bkctl")
+
+FORMAT_VARIABLE, LEVEL_VARIABLE = "BKCTL_LOG_FORMAT", "BKCTL_LOG_LEVEL"
+LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
+_FORMATS = ("text", "journald", "json")
+_PRIORITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6, logging.NOTSET: 7}
+_JOURNALD_CHARS_MAX = 8192  # journald splits a line at 48 KiB, and the rest would lose its priority
 
 
-class _Formatter(logging.Formatter):
+class _TextFormatter(logging.Formatter):
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 as logging names it
         record.message = one_line(record.message)
         return super().formatMessage(record)
 
 
+class _JournaldFormatter(_TextFormatter):
+    """Prefixes every line with the priority, because journald stores each line of a traceback separately."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        priority = next(number for level, number in _PRIORITIES.items() if record.levelno >= level)
+        return "\n".join(
+            f"<{priority}>{line[start : start + _JOURNALD_CHARS_MAX]}"
+            for line in map(one_line, super().format(record).split("\n"))
+            for start in range(0, len(line), _JOURNALD_CHARS_MAX)
+        )
+
+
+class _JsonFormatter(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        fields = {
+            "time": iso_time(int(record.created * 1000)),
+            "level": record.levelname.lower(),
+            "logger": record.name,
+            # Strict parsers reject the lone surrogates of undecodable file names.
+            "message": record.getMessage().encode(errors="backslashreplace").decode(),
+        }
+        if record.exc_info:
+            traceback = self.formatException(record.exc_info)
+            fields["exception"] = traceback.encode(errors="backslashreplace").decode()
+        return json.dumps(fields)
+
+
 def log_to(stream: TextIO, level: int, form: str) -> None:
-    """Send the records of all loggers to `stream`."""
-    handler = logging.StreamHandler(stream)
-    handler.setFormatter(_Formatter(form))
+    """Send the records of all loggers to `stream`, unless they have a handler. `form` is the text layout."""
+    if logging.getLogger().handlers:
+        return
+    handler, structured = logging.StreamHandler(stream), _structured_formatter(stream)
+    handler.setFormatter(structured or _TextFormatter(form))
     logging.basicConfig(handlers=[handler], level=level)
+    if structured is not None:
+        logging.captureWarnings(True)
+        sys.excepthook = _log_uncaught
+        threading.excepthook = lambda raised: _log_uncaught(*raised[:3])
+    for variable, choices in ((FORMAT_VARIABLE, _FORMATS), (LEVEL_VARIABLE, LEVELS)):
+        if (value := _value_of(variable)) and value not in choices:
+            log.error("%s=%.40s is ignored; choose from %s", variable, value, ", ".join(choices))
+
+
+def configured_level(default: int) -> int:
+    """Return the level that BKCTL_LOG_LEVEL names, or else `default`."""
+    return LEVELS.get(_value_of(LEVEL_VARIABLE), default)
+
+
+def message_line(stream: TextIO, level: int, text: str) -> str:
+    """Format a message that bypasses the loggers like a record of `stream`. In a text log it is unchanged."""
+    if formatter := _structured_formatter(stream):
+        text = formatter.format(logging.LogRecord(log.name, level, "", 0, text, None, None))
+    return f"{text}\n"
+
+
+def _value_of(variable: str) -> str:
+    return os.environ.get(variable, "").strip().lower()
+
+
+def _structured_formatter(stream: TextIO) -> logging.Formatter | None:
+    """Return the formatter for `stream`, or None if it receives plain text."""
+    name = _value_of(FORMAT_VARIABLE)
+    if name == "json":
+        return _JsonFormatter()
+    if name == "journald" or (name != "text" and _is_journald(stream)):
+        return _JournaldFormatter()
+    return None
+
+
+def _is_journald(stream: TextIO) -> bool:
+    """Return whether JOURNAL_STREAM names this stream. A process with a redirected stderr inherits it too."""
+    if not (named := os.environ.get("JOURNAL_STREAM")):
+        return False
+    try:
+        status = os.fstat(stream.fileno())
+    except (OSError, ValueError):
+        return False
+    return named == f"{status.st_dev}:{status.st_ino}"
+
+
+def _log_uncaught(kind: type[BaseException], error: BaseException | None, _traceback: Any) -> None:
+    if not issubclass(kind, SystemExit):
+        log.critical("uncaught exception in thread %s", threading.current_thread().name, exc_info=error)
