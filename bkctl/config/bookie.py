@@ -18,6 +18,7 @@ from pathlib import Path
 from bkctl.config import fields as config_fields
 from bkctl.config import file as config_file
 from bkctl.config import migration, system_properties, upstream_keys
+from bkctl.config.daily_window import DailyWindow
 from bkctl.config.fields import setting as _setting
 from bkctl.config.file import ALIASES, ConfigValues
 from bkctl.config.security import SecuritySettings, remove_unsupported_provider
@@ -214,6 +215,8 @@ class BookieSettings(SecuritySettings):
     """The interval in seconds between scrub passes. Each is spread over this time, but reads at least 1 MiB
     per second. 0: only `bkctl scrub start` starts a pass.
     """
+    scrub_hours: tuple[str, ...] = _setting("bkctl.scrubHours", ())
+    """The local hours in which periodic scrub passes read, such as `22:00-06:00`. Empty: at any time."""
 
     read_only_mode_enabled: bool = _setting("readOnlyModeEnabled", True)
     """`false` stops the bookie instead of making it read-only."""
@@ -439,6 +442,12 @@ def open_services_warning(settings: BookieSettings, *, http_only: bool = False) 
     return f"unauthenticated remote clients can use {' and '.join(names)}; set bkctl.refuseStrangers=true"
 
 
+def scrub_window(settings: BookieSettings) -> DailyWindow:
+    """Return the hours of periodic scrub passes. Raises BadInputError."""
+    # The setting is a list so that a second range is rejected; a single value would end at the comma.
+    return DailyWindow.parse("bkctl.scrubHours", ",".join(settings.scrub_hours))
+
+
 def _user() -> str:
     """Return the name of the user that runs this process."""
     try:
@@ -467,6 +476,7 @@ def _check_relations(settings: BookieSettings) -> None:
             f"bkctl.host: {settings.host[:80]!r} is not a host name; use up to 255 letters, digits and .:-_"
         )
     _check_compactions(settings)
+    scrub_window(settings)
     if settings.disk_usage_warn > settings.disk_usage_max:
         raise BadInputError("diskUsageWarnThreshold must not be above diskUsageThreshold")
     if settings.disk_usage_low > settings.disk_usage_max:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-IDLE, SCRUBBING, PAUSED, DISABLED = "idle", "scrubbing", "paused", "disabled"
+IDLE, SCRUBBING, WAITING, PAUSED, DISABLED = "idle", "scrubbing", "waiting", "paused", "disabled"
 LEDGERS_MAX = 100  # in `ScrubStatus.unrepaired`
 ENTRY_IDS_MAX = 20  # in `UnrepairedEntries.entry_ids`
 INCIDENT_DAYS = 30  # how long corruption counts against a disk
@@ -39,12 +39,13 @@ class ScrubStatus:
     """The state of scrubbing and repair on one bookie, over all its ledger directories.
 
     Attributes:
-        state: `idle`, `scrubbing`, `paused` or `disabled`.
+        state: `idle`, `scrubbing`, `waiting` (for the scrub hours), `paused` or `disabled`.
         period_s: The interval between passes; 0 if passes start only on request.
         scanned_bytes: The bytes of entry logs that the current pass has read.
         total_bytes: The bytes that it must read; 0 if no pass is in progress.
         last_pass_ms: When the last complete pass ended, in ms since 1970; 0 if there was none.
-        overdue: Whether no pass has been completed for two periods.
+        overdue: Whether no pass has been completed for two periods, each rounded up to whole days if
+            `hours` is set.
         passes: The complete passes since startup.
         read_bytes: The bytes of entry logs that were read since startup.
         corrupt_entries: The corrupt or missing replicas that were found since startup.
@@ -54,6 +55,7 @@ class ScrubStatus:
         unrepaired: Those replicas, for at most 100 ledgers, beginning with lost entries.
         corrupt_logs: The entry logs that contain corrupt bytes and have not been rewritten yet.
         error: Why a pass cannot continue or was incomplete; otherwise empty.
+        hours: When periodic passes read, such as `22:00-06:00 UTC`; empty if they read at any time.
     """
 
     state: str = IDLE
@@ -70,3 +72,4 @@ class ScrubStatus:
     unrepaired: tuple[UnrepairedEntries, ...] = ()
     corrupt_logs: int = 0
     error: str = ""
+    hours: str = ""

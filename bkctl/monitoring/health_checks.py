@@ -369,7 +369,8 @@ def _check_scrub(scrub: ScrubStatus) -> Iterator[tuple[str, Severity, str]]:
     if scrub.error:
         yield "SCRUB_FAILED", Severity.WARNING, f"{scrub.error}; {last}"
     if scrub.overdue:
-        yield "SCRUB_OVERDUE", Severity.WARNING, f"its scrub is overdue: {last}"
+        hours = f"; bkctl.scrubHours limits it to {scrub.hours}" if scrub.hours else ""
+        yield "SCRUB_OVERDUE", Severity.WARNING, f"its scrub is overdue: {last}{hours}"
     if scrub.state == PAUSED:
         yield "SCRUB_PAUSED", Severity.INFO, f"scrubbing is paused; {last}"
 

@@ -24,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-from bkctl.config.bookie import BookieSettings
+from bkctl.config.bookie import BookieSettings, scrub_window
 from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.formats import journal as journal_format
 from bkctl.formats.directory_record import DirectoryRecord
@@ -531,6 +531,7 @@ class BookieServer:
                 self._fs,
                 markers=self.store.underreplication,
                 period_s=settings.scrub_period_s,
+                hours=scrub_window(settings),
                 repair_bytes_per_s=settings.integrity_bytes_per_s,
                 repair_limiter=RateLimiter(settings.integrity_bytes_per_s),
                 flush=self.flush,

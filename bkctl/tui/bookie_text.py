@@ -2,7 +2,7 @@
 
 from rich.text import Text
 
-from bkctl.formats.scrub import PAUSED, SCRUBBING, ScrubStatus
+from bkctl.formats.scrub import PAUSED, SCRUBBING, WAITING, ScrubStatus
 from bkctl.monitoring.snapshot import Bookie, Directory, Maintenance
 from bkctl.runtime.text import count_of
 from bkctl.tui import numbers
@@ -51,6 +51,8 @@ def _scrub_activity(scrub: ScrubStatus, palette: Palette) -> Text:
     progress = f" {numbers.percent(scrub.scanned_bytes / scrub.total_bytes)}" if scrub.total_bytes else ""
     if scrub.state == PAUSED:
         return Text(f"scrub paused{progress}", palette.warning)
+    if scrub.state == WAITING:
+        return Text(f"scrub waiting{progress}", palette.muted)
     return Text(f"scrubbing{progress}" if scrub.state == SCRUBBING else "", palette.muted)
 
 

@@ -525,7 +525,7 @@ class ResumeScrubRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ScrubStatus(_message.Message):
-    __slots__ = ("state", "period_s", "scanned_bytes", "total_bytes", "last_pass_ms", "overdue", "passes", "read_bytes", "corrupt_entries", "repaired_entries", "unrepaired_entries", "unrepaired", "corrupt_logs", "error")
+    __slots__ = ("state", "period_s", "scanned_bytes", "total_bytes", "last_pass_ms", "overdue", "passes", "read_bytes", "corrupt_entries", "repaired_entries", "unrepaired_entries", "unrepaired", "corrupt_logs", "error", "hours")
     STATE_FIELD_NUMBER: _ClassVar[int]
     PERIOD_S_FIELD_NUMBER: _ClassVar[int]
     SCANNED_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -540,6 +540,7 @@ class ScrubStatus(_message.Message):
     UNREPAIRED_FIELD_NUMBER: _ClassVar[int]
     CORRUPT_LOGS_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
+    HOURS_FIELD_NUMBER: _ClassVar[int]
     state: str
     period_s: int
     scanned_bytes: int
@@ -554,7 +555,8 @@ class ScrubStatus(_message.Message):
     unrepaired: _containers.RepeatedCompositeFieldContainer[UnrepairedEntries]
     corrupt_logs: int
     error: str
-    def __init__(self, state: _Optional[str] = ..., period_s: _Optional[int] = ..., scanned_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., last_pass_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., passes: _Optional[int] = ..., read_bytes: _Optional[int] = ..., corrupt_entries: _Optional[int] = ..., repaired_entries: _Optional[int] = ..., unrepaired_entries: _Optional[int] = ..., unrepaired: _Optional[_Iterable[_Union[UnrepairedEntries, _Mapping]]] = ..., corrupt_logs: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+    hours: str
+    def __init__(self, state: _Optional[str] = ..., period_s: _Optional[int] = ..., scanned_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., last_pass_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., passes: _Optional[int] = ..., read_bytes: _Optional[int] = ..., corrupt_entries: _Optional[int] = ..., repaired_entries: _Optional[int] = ..., unrepaired_entries: _Optional[int] = ..., unrepaired: _Optional[_Iterable[_Union[UnrepairedEntries, _Mapping]]] = ..., corrupt_logs: _Optional[int] = ..., error: _Optional[str] = ..., hours: _Optional[str] = ...) -> None: ...
 
 class UnrepairedEntries(_message.Message):
     __slots__ = ("ledger_id", "count", "entry_ids", "lost", "reason")

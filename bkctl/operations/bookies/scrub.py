@@ -47,7 +47,7 @@ class ScrubControl:
         return await self._call(lambda admin: admin.resume_scrub())
 
     async def wait(self, progress: ProgressCallback | None) -> ScrubStatus:
-        """Wait until the current pass has ended or is paused."""
+        """Wait until the current pass has ended, is paused, or waits for the scrub hours."""
 
         async def poll(admin: "AdminClient") -> ScrubStatus:
             with report_step(progress, f"scrubbing {self._bookie_id}", 100) as update:

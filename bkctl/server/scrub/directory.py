@@ -76,7 +76,9 @@ class DirectoryScrubber:
         self._requested, self._resumed = asyncio.Event(), asyncio.Event()
         if not self.progress.paused:
             self._resumed.set()
-        self._throttle = ScrubThrottle(environment.bookie.statistics, self._resumed, _BYTES_PER_S_MIN)
+        self._throttle = ScrubThrottle(
+            environment.bookie.statistics, self._resumed, _BYTES_PER_S_MIN, self.is_outside_hours
+        )
         self._saving = asyncio.Lock()
         self._errors = (
             {"pass": "an earlier pass had to skip part of the data"} if self.progress.failed else {}
@@ -102,6 +104,13 @@ class DirectoryScrubber:
     @property
     def unrepaired_entries(self) -> int:
         return len(self._reports.unrepaired)
+
+    def is_outside_hours(self) -> bool:
+        """Return whether the pass is a periodic one that may not read now."""
+        environment = self._environment
+        return self.progress.bytes_per_s == FOLLOW_PERIOD and not environment.hours.is_open(
+            environment.now_ms()
+        )
 
     def open(self, *, paused: bool, scrub_now: bool) -> None:
         """Start the background tasks. The flags add to the stored state."""
@@ -235,7 +244,7 @@ class DirectoryScrubber:
         self.total_bytes = progress.scanned_bytes + sizes
         rate: float = progress.bytes_per_s
         if rate == FOLLOW_PERIOD:
-            duration_s = _PERIOD_SHARE * environment.period_s or float("inf")
+            duration_s = _PERIOD_SHARE * environment.scan_time_s or float("inf")
             rate = max(self.total_bytes * (1 + _INDEX_SHARE) / duration_s, _BYTES_PER_S_MIN)
         self._throttle.set_rate(rate)
 
@@ -306,9 +315,9 @@ class DirectoryScrubber:
 
     async def _scan_log(self, log_id: int, throttle: ScrubThrottle) -> None:
         """Verify one log, and repair its faulty entries."""
+        await throttle.begin()  # meanwhile, a report of corruption may start another scan of this log
         self._scanning.append(log_id)
         try:
-            await throttle.begin()
             scan = await self._environment.in_thread(
                 self._storage, LogScan, self._storage, self._environment.fs, log_id
             )

@@ -4,9 +4,11 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from math import ceil
 from pathlib import Path
 from typing import TypeVar, TypeVarTuple
 
+from bkctl.config.daily_window import DAY_S, DailyWindow
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.underreplication import Underreplication
 from bkctl.runtime.rate_limiter import RateLimiter
@@ -17,6 +19,7 @@ from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.types import BookieId
 
+_OVERDUE_PERIODS = 2
 _THREADS_MAX = 2  # of a directory's read pool, so that clients always find the others free
 
 _Given = TypeVarTuple("_Given")
@@ -29,6 +32,7 @@ class ScrubEnvironment:
 
     Attributes:
         period_s: The interval between passes; 0 if they start only on request.
+        hours: When periodic passes may read.
         repair_bytes_per_s: The rate of repairs, and of the scan of a log in which corruption was reported.
         flush: Makes all earlier changes durable in the entry logs and indexes.
         check_directory: Raises OSError if this `current` directory or its index was replaced. It blocks.
@@ -42,6 +46,7 @@ class ScrubEnvironment:
     fs: Fs
     markers: Underreplication
     period_s: int
+    hours: DailyWindow
     repair_bytes_per_s: int
     repair_limiter: RateLimiter
     flush: Callable[[], Awaitable[None]]
@@ -51,6 +56,17 @@ class ScrubEnvironment:
     _threads: defaultdict[Path, asyncio.Semaphore] = field(
         default_factory=lambda: defaultdict(lambda: asyncio.Semaphore(_THREADS_MAX))
     )
+
+    @property
+    def scan_time_s(self) -> float:
+        """The time for which a pass may read in each period. A period below a day may use a whole window."""
+        return min(self.period_s, self.hours.length_s * max(self.period_s / DAY_S, 1))
+
+    @property
+    def overdue_s(self) -> int:
+        """The time without a complete pass after which the scrub is overdue."""
+        period_s = self.period_s if self.hours.always_open else ceil(self.period_s / DAY_S) * DAY_S
+        return _OVERDUE_PERIODS * period_s
 
     async def in_thread(
         self, storage: DirectoryStorage, call: Callable[[*_Given], _Result], *given: *_Given

@@ -3,13 +3,11 @@
 import asyncio
 from pathlib import Path
 
-from bkctl.formats.scrub import IDLE, LEDGERS_MAX, PAUSED, SCRUBBING, ScrubStatus
+from bkctl.formats.scrub import IDLE, LEDGERS_MAX, PAUSED, SCRUBBING, WAITING, ScrubStatus
 from bkctl.formats.scrub_state import Incident, ScrubState
 from bkctl.server.scrub.directory import DirectoryScrubber, load_state
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.storage.directory_storage import DirectoryStorage
-
-_OVERDUE_PERIODS = 2
 
 
 class Scrubber:
@@ -55,7 +53,7 @@ class Scrubber:
             await self.detach(number)
 
     async def start(self, bytes_per_s: int = 0) -> None:
-        """Start a new pass now, also if one is running or paused.
+        """Start a new pass now, also if one is running or paused, and also outside the scrub hours.
 
         `bytes_per_s` limits each directory. With 0, the pass only yields to clients.
         """
@@ -76,11 +74,13 @@ class Scrubber:
         directories, environment = self._directories.values(), self._environment
         progress = [each.progress for each in directories]
         running = any(each.running for each in progress)
-        deadline_ms = environment.now_ms() - _OVERDUE_PERIODS * environment.period_s * 1000
+        reading = any(each.progress.running and not each.is_outside_hours() for each in directories)
+        state = SCRUBBING if reading else WAITING if running else IDLE
+        deadline_ms = environment.now_ms() - environment.overdue_s * 1000
         late = any(0 < (each.completed_ms or each.since_ms) < deadline_ms for each in progress)
         unrepaired = [ledger for each in directories for ledger in each.repair.unrepaired()]
         return ScrubStatus(
-            state=PAUSED if any(each.paused for each in progress) else SCRUBBING if running else IDLE,
+            state=PAUSED if any(each.paused for each in progress) else state,
             period_s=environment.period_s,
             scanned_bytes=sum(each.scanned_bytes for each in directories) if running else 0,
             total_bytes=sum(each.total_bytes for each in directories) if running else 0,
@@ -97,4 +97,5 @@ class Scrubber:
             ),
             corrupt_logs=sum(each.corrupt_logs for each in directories),
             error=next(filter(None, (each.error for each in directories)), ""),
+            hours=environment.hours.describe(environment.now_ms()),
         )

@@ -1,6 +1,7 @@
 """Spreads the steps of a scrub over time, and yields to clients."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 
 from bkctl.server.statistics import BookieStatistics
@@ -9,6 +10,7 @@ _WINDOW_BYTES = 1 << 20  # a journal sync on the same disk may have to wait for 
 _UNTHROTTLED_WINDOW_BYTES = 4 << 20
 _YIELD_RATIO = 9  # while clients are active, a step is followed by a wait of nine times its duration
 _YIELD_S_MAX = 2.0
+_HOURS_POLL_S = 10  # polling follows changes of the wall clock, such as daylight saving time
 
 
 class ScrubThrottle:
@@ -19,10 +21,17 @@ class ScrubThrottle:
         window_bytes: The size of the next read.
     """
 
-    def __init__(self, statistics: BookieStatistics, resumed: asyncio.Event, bytes_per_s: float) -> None:
+    def __init__(
+        self,
+        statistics: BookieStatistics,
+        resumed: asyncio.Event,
+        bytes_per_s: float,
+        outside_hours: Callable[[], bool] = lambda: False,
+    ) -> None:
         """`resumed` is cleared while the scrub is paused."""
         self._statistics = statistics
         self._resumed = resumed
+        self._outside_hours = outside_hours
         self._changed = asyncio.Event()
         self._traffic = -1
         self._step_began = 0.0
@@ -35,8 +44,12 @@ class ScrubThrottle:
         self._changed.set()
 
     async def begin(self) -> None:
-        """Wait until the scrub is not paused, and start timing a step."""
+        """Wait until the scrub is neither paused nor outside its hours, and start timing a step."""
         await self._resumed.wait()
+        while self._outside_hours():
+            self._changed.clear()
+            await wait_for(self._changed, _HOURS_POLL_S)
+            await self._resumed.wait()
         self._step_began = asyncio.get_running_loop().time()
 
     async def charge(self, size_bytes: float) -> None:
