@@ -285,6 +285,7 @@ static int respond(Fetch *fetch, int number)
         return 1;
     for (int n = fetch->bypass_cache ? count : 0; n < found && fetch->epoch == fetch->cache->epoch; n++)
         cache_entry(fetch->cache, records[n] + SIZE_BYTES, read_u32(records[n]));
+    fetch->cache->read_ahead += found - count;
     uint64_t next = hash_ids((Ids){read->first.ledger_id, read->first.entry_id + found});
     fetch->cache->sequences[next % SEQUENCES] = next;
     return 1;

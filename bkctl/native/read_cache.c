@@ -338,7 +338,7 @@ static PyMethodDef methods[] = {
 };
 #define COUNTER(name) {#name, T_LONGLONG, offsetof(ReadCache, name), READONLY, NULL}
 static PyMemberDef members[] = {
-    COUNTER(capacity_bytes), COUNTER(epoch), COUNTER(hits), COUNTER(used_bytes), {NULL, 0, 0, 0, NULL},
+    COUNTER(capacity_bytes), COUNTER(epoch), COUNTER(hits), COUNTER(read_ahead), COUNTER(used_bytes), {NULL, 0, 0, 0, NULL},
 };
 static PyType_Slot type_slots[] = {
     {Py_tp_new, new_cache}, {Py_tp_dealloc, free_cache}, {Py_tp_methods, methods}, {Py_tp_members, members}, {0, NULL},

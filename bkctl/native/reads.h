@@ -54,7 +54,7 @@ static inline int append_new(PyObject *list, PyObject *item)
 
 typedef struct {
     PyObject ob_base;
-    long long capacity_bytes, used_bytes, hits, epoch;
+    long long capacity_bytes, used_bytes, hits, epoch, read_ahead;
     unsigned char *ring;
     uint64_t head; /* the bytes that were ever appended to the ring */
     uint64_t *slots;

@@ -427,6 +427,11 @@ class Bookie:
             peer.pause(_NO_CAPACITY)
             journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
 
+    @property
+    def blocked_writers(self) -> int:
+        """The number of peers that wait for capacity in a write cache or a journal queue."""
+        return len(self._paused)
+
     def resume_writers(self) -> None:
         """Resume the paused peers and callbacks, after a write cache rotated or a journal queue drained."""
         paused, self._paused = self._paused, set()

@@ -9,19 +9,30 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from bkctl.errors import BookKeeperError, LedgerFencedError, NoSuchEntryError, NoSuchLedgerError
 from bkctl.runtime.histogram import Histogram
+
+_EXPECTED_ERRORS = (LedgerFencedError, NoSuchEntryError, NoSuchLedgerError)  # every recovery causes them
 
 
 @dataclass(slots=True)
 class OperationStatistics:
-    """The statistics of one operation. `latency` covers successes, and `size_bytes` their entries."""
+    """The statistics of one operation. `latency` covers successes, and `size_bytes` their entries.
+
+    `failed` includes the normal results of fencing and recovery, as in Apache BookKeeper. `errors` does not.
+    """
 
     latency: Histogram = field(default_factory=Histogram)
     size_bytes: int = 0
     failed: int = 0
+    errors: int = 0
+
+    def count_failure(self, error: BookKeeperError) -> None:
+        self.failed += 1
+        self.errors += not isinstance(error, _EXPECTED_ERRORS)
 
     def copy(self) -> "OperationStatistics":
-        return OperationStatistics(self.latency.copy(), self.size_bytes, self.failed)
+        return OperationStatistics(self.latency.copy(), self.size_bytes, self.failed, self.errors)
 
 
 @dataclass(slots=True)

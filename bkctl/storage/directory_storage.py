@@ -160,6 +160,18 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         flags = self.flags & ~fmt.FLAG_NEEDS_INTEGRITY_CHECK
         self._ledgers.set_flags(flags | (fmt.FLAG_NEEDS_INTEGRITY_CHECK if needed else 0))
 
+    # Statistics
+
+    @property
+    def estimated_entries(self) -> int:
+        """Return the approximate number of indexed entries, without accessing the index (any thread)."""
+        return 0 if self.offline else self._locations.estimated_count
+
+    @property
+    def entries_read_ahead(self) -> int:
+        """Return the number of entries that were read from disk before any request (any thread)."""
+        return 0 if self.offline else self.read_cache.read_ahead + self._read_ahead.chosen
+
     # Reads
 
     def cached(self, key: bytes) -> bytes | None:

@@ -21,6 +21,7 @@ class ReadAhead:
     def __init__(self, locations: LocationsIndex, count: int) -> None:
         self._locations = locations
         self.count = min(count, _COUNT_MAX)
+        self.chosen = 0  # entries since startup
         # The (ledger id, entry id) that follows each recent read.
         self._expected: set[tuple[int, int]] = set()
 
@@ -39,6 +40,8 @@ class ReadAhead:
                     break
                 ahead.append(EntryLocation(location, ledger_id, entry_id))
                 location_min = location
+            count = len(ahead)  # a call inside the increment would allow a thread switch
+            self.chosen += count
         if len(self._expected) >= _EXPECTED_COUNT_MAX:
             self._expected.clear()
         self._expected.add((ledger_id, last_id + len(ahead) + 1))

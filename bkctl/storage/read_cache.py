@@ -42,6 +42,7 @@ class ReadCache:
         self._old_bytes = 0
         self._lock = threading.Lock()  # for writers only; readers check one dict and then the other
         self.hits = 0  # of `get`
+        self.read_ahead = 0  # entries, counted by the compiled `fetch_reads`
         # Counts discards. An entry whose location was looked up before a discard must not be added after it.
         self.epoch = 0
 

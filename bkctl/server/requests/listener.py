@@ -61,6 +61,11 @@ class Listener:
         self._server: asyncio.Server | None = None
         self._watch: asyncio.Task[None] | None = None
 
+    @property
+    def waiting_reads(self) -> int:
+        """The number of reads of all connections that are queued for a disk."""
+        return self._requests.plain_reads.waiting + self._requests.reads.waiting
+
     async def open(self, sock: socket.socket) -> None:
         """Accept connections on a bound, listening socket."""
         loop = asyncio.get_running_loop()

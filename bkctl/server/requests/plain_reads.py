@@ -68,6 +68,11 @@ class PlainReads:
         self._batch_bytes_max = min(batch_bytes_max, (1 << 31) - 1)
         self._queues: dict[tuple[ReadPeer, DirectoryStorage], _Queue] = {}
 
+    @property
+    def waiting(self) -> int:
+        """The number of reads that are queued for a disk."""
+        return sum(len(queue.reads) for queue in self._queues.values())
+
     def serve(self, peer: ReadPeer, buffer: bytearray, position: int, end: int) -> int:
         """Serve or queue the run of plain reads at `position`, and return the position after it."""
         if _serve_reads is None:

@@ -110,7 +110,7 @@ class ReadProcessor:
             descriptor = self._bookie.ledger(ledger_id)
             entry = self.cached(descriptor, entry_id)
         except BookKeeperError as error:
-            self._statistics.reads.failed += 1
+            self._statistics.reads.count_failure(error)
             respond(error)
             return
         if entry is not None:
@@ -152,6 +152,16 @@ class ReadProcessor:
             is_blocked = self._is_blocked if len(self._bookie.storage.directories) > 1 else None
             found = self._directories[directory] = DirectoryReads(directory.read_pool, is_blocked)
         return found
+
+    @property
+    def waiting(self) -> int:
+        """The number of reads on the general path that are queued for a disk."""
+        return sum(map(len, self._queues.values()))
+
+    @property
+    def blocked_peers(self) -> int:
+        """The number of peers whose reads in flight have reached a limit."""
+        return sum(map(self._is_blocked, self._queued.keys() | self._busy.keys()))
 
     def _is_blocked(self, peer: ReadPeer | None) -> bool:
         return peer is not None and (
@@ -271,7 +281,7 @@ class ReadProcessor:
             if isinstance(result, bytes):
                 self.count(1, len(result), received_ns)
             else:
-                self._statistics.reads.failed += 1
+                self._statistics.reads.count_failure(result)
         if len(batch) > 1:
             self.throttle.served(peer, began_ns)
         self.note_dequeued(peer, len(results) - results.count(None))

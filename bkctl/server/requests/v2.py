@@ -198,7 +198,7 @@ class RequestProcessor:
 
     def _reject_add(self, peer: ReadPeer, request: v2.Request, error: BookKeeperError) -> None:
         assert isinstance(request, v2.AddRequest)
-        self._bookie.statistics.adds.failed += 1
+        self._bookie.statistics.adds.count_failure(error)
         ledger_id, entry_id = LAC_HEADER.unpack_from(request.body)
         peer.send(v2.AddResponse(code_of_error(error).rc, ledger_id, entry_id, request.version).encode())
 
@@ -232,6 +232,7 @@ class RequestProcessor:
                 peer, request.ledger_id, request.entry_id, request.count_max, bytes_max, held_bytes
             )
         except BookKeeperError as error:
+            self._bookie.statistics.reads.count_failure(error)
             rc = v2_rc(error)
         response = v2.BatchReadResponse(
             rc, request.ledger_id, request.entry_id, request.request_id, version=request.version

@@ -61,7 +61,7 @@ class RequestProcessorV3:
         request = v3.decode_add_prefix(start)
         if request is None:
             return False
-        self._bookie.statistics.adds.failed += 1
+        self._bookie.statistics.adds.count_failure(IncorrectParameterError("a frame that is too large"))
         peer.send(v3.encode_response(request, ResultCode.EBADREQ))
         return True
 
@@ -91,7 +91,7 @@ class RequestProcessorV3:
             self._operations[operation](peer, request)
         except BookKeeperError as error:
             if operation == pb.ADD_ENTRY:
-                self._bookie.statistics.adds.failed += 1
+                self._bookie.statistics.adds.count_failure(error)
             _reject(peer, request, error)
         return True
 

@@ -10,7 +10,7 @@ import logging
 import shutil
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import chain, islice
 from operator import itemgetter
 from pathlib import Path
@@ -67,11 +67,15 @@ class LocationsIndex:
         self._path = path
         self._database = database
         self._deleted = 0  # ledgers deleted since the last explicit memtable flush
+        self.estimated_count = 0  # at the last `open` or `sync`; deleted entries count until a compaction
 
     @classmethod
     def open(cls, path: Path, block_cache: BlockCache, *, isolated: bool = False) -> "LocationsIndex":
         """Open the index. Raises BookieStartError if it is locked, corrupt or unreadable."""
-        return cls(path, open_with_read_only_fallback(path, block_cache, isolated=isolated))
+        index = cls(path, open_with_read_only_fallback(path, block_cache, isolated=isolated))
+        with suppress(OSError, CorruptDataError), translate_errors(path):  # the first use reports it
+            index.estimated_count = index._database.estimate_keys()
+        return index
 
     def get(self, keys: Sequence[bytes]) -> list[int | None]:
         """Return the location of each key, or None if it has none. Raises OSError, CorruptDataError."""
@@ -106,6 +110,7 @@ class LocationsIndex:
     def sync(self) -> None:
         """Make all changes durable. Raises OSError, after which none may be treated as durable."""
         with translate_errors(self._path):
+            self.estimated_count = self._database.estimate_keys()
             sync_database(self._path, self._database)
 
     def last_entry_id(self, ledger_id: int) -> int:

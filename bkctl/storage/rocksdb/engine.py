@@ -94,6 +94,9 @@ class Engine:
     def is_read_only(self) -> bool:
         return self._read_only
 
+    def estimate_keys(self) -> int:
+        return self._handle.property_int_value("rocksdb.estimate-num-keys") or 0
+
     def close(self) -> None:
         self._handle.close()
 
