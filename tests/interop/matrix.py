@@ -32,6 +32,7 @@ FEATURES = {
         "test_java_http": "Commands that use the HTTP admin API",
     },
     "Mixed clusters": {
+        "test_metrics": "Names and labels of metrics",
         "test_mixed_ensembles": "Ensembles with both kinds of bookie",
         "test_mixed_failures": "Ensemble changes from one kind of bookie to the other",
         "test_mixed_recovery": "Recovery during the other client's pipelined adds",

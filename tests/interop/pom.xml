@@ -40,6 +40,11 @@
       <artifactId>vertx-http-server</artifactId>
       <version>${bookkeeper.version}</version>
     </dependency>
+    <dependency>
+      <groupId>org.apache.bookkeeper.stats</groupId>
+      <artifactId>prometheus-metrics-provider</artifactId>
+      <version>${bookkeeper.version}</version>
+    </dependency>
     <!-- ZooKeeper's server needs these at run time; its client, all that BookKeeper uses, does not. -->
     <dependency>
       <groupId>io.dropwizard.metrics</groupId>

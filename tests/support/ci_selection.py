@@ -203,6 +203,7 @@ INTEROP: Features = {
         "interop/test_admin_responses.py": ["test_both_give_the_same_response_to_each_request"],
         "interop/test_autorecovery_responses.py": [],
         "interop/test_java_http.py": [],
+        "interop/test_metrics.py": [],
     },
     "Disk formats": {
         "interop/test_disks.py": ["test_everything_is_there_after_orderly_changes_of_hands"],

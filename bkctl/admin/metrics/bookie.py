@@ -23,6 +23,9 @@ from bkctl.server.disk_monitor import DirectoryRole, DirectoryState
 from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.rocksdb.usage import total_cpu_s
 
+# Older releases of Apache BookKeeper use the second suffix, as do DataStax's and StreamNative's dashboards.
+_TOTAL_SUFFIXES = ("TOTAL", "COUNT")
+
 
 class BookieMetrics:
     """Renders the metrics of one bookie. Call `text` on the event loop."""
@@ -68,19 +71,31 @@ class BookieMetrics:
         self._summaries.write(out, "bookkeeper_server_READ_ENTRY_FENCE_REQUEST", statistics.fences.latency, 0)
         out.counter("bookie_WRITE_BYTES", statistics.adds.size_bytes)
         out.counter("bookie_READ_BYTES", statistics.reads.size_bytes)
+        out.gauge("bookkeeper_server_ADD_ENTRY_BLOCKED", self._server.bookie.blocked_writers)
+        out.gauge("bookkeeper_server_READ_ENTRY_BLOCKED", self._server.reads.blocked_peers)
+        out.gauge("bookkeeper_server_READ_ENTRY_IN_PROGRESS", self._server.listener.waiting_reads)
+        out.counter("bkctl_add_errors", statistics.adds.errors)
+        out.counter("bkctl_read_errors", statistics.reads.errors)
         out.gauge("bkctl_add_coalescing_active", statistics.coalescing)
         out.counter("bkctl_coalesced_adds", statistics.coalesced_adds)
 
     def _write_journals(self, out: MetricsText) -> None:
         journals = self._server.journals
         out.gauge("bookie_JOURNAL_DIRS", len(journals))
-        for number, journal in enumerate(journals):
-            labels = {"journalIndex": str(number)}
+        journal_labels = [{"journalIndex": str(number)} for number in range(len(journals))]
+        # An add is queued in its journal as soon as it is read, so its latency is that of the journal.
+        adds = self._server.statistics.adds.latency
+        self._summaries.write(
+            out, "bookie_journal_JOURNAL_ADD_ENTRY", adds, 0, _labels_of_total(journal_labels)
+        )
+        for journal, labels in zip(journals, journal_labels, strict=True):
             statistics = journal.statistics
             self._summaries.write(out, "bookie_journal_JOURNAL_SYNC", statistics.sync, 0, labels)
             self._summaries.write(out, "bookie_journal_JOURNAL_FLUSH_LATENCY", statistics.write, 0, labels)
             out.counter("bookie_journal_JOURNAL_WRITE_BYTES", statistics.size_bytes, labels)
             out.gauge("bookie_journal_JOURNAL_QUEUE_SIZE", journal.appended - journal.written, labels)
+            unsynced = max(journal.written - journal.synced, 0)
+            out.gauge("bookie_journal_JOURNAL_FORCE_WRITE_QUEUE_SIZE", unsynced, labels)
             out.gauge("bookie_journal_JOURNAL_MEMORY_USED", max(journal.queued_bytes, 0), labels)
             out.gauge("bookie_journal_JOURNAL_MEMORY_MAX", self._server.settings.queued_add_bytes_max, labels)
 
@@ -91,14 +106,23 @@ class BookieMetrics:
             flushing = directory.flushing
             caches = [directory.active] if flushing is None else [directory.active, flushing]
             out.gauge("bookie_ledgers_count", len(directory.ledgers), labels)
+            for suffix in _TOTAL_SUFFIXES:
+                out.gauge(f"bookie_ACTIVE_LEDGER_{suffix}", len(directory.ledgers), labels)
+            out.gauge("bookie_entries_count", directory.estimated_entries, labels)
             out.gauge("bookie_write_cache_size", sum(cache.used for cache in caches), labels)
             out.gauge("bookie_write_cache_count", sum(len(cache.index) for cache in caches), labels)
             out.gauge("bookie_read_cache_size", directory.read_cache.used_bytes, labels)
         counts = cache_counts(server)
         out.counter("bookie_write_cache_hits", counts.write_hits)
         out.counter("bookie_write_cache_misses", counts.read_hits + counts.misses)
-        out.counter("bookie_read_cache_hits", counts.read_hits)
-        out.counter("bookie_read_cache_misses", counts.misses)
+        for suffix in ("", "_count"):  # they were summaries in older releases of Apache BookKeeper
+            out.counter(f"bookie_read_cache_hits{suffix}", counts.read_hits)
+            out.counter(f"bookie_read_cache_misses{suffix}", counts.misses)
+        reads, labels = server.statistics.reads, _labels_of_total(self._directory_labels())
+        self._summaries.write(out, "bookie_read_entry", reads.latency, reads.failed, labels)
+        # As upstream, each cache miss is one batch, even if nothing is read ahead.
+        read_ahead = sum(directory.entries_read_ahead for directory in directories)
+        out.totals("bookie_readahead_batch_count", counts.misses, read_ahead, labels)
         self._summaries.write(
             out, "bookie_flush", server.statistics.checkpoint, server.statistics.failed_checkpoints
         )
@@ -114,14 +138,16 @@ class BookieMetrics:
     def _write_collection(self, out: MetricsText) -> None:
         status = self._server.collector.status()
         counters = status.counters
-        out.counter("bookie_MINOR_COMPACTION_TOTAL", counters.minor_compactions)
-        out.counter("bookie_MAJOR_COMPACTION_TOTAL", counters.major_compactions)
-        out.counter("bookie_DELETED_LEDGER_TOTAL", counters.deleted_ledgers)
+        for suffix in _TOTAL_SUFFIXES:
+            out.counter(f"bookie_MINOR_COMPACTION_{suffix}", counters.minor_compactions)
+            out.counter(f"bookie_MAJOR_COMPACTION_{suffix}", counters.major_compactions)
+            out.counter(f"bookie_DELETED_LEDGER_{suffix}", counters.deleted_ledgers)
         by_compaction = counters.compaction_reclaimed_bytes
         out.counter("bookie_RECLAIMED_COMPACTION_SPACE_BYTES", by_compaction)
         out.counter("bookie_RECLAIMED_DELETION_SPACE_BYTES", counters.reclaimed_bytes - by_compaction)
         for logs, labels in zip(status.logs, self._directory_labels(), strict=True):
-            out.gauge("bookie_ACTIVE_ENTRY_LOG_TOTAL", logs.count, labels)
+            for suffix in _TOTAL_SUFFIXES:
+                out.gauge(f"bookie_ACTIVE_ENTRY_LOG_{suffix}", logs.count, labels)
             out.gauge("bookie_ACTIVE_ENTRY_LOG_SPACE_BYTES", logs.live_bytes, labels)
             out.gauge("bookie_ENTRY_LOG_SPACE_BYTES", logs.total_bytes, labels)
         out.counter("bkctl_gc_runs", counters.runs)
@@ -150,11 +176,11 @@ class BookieMetrics:
     def _write_disks(self, out: MetricsText) -> None:
         server = self._server
         for report in server.disk_reports:
-            name = re.sub(r"[^a-zA-Z0-9_]", "_", report.path)
             labels = {"kind": report.role, "path": report.path}
             if report.state is not DirectoryState.OFFLINE:
                 if report.role is not DirectoryRole.JOURNAL:
-                    out.gauge(f"bookie_{report.role}_dir_{name}_usage", 100 * report.usage)
+                    for name in _directory_names(report.path):
+                        out.gauge(f"bookie_{report.role}_dir_{name}_usage", 100 * report.usage)
                 out.gauge("bkctl_directory_free_bytes", report.usable_bytes, labels)
                 _write_disk_figures(out, disk_figures(server, report), labels)
             unusable = report.state in (DirectoryState.FAILED, DirectoryState.OFFLINE)
@@ -167,6 +193,17 @@ class BookieMetrics:
         directories = server.storage.directories
         out.gauge("bookie_ledger_num_dirs", len(directories))
         out.gauge("bookie_ledger_writable_dirs", sum(d.accepts_adds for d in directories))
+
+
+def _labels_of_total(parts: list[dict[str, str]]) -> dict[str, str]:
+    """Return the labels of a value that covers all journals or directories, so none if there are several."""
+    return parts[0] if len(parts) == 1 else {}
+
+
+def _directory_names(path: str) -> list[str]:
+    """Return a path for metric names: as configured, and without the redundant slashes that Java removes."""
+    spellings = path, re.sub("/+", "/", path).rstrip("/")
+    return sorted({re.sub(r"[^a-zA-Z0-9_]", "_", each) for each in spellings})
 
 
 def _write_disk_figures(out: MetricsText, figures: DiskFigures, labels: dict[str, str]) -> None:

@@ -53,6 +53,12 @@ class MetricsText:
             lines.append(_sample(f"{name}_count", count, {**own, **labels}))
             lines.append(_sample(f"{name}_sum", sum_ns / _NS_PER_MS, {**own, **labels}))
 
+    def totals(self, name: str, count: int, total: float, labels: Mapping[str, str]) -> None:
+        """Add a summary without quantiles, of `count` successful operations whose values sum to `total`."""
+        labels = {"success": "true", **labels}
+        samples = _sample(f"{name}_count", count, labels), _sample(f"{name}_sum", total, labels)
+        self._family(name, "summary").extend(samples)
+
     def text(self) -> str:
         return "".join(f"{line}\n" for lines in self._families.values() for line in lines)
 

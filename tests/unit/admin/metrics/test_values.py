@@ -1,0 +1,123 @@
+"""A bookie's metrics have true values, need no disk, and are described in the manual."""
+
+import re
+import threading
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from bkctl.admin.metrics.bookie import BookieMetrics
+from bkctl.formats import request_v2 as v2
+from bkctl.server.requests import plain_reads, reads
+from bkctl.storage.fs import OsFs
+from tests.support.documented_metrics import MANUAL, listed_under, matching
+from tests.support.embedded_bookie import OWN_DISK, Wire, add, fence, read, running_bookie
+from tests.support.polling import eventually_async
+from tests.unit.server.scrub.cluster import running_pair
+
+
+def value(server, name, success="true"):
+    """Return the sum of a metric's series."""
+    series = re.findall(rf"(?m)^{name}(\{{.*\}})? (\S+)$", BookieMetrics(server).text())
+    assert series, name
+    return sum(
+        float(number) for labels, number in series if "success=" not in labels or f'"{success}"' in labels
+    )
+
+
+@contextmanager
+def blocked(owner, method):
+    """Make calls of a method wait until the block ends."""
+    released, original = threading.Event(), getattr(owner, method)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, method, lambda *args, **kwargs: released.wait() and original(*args, **kwargs))
+        try:
+            yield
+        finally:
+            released.set()
+
+
+@pytest.fixture(params=["fast path", "general path"])
+def read_paths(request, monkeypatch):
+    if request.param == "general path":
+        monkeypatch.setattr(plain_reads, "_serve_reads", None)
+
+
+@pytest.mark.usefixtures("read_paths")
+async def test_adds_entries_and_reads_are_counted(tmp_path):
+    async with running_pair(tmp_path) as pair:
+        await pair.write(1, 50)
+        await pair.write(2, 7)
+        assert value(pair.one.server, "bookie_journal_JOURNAL_ADD_ENTRY_count") == 57
+        assert value(pair.one.server, "bookie_entries_count") == 57
+        await pair.one.restart()
+        server = pair.one.server
+        assert (value(server, "bookie_entries_count"), value(server, "bookie_ACTIVE_LEDGER_TOTAL")) == (57, 2)
+        wire = await Wire.to(server)
+        for entry_id in range(50):
+            assert (await wire.ask(read(1, entry_id))).rc == 0
+        misses, ahead = (value(server, f"bookie_readahead_batch_count_{part}") for part in ("count", "sum"))
+        assert misses + ahead == value(server, "bookie_read_entry_count") == 50
+        assert ahead == value(server, "bookie_read_cache_hits_count") > misses
+
+
+@pytest.mark.usefixtures("read_paths")
+async def test_reads_that_wait_for_a_hung_disk_are_visible(tmp_path, monkeypatch):
+    monkeypatch.setattr(reads, "_QUEUE_COUNT_MAX", 5)
+    monkeypatch.setattr(plain_reads, "_UNCHARGED_COUNT", 0)
+    async with running_pair(tmp_path) as pair:
+        await pair.write(1)
+        server, wire = pair.one.server, await Wire.to(pair.one.server)
+
+        def waiting():
+            return [
+                value(server, f"bookkeeper_server_READ_ENTRY_{name}") for name in ("IN_PROGRESS", "BLOCKED")
+            ]
+
+        directory = server.storage.directories[0]
+        with blocked(directory, "fetch"), blocked(directory, "load_entries"):
+            wire.send(b"".join(read(1, entry_id).encode() for entry_id in range(5)))
+            await eventually_async(lambda: waiting() == [5, 1])
+        await eventually_async(lambda: waiting() == [0, 0])
+
+
+async def test_writers_that_wait_for_a_hung_journal_are_visible(tmp_path):
+    async with running_bookie(tmp_path, fs=OsFs(), **OWN_DISK) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(7, 0))).rc == 0
+        server.bookie._queued_bytes_max = 1
+        with blocked(server.journals[0], "_write"):
+            wire.send(add(7, 1).encode())
+            await eventually_async(lambda: value(server, "bookkeeper_server_ADD_ENTRY_BLOCKED") == 1)
+        await eventually_async(lambda: value(server, "bookkeeper_server_ADD_ENTRY_BLOCKED") == 0)
+
+
+async def test_fencing_and_recovery_are_failures_but_not_errors(tmp_path):
+    async with running_bookie(tmp_path, **OWN_DISK) as server:
+
+        def counts(operation):
+            failed = value(server, f"bookkeeper_server_{operation.upper()}_ENTRY_REQUEST_count", "false")
+            return failed, value(server, f"bkctl_{operation}_errors")
+
+        wire = await Wire.to(server)
+        for request in (add(7, 0), fence(7), add(7, 1), read(7, 1), read(8, 0)):
+            await wire.ask(request)
+        assert (counts("add"), counts("read")) == ((1, 0), (2, 0))
+        await server.flush()
+        for log in server.storage.directories[0].directory.glob("*.log"):
+            log.write_bytes(b"")
+        batch = v2.BatchReadRequest(0, 7, 0, 1, 10, 10_000)
+        for request in (add(7, 1, key=b"x" * 20), read(7, 0), batch):
+            assert (await wire.ask(request)).rc != 0
+        assert (counts("add"), counts("read")) == ((2, 1), (4, 2))
+
+
+def test_the_manual_lists_the_metrics():
+    served = {
+        line.split()[0] for line in (Path(__file__).parents[1] / "metrics.txt").read_text().splitlines()
+    }
+    served.add("bkctl_read_only_reason")  # only a read-only bookie has it
+    assert {*re.findall(r"`(bkctl_(?!health_)\w+)`", MANUAL.read_text())} == matching(served, {"bkctl_*"})
+    assert listed_under("Older names") | listed_under("Differences from Apache BookKeeper") <= served
+    assert not matching(served, listed_under("Metrics without an equivalent"))
