@@ -68,11 +68,15 @@ def _closed_pipe() -> int:
 
 def _report(message: str, code: int, kind: str, options: GlobalOptions) -> int:
     """Print the error in one line to stderr; with JSON output also as JSON, with -v also the traceback."""
+    import logging
+
+    from bkctl.runtime.log_format import message_line
+
     if options.verbose:
         import traceback
 
         traceback.print_exc()
-    sys.stderr.write(f"bkctl: {one_line(' '.join(message.split()))}\n")
+    sys.stderr.write(message_line(sys.stderr, logging.ERROR, f"bkctl: {one_line(' '.join(message.split()))}"))
     if options.machine_readable_errors:
         import json
 

@@ -30,7 +30,11 @@ from bkctl.runtime.text import one_line
 def note(text: str) -> None:
     """Print a message to stderr unless --quiet is given. It is not part of the result."""
     if not global_options().quiet:
-        sys.stderr.write(f"{one_line(text)}\n")
+        import logging
+
+        from bkctl.runtime.log_format import message_line
+
+        sys.stderr.write(message_line(sys.stderr, logging.INFO, one_line(text)))
 
 
 def preview(plan: str, changes: Iterable[str] = ()) -> None:

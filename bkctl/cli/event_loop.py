@@ -15,7 +15,7 @@ import typer
 
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, global_options
-from bkctl.runtime.log_format import log_to
+from bkctl.runtime.log_format import configured_level, log_to
 
 if TYPE_CHECKING:
     import asyncio
@@ -116,7 +116,7 @@ async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions) ->
 
 
 def _configure_logging(options: GlobalOptions) -> None:
-    level = (logging.WARNING, logging.INFO, logging.DEBUG)[min(options.verbose, 2)]
+    level = (configured_level(logging.WARNING), logging.INFO, logging.DEBUG)[min(options.verbose, 2)]
     level = logging.ERROR if options.quiet else level
     log_to(sys.stderr, level, "%(asctime)s %(levelname)s %(name)s: %(message)s")
     # The driver's messages would repeat bkctl's own error messages.

@@ -10,6 +10,7 @@ import logging
 import sys
 from collections.abc import Mapping, Sequence
 
+from bkctl.runtime.log_format import FORMAT_VARIABLE, LEVEL_VARIABLE
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import one_line
 from bkctl.security.credentials import subprocess_environment
@@ -77,7 +78,7 @@ class CommandRunner:
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
-            env=environment,
+            env={**environment, FORMAT_VARIABLE: "text", LEVEL_VARIABLE: ""},  # the output is logged here
         )
         output = b""
         try:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bkctl.errors import BadInputError, BkctlError
+from bkctl.runtime.log_format import FORMAT_VARIABLE, LEVEL_VARIABLE, LEVELS
 from bkctl.runtime.text import one_line
 
 _CONF = "conf/bookkeeper.conf"
@@ -19,6 +20,7 @@ _COMMANDS = {
     "pulsar": ("bookie", "zookeeper-shell"),
 }
 _CONF_VARIABLES = {"bookkeeper": "BOOKIE_CONF", "pulsar": "PULSAR_BOOKKEEPER_CONF"}
+_LOG4J_LEVELS = {"all": "debug", "trace": "debug", "warn": "warning", "fatal": "error", "off": "error"}
 
 
 def run_script(words: Sequence[str]) -> int:
@@ -59,7 +61,19 @@ def _launch(script: str, words: Sequence[str]) -> int:
     if command == "bkctl":
         _select_cluster(conf)
         return run_command_line(arguments)
+    _apply_log_variables()
     return run_command_line([command, "start", "-c", str(conf), *arguments])
+
+
+def _apply_log_variables() -> None:
+    """Translate Pulsar's log variables, unless those of bkctl are set."""
+    appender = os.environ.get("PULSAR_LOG_LEVEL") or "info"
+    root = os.environ.get("PULSAR_LOG_ROOT_LEVEL") or appender
+    names = [_LOG4J_LEVELS.get(name.lower(), name.lower()) for name in (appender, root)]
+    # In Pulsar's log4j2.yaml, a record must pass both levels. An unknown name wins, so that it is reported.
+    os.environ.setdefault(LEVEL_VARIABLE, max(names, key=lambda name: LEVELS.get(name, sys.maxsize)))
+    if os.environ.get("PULSAR_LOG_FORMAT") == "json":
+        os.environ.setdefault(FORMAT_VARIABLE, "json")
 
 
 def _select_cluster(conf: Path) -> None:

@@ -1,6 +1,7 @@
 """The commands behind the scripts of `bkctl generate image`."""
 
 import asyncio
+import json
 import os
 import random
 import re
@@ -32,6 +33,22 @@ def _image(bkctl: Bkctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 def apply(bkctl: Bkctl, variables: dict[str, str], *words: str) -> Result:
     os.environ.update(variables)
     return bkctl("__script", "apply-config-from-env.py", *(words or [str(CONF)]))
+
+
+@pytest.mark.parametrize(
+    ("variables", "level"),
+    [
+        ({}, "info"),
+        ({"PULSAR_LOG_LEVEL": "TRACE"}, "debug"),
+        ({"PULSAR_LOG_ROOT_LEVEL": "debug"}, "info"),
+        ({"PULSAR_LOG_LEVEL": "debug", "PULSAR_LOG_ROOT_LEVEL": "warn"}, "warning"),
+        ({"PULSAR_LOG_LEVEL": "debug", "BKCTL_LOG_LEVEL": "error"}, "error"),
+    ],
+)
+def test_pulsars_variables_configure_the_log(bkctl: Bkctl, variables: dict[str, str], level: str) -> None:
+    os.environ.update(variables, PULSAR_LOG_FORMAT="json")
+    result = bkctl("__script", "pulsar", "bookie", "--set", "bookiePort=none")
+    assert (json.loads(result.err)["level"], os.environ["BKCTL_LOG_LEVEL"]) == ("error", level)
 
 
 def test_the_prefixes_override_each_other_and_the_file(bkctl: Bkctl) -> None:

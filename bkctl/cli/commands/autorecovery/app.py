@@ -21,6 +21,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
+from bkctl.runtime.log_format import configured_level
 from bkctl.runtime.timestamps import iso_time, now_ms
 
 if TYPE_CHECKING:
@@ -103,7 +104,7 @@ async def _start(settings: "BookieSettings") -> None:
     from bkctl.server.sd_notify import notify_service_manager
 
     if not (global_options().quiet or global_options().verbose):
-        logging.getLogger("bkctl").setLevel(logging.INFO)
+        logging.getLogger("bkctl").setLevel(configured_level(logging.INFO))
     name = process_bookie_id(settings)
     monitoring = AutorecoveryHttpService(settings, name)
 
