@@ -23,7 +23,7 @@ from bkctl.cli.shared.admin_calls import (
 )
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
-from bkctl.formats.scrub import IDLE, ScrubStatus, UnrepairedEntries
+from bkctl.formats.scrub import IDLE, WAITING, ScrubStatus, UnrepairedEntries
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import BookieId
@@ -58,6 +58,7 @@ _COLUMNS = [
     Column("read_bytes", wide=True, text=format_bytes),
     Column("corrupt_logs", wide=True),
     Column("unrepaired", wide=True, text=_describe_unrepaired),
+    Column("hours", wide=True),
 ]
 
 
@@ -127,7 +128,9 @@ def start(
             )
         by_id = {row["bookie_id"]: row for row in ended.rows}
         responses.rows = [by_id.get(row["bookie_id"], row) for row in responses.rows]
-    responses.failed = sum(bool(row["error"]) or row["state"] != IDLE for row in responses.rows)
+    responses.failed = sum(
+        bool(row["error"]) or row["state"] not in (IDLE, WAITING) for row in responses.rows
+    )
     _show(responses, strict=True)
 
 
@@ -179,6 +182,7 @@ def _row(found: ScrubStatus) -> dict[str, Any]:
         "last_pass": iso_time(found.last_pass_ms) if found.last_pass_ms else None,
         "unrepaired": [asdict(each) | {"entry_ids": list(each.entry_ids)} for each in found.unrepaired],
         "error": found.error or None,
+        "hours": found.hours or None,
     }
     return {column.key: values[column.key] for column in _COLUMNS[1:]}
 
