@@ -94,6 +94,8 @@ CASES: list[tuple[str, dict[str, str], str, dict[str, str]]] = [
         "15m",
         {},
     ),
+    ("BookieAddsFail", {f"bkctl_add_errors{{{BOOKIE}}}": "0+5x60"}, "20m", {"job": "bookkeeper"}),
+    ("BookieReadsFail", {f"bkctl_read_errors{{{BOOKIE}}}": "0+5x60"}, "40m", {"job": "bookkeeper"}),
     (
         "BookieAddsFail",
         {f'bookkeeper_server_ADD_ENTRY_REQUEST_count{{success="false",{BOOKIE}}}': "0+5x60"},
@@ -132,7 +134,10 @@ HEALTHY = {
     f"bookie_SERVER_STATUS{{{BOOKIE}}}": "1x600",
     f"bookie_ledger_dir__d_usage{{{BOOKIE}}}": "40x600",
     f'bkctl_directory_free_bytes{{path="/d",{BOOKIE}}}': "100000000-10x600",
-    f'bookkeeper_server_ADD_ENTRY_REQUEST_count{{success="false",{BOOKIE}}}': "7x600",
+    f'bookkeeper_server_ADD_ENTRY_REQUEST_count{{success="false",{BOOKIE}}}': "0+1x600",  # self-tests
+    f'bookkeeper_server_READ_ENTRY_REQUEST_count{{success="false",{BOOKIE}}}': "0+88x600",
+    f"bkctl_add_errors{{{BOOKIE}}}": "7x600",
+    f"bkctl_read_errors{{{BOOKIE}}}": "7x600",
     f'bookie_journal_JOURNAL_SYNC{{quantile="0.99",success="true",{BOOKIE}}}': "8x600",
     "bkctl_health_metadata_reachable": "1x600",
     "bkctl_health_taken_timestamp_seconds": "0+60x600",

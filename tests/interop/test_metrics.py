@@ -22,10 +22,13 @@ SETTINGS = {
 PARTS = ("journalIndex", "ledgerDir", "indexDir")
 
 
-def scrape(port, home):
-    """Return the labels of each metric, with a placeholder for the bookie's own directory."""
+def scrape(port):
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=60) as response:
-        text = response.read().decode()
+        return response.read().decode()
+
+
+def labels_by_name(text, home):
+    """Return the labels of each metric, with a placeholder for the bookie's own directory."""
     text = text.replace(str(home), "HOME").replace(re.sub(r"\W", "_", str(home)), "HOME")
     found = {name.removesuffix("_total"): set() for name in re.findall(r"(?m)^# TYPE (\S+)", text)}
     for name, labels in re.findall(r"(?m)^(\w+)\{(.*)\}", text):
@@ -58,7 +61,9 @@ def test_the_manual_lists_all_differences(apache, new_cluster, tmp_path, disks):
             done = bkctl("cluster", "self-test", "--within", "60", "-u", uri)
             assert done.returncode == 0, done.stderr
         eventually(lambda: disks == 1 or "auditor_AUDIT_BOOKIES" in scrape(ports["java"]), "the auditor")
-        java, own = (scrape(port, tmp_path / name) for name, port in ports.items())
+        texts = {name: scrape(port) for name, port in ports.items()}
+    assert {"bkctl_add_errors 0", "bkctl_read_errors 0"} <= {*texts["bkctl"].splitlines()}
+    java, own = (labels_by_name(text, tmp_path / name) for name, text in texts.items())
 
     absent = listed_under("Metrics without an equivalent")
     assert java.keys() - own.keys() == matching({*java}, absent)

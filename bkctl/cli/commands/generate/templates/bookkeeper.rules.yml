@@ -91,19 +91,26 @@ groups:
         annotations:
           summary: The disk of {{ $labels.path }} of {{ $labels.instance }} is much slower than its peers.
           next: bkctl explain DISK_SLOW
+      # Apache bookies have only the second metric, which also counts the normal results of a recovery.
       - alert: BookieAddsFail
-        expr: rate(bookkeeper_server_ADD_ENTRY_REQUEST_count{success="false"}[5m]) > 0
+        expr: >-
+          rate(bkctl_add_errors[5m]) > 0
+          or (rate(bookkeeper_server_ADD_ENTRY_REQUEST_count{success="false"}[5m]) > 0
+          unless ignoring (success) bkctl_add_errors)
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: The bookie {{ $labels.instance }} is rejecting or failing adds.
           next: bkctl bookie ping --all --write
       - alert: BookieReadsFail
-        expr: rate(bookkeeper_server_READ_ENTRY_REQUEST_count{success="false"}[5m]) > 0
+        expr: >-
+          rate(bkctl_read_errors[5m]) > 0
+          or (rate(bookkeeper_server_READ_ENTRY_REQUEST_count{success="false"}[5m]) > 0
+          unless ignoring (success) bkctl_read_errors)
         for: 30m
         labels: {severity: info}
         annotations:
-          summary: The bookie {{ $labels.instance }} is failing reads of missing or unreadable entries.
+          summary: The bookie {{ $labels.instance }} is failing reads.
           next: bkctl health
       - alert: BookieEntryLogDamaged
         expr: bkctl_gc_damaged_logs > 0
