@@ -21,6 +21,7 @@ from bkctl.config import migration, system_properties, upstream_keys
 from bkctl.config.daily_window import DailyWindow
 from bkctl.config.fields import setting as _setting
 from bkctl.config.file import ALIASES, ConfigValues
+from bkctl.config.likely_mistakes import store_warnings, value_warnings
 from bkctl.config.security import SecuritySettings, remove_unsupported_provider
 from bkctl.errors import BadInputError
 from bkctl.formats.service_uri import DEFAULT_ROOT, from_zk_servers
@@ -347,6 +348,14 @@ def settings_as_text(settings: BookieSettings) -> dict[str, str]:
     return {key: config_fields.value_as_text(settings, each) for key, each in _SETTINGS.items()}
 
 
+def directories_by_key(settings: BookieSettings) -> dict[str, tuple[str, ...]]:
+    return {
+        "journalDirectories": settings.journal_directories,
+        "ledgerDirectories": settings.ledger_directories,
+        "indexDirectories": settings.index_directories,
+    }
+
+
 def load_bookie_settings(
     conf_file: Path | None, overrides: Mapping[str, str], origins: Mapping[str, str] | None = None
 ) -> BookieSettings:
@@ -392,6 +401,7 @@ def _settings(found: ConfigValues) -> BookieSettings:
     settings = BookieSettings(**values, startup_errors=tuple(startup_errors), origins=origins)
     if said := open_services_warning(settings):
         warnings.append(said)
+    warnings += [*value_warnings(settings, origins), *store_warnings(settings, settings.metadata_uri)]
     settings = replace(settings, warnings=tuple(warnings))
     _check_relations(settings)
     if "write_cache_mib" not in values:

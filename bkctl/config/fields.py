@@ -11,6 +11,8 @@ from bkctl.errors import BadInputError
 
 COMMAND_LINE = "command line"
 HIDDEN = "(hidden)"
+COMMENT = re.compile(r"(^|\s)#|\s(//|;|!)\s")
+"""Matches what users intend as a comment after a value. The format has no such comments."""
 
 
 def setting(
@@ -115,7 +117,8 @@ def _parse(each: Field[Any], text: str, where: str) -> Any:
         value = _PARSERS[each.type](each.metadata["words"].get(text, text))
     except ValueError:
         wanted = _WANTED.get(each.type, "another value")
-        raise BadInputError(f"{where}: {key} needs {wanted}, got {text!r}") from None
+        hint = "; put the comment on a line of its own" if COMMENT.search(text) else ""
+        raise BadInputError(f"{where}: {key} needs {wanted}, got {text!r}{hint}") from None
     if (low is not None and value < low) or (high is not None and value > high):
         raise BadInputError(
             f"{where}: {key}={text} is outside {low if low is not None else '-∞'} to "

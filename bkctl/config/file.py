@@ -25,6 +25,11 @@ class ConfigValues:
     assignments: dict[str, list[tuple[str, str]]] = field(default_factory=dict)
     last: dict[str, str] = field(default_factory=dict)  # last values in the top-level file; see migration
     kept: dict[str, str] = field(default_factory=dict)  # literal values that override the assignments
+    depths: dict[str, int] = field(default_factory=dict)  # each file's include depth; 0 for the top level
+
+    def depth(self, origin: str) -> int:
+        """Return the include depth of an assignment's file."""
+        return self.depths[origin.rpartition(":")[0]]
 
     def place(self, key: str) -> str:
         """Return the origin (file and line) of the last assignment to `key` or its alias."""
@@ -65,13 +70,14 @@ def read(path: Path) -> ConfigValues:
     found = ConfigValues()
     files = 0
 
-    def read_one(file: Path, where: str) -> Iterator[tuple[str, str, str]]:
+    def read_one(file: Path, where: str, depth: int = 0) -> Iterator[tuple[str, str, str]]:
         nonlocal files
         files += 1
         if files > _FILES_MAX:
             raise BadInputError(
                 f"{where}: more than {_FILES_MAX} files are included; do they include each other?"
             )
+        found.depths.setdefault(str(file), depth)
         for key, value, line in _parsed(file, where):
             here = f"{file}:{line}"
             if file is path:
@@ -82,7 +88,7 @@ def read(path: Path) -> ConfigValues:
             yield key.lower(), value, here
             included = file.parent / found.resolved(value, here)
             if key.lower() == "include" or included.exists():
-                yield from read_one(included, here)
+                yield from read_one(included, here, depth + 1)
 
     for key, value, where in read_one(path, "configuration"):
         found.assignments.setdefault(key, []).append((value, where))

@@ -2,7 +2,7 @@
 
 import os
 
-from bkctl.config.bookie import BookieSettings
+from bkctl.config.bookie import BookieSettings, directories_by_key
 
 _TEMPORARY = ("/tmp/", "/var/tmp/", "/dev/shm/", "/run/")
 _MOUNTED_DISKS = "/run/media/"
@@ -12,11 +12,7 @@ TEMPORARY_RISK = "may be emptied by a reboot or a cleanup job"
 
 def temporary_directories(settings: BookieSettings) -> dict[str, str]:
     """Return the first temporary directory of each directory setting that has one, by key."""
-    listed = {
-        "journalDirectories": settings.journal_directories,
-        "ledgerDirectories": settings.ledger_directories,
-        "indexDirectories": settings.index_directories,
-    }
+    listed = directories_by_key(settings)
     return {key: path for key, paths in listed.items() if (path := next(filter(_is_temporary, paths), ""))}
 
 

@@ -60,6 +60,7 @@ _WITHOUT_EFFECT = """
     dbStorage_rocksDB_checksum_type dbStorage_rocksDB_format_version dbStorage_rocksDB_logLevel
     dbStorage_rocksDB_logPath dbStorage_rocksDB_lz4CompressionEnabled
     dbStorage_rocksDB_maxSizeInLevel1MB dbStorage_rocksDB_numFilesInLevel0 dbStorage_rocksDB_numLevels
+    dbStorage_rocksDB_partitionedIndexAndFiltersEnabled
     dbStorage_rocksDB_sstSizeInMB dbStorage_rocksDB_writeBufferSizeMB defaultRocksdbConf
     delayEnsembleChange digestType disableEnsembleChangeFeatureName
     enableBookieAddressTracking enableBookieFailureTracking

@@ -2,11 +2,13 @@
 
 from contextlib import suppress
 
+from bkctl.admin.component import http_bind_address
 from bkctl.client.config_check import own_client_warning, warnings_of, with_usable_client_key
 from bkctl.client.transport.handshake import credentials_of
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.temporary import TEMPORARY_RISK, temporary_directories
 from bkctl.doctor.check import Check, CheckArea, CheckState
+from bkctl.doctor.conflicts import check_conflicts
 from bkctl.errors import BadInputError
 from bkctl.formats import service_uri
 from bkctl.runtime.text import count_of
@@ -14,11 +16,21 @@ from bkctl.security.oxia_access import oxia_access
 from bkctl.server.requests.auth_setup import create_authenticator
 
 _USAGE_MAX = 0.98
+_DEFAULTS = BookieSettings()
 
 
 def check_configuration(settings: BookieSettings) -> list[Check]:
     """Return one result for each problem, or a single OK result if there is none."""
-    checks = _keys, _access, _oxia, _durability, _thresholds, _temporary_directories
+    checks = (
+        _keys,
+        check_conflicts,
+        _prerequisites,
+        _access,
+        _oxia,
+        _durability,
+        _thresholds,
+        _temporary_directories,
+    )
     found = [each for check in checks for each in check(settings)]
     if not found:
         detail = f"{count_of(len(settings.origins), 'key is', 'keys are')} set"
@@ -54,6 +66,72 @@ def _keys(settings: BookieSettings) -> list[Check]:
     return found
 
 
+def _prerequisites(s: BookieSettings) -> list[Check]:
+    """Warn about features that another key disables.
+
+    Keys of autorecovery and the ports of disabled services are accepted, because processes share files.
+    """
+    has_http = http_bind_address(s) is not None
+    rules = (
+        (
+            "useShortHostName",
+            s.use_short_host_name and not s.use_host_name,
+            "without useHostNameAsBookieID=true",
+        ),
+        (
+            "dataIntegrityStampMissingCookies",
+            s.accept_empty and not s.integrity_checking,
+            "without dataIntegrityChecking=true",
+        ),
+        (
+            "bkctl.acceptMissingDirectories",
+            s.accept_missing and len(s.ledger_directories) == 1,
+            "with one ledger directory",
+        ),
+        (
+            "bkctl.adminTokens",
+            s.admin_tokens and not (s.admin_enabled or has_http),
+            "while the admin service and HTTP are disabled",
+        ),
+        (
+            "bkctl.openPaths",
+            any("/" in path and not path.startswith("/") for path in s.open_paths),
+            "for a path that does not begin with /",
+        ),
+        (
+            "bkctl.scrubPeriodSeconds",
+            s.scrub_period_s not in (0, _DEFAULTS.scrub_period_s) and not s.scrub_enabled,
+            "with bkctl.scrubEnabled=false",
+        ),
+        (
+            "compactionRateByBytes",
+            s.compaction_bytes_per_s != _DEFAULTS.compaction_bytes_per_s and not s.compaction_by_bytes,
+            "without isThrottleByBytes=true",
+        ),
+        (
+            "serverWriteBufferLowWaterMark",
+            s.unsent_bytes_low > s.unsent_bytes_high,
+            "above serverWriteBufferHighWaterMark",
+        ),
+        (
+            "repairedPlacementPolicyNotAdheringBookieEnabled",
+            s.repair_placement and s.placement_check_interval_s <= 0,
+            "without auditorPeriodicPlacementPolicyCheckInterval",
+        ),
+        (
+            "auditorLedgerVerificationPercentage",
+            s.check_percent and max(s.check_interval_s, s.replicas_check_interval_s) <= 0,
+            "without auditorPeriodicCheckInterval",
+        ),
+    )
+    fix = "remove or correct the key"
+    return [
+        Check(CheckArea.CONF, "no_effect", CheckState.WARNING, key, f"{key} has no effect {condition}", fix)
+        for key, is_ignored, condition in rules
+        if is_ignored and key in s.origins
+    ]
+
+
 def _access(settings: BookieSettings) -> list[Check]:
     """Check the authentication and authorization settings, including those of the bookie's own client."""
     settings, key_warning = with_usable_client_key(settings)
@@ -76,7 +154,7 @@ def _oxia(settings: BookieSettings) -> list[Check]:
     """Warn that the Oxia driver is experimental, and check its credentials without connecting."""
     try:
         uri = service_uri.parse(settings.metadata_uri)
-    except BadInputError:  # reported by the metadata store check
+    except BadInputError:  # `check_conflicts` reports it
         return []
     if uri.driver is not service_uri.Driver.OXIA:
         return []

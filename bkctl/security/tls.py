@@ -162,6 +162,11 @@ def _file_of(data: bytes) -> Iterator[str]:
 # -- versions and cipher suites ---------------------------------------------------------------------------
 
 
+def check_protocols(settings: TlsSettings) -> None:
+    """Raise BadInputError if the protocol versions or cipher suites are unusable. No file is read."""
+    _restrict(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), settings)
+
+
 def _restrict(context: ssl.SSLContext, settings: TlsSettings) -> None:
     """Restrict `context` to the configured protocol versions and cipher suites."""
     versions = _versions(settings.tls_protocols)

@@ -41,7 +41,9 @@ def test_dangerous_values_are_warnings_that_name_the_key(key: str, value: str) -
 def test_taking_in_empty_disks_permanently_is_dangerous() -> None:
     keys = {"dataIntegrityChecking": "true", "dataIntegrityStampMissingCookies": "true"}
     assert found(**keys) == {"dataIntegrityStampMissingCookies=true": CheckState.WARNING}
-    assert found(dataIntegrityStampMissingCookies="true") == {"configuration": CheckState.OK}
+    assert found(dataIntegrityStampMissingCookies="true") == {
+        "dataIntegrityStampMissingCookies": CheckState.WARNING
+    }
 
 
 def test_unknown_keys_and_missing_protection() -> None:
