@@ -31,6 +31,10 @@ def suggest_last_resort(problem: Problem, snapshot: Snapshot | None) -> str | No
         )
     if snapshot is None:
         return None
+    if problem.code == "BOOKIE_LOST" and _lost_bookie(problem, snapshot) is None:
+        found = ledgers_on(snapshot, problem.subject)
+        if found is not None and not found.ledgers:
+            return f"if it cannot be restarted: bkctl bookie decommission {problem.subject}"
     if problem.code == "REPLICATION_BLOCKED" and (unreadable := unreadable_ledgers(snapshot)):
         options = "".join(f" --lost-bookie {bookie_id}" for bookie_id in unreadable[0].missing)
         return f"if those bookies never return: {_accept_loss(f'{unreadable[0].ledger_id}{options}')}"
@@ -63,8 +67,7 @@ def _lost_bookie(problem: Problem, snapshot: Snapshot) -> str | None:
         return EXPLANATIONS["METADATA_STORE_OLDER"].next_command  # its ledger metadata is not to be trusted
     if (bookie := snapshot.bookie(problem.subject)) is not None and bookie.in_maintenance(snapshot.taken_ms):
         return EXPLANATIONS["BOOKIE_IN_MAINTENANCE"].next_command
-    found = ledgers_on(snapshot, problem.subject)
-    return f"bkctl bookie decommission {problem.subject}" if found is not None and not found.ledgers else None
+    return None
 
 
 def _unreachable_bookie(problem: Problem, snapshot: Snapshot) -> str | None:

@@ -17,6 +17,7 @@ from bkctl.monitoring.snapshot import (
     BookieState,
     BookieStatistics,
     Certificate,
+    Event,
     Maintenance,
     Problem,
     Replication,
@@ -59,6 +60,8 @@ LEDGER_SCAN_CODES = frozenset(
 )
 """The codes that only a scan of all ledgers can detect."""
 
+_DOWN_EVENTS = ("bookie_lost", "bookie_stopped", "bookie_failed")
+_UP_EVENTS = ("bookie_started", "bookie_rw", "bookie_ro")
 _RANKS = {Severity.ERROR: 0, Severity.WARNING: 1, Severity.INFO: 2}
 
 
@@ -180,16 +183,25 @@ def _check_quorums(snapshot: Snapshot) -> Iterator[Problem]:
 
 
 def _lost_text(bookie_id: str, snapshot: Snapshot) -> str:
-    text, found = "has a cookie, but is not registered", ledgers_on(snapshot, bookie_id)
+    since_ms, found = _down_since_ms(bookie_id, snapshot.events), ledgers_on(snapshot, bookie_id)
+    text = "is down" if since_ms is None else f"has been down for {_span(snapshot.taken_ms - since_ms)}"
     store = snapshot.store.value
     if store is not None and bookie_id in store.refusing_bookies:
         return f"{text}: it refuses to start with an older metadata store"
-    if found is None:
-        return text
-    if not found.ledgers:
-        return f"{text}; no ledger needs it"
-    ledgers_have = count_of(found.ledgers, "ledger has", "ledgers have")
-    return f"{text}; {'' if found.complete else 'at least '}{ledgers_have} replicas on it"
+    if found is not None and found.ledgers:
+        ledgers_have = count_of(found.ledgers, "ledger has", "ledgers have")
+        text += f"; {'' if found.complete else 'at least '}{ledgers_have} replicas on it"
+    elif found is not None:
+        text += "; no ledger needs it"
+    return f"{text}; restart it"
+
+
+def _down_since_ms(bookie_id: str, events: tuple[Event, ...]) -> int | None:
+    """Return when the bookie last lost its registration, or None if no event records that."""
+    for event in reversed(events):
+        if event.subject == bookie_id and event.kind in (*_DOWN_EVENTS, *_UP_EVENTS):
+            return event.time_ms if event.kind in _DOWN_EVENTS else None
+    return None
 
 
 def _check_bookie(bookie: Bookie, snapshot: Snapshot) -> Iterator[Problem]:
@@ -260,6 +272,13 @@ def _check_directory_states(bookie: Bookie, replication: Replication | None) -> 
     if restoring := [each.path for each in directories if each.state == "restoring"]:
         text = f"is restoring {', '.join(restoring)}"
         yield Problem("DIRECTORY_RESTORING", Severity.INFO, bookie.bookie_id, text)
+    if retained := [
+        f"{count_of(each.retained_journal_files, 'journal file')} for {each.path}"
+        for each in directories
+        if each.retained_journal_files
+    ]:
+        text = f"keeps unflushed entries in {', '.join(retained)}"
+        yield Problem("JOURNAL_FILES_RETAINED", Severity.INFO, bookie.bookie_id, text)
 
 
 def _check_security(bookie: Bookie, now_ms: int) -> Iterator[Problem]:
@@ -323,7 +342,7 @@ def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Sever
         yield (
             "LEDGERS_RETAINED",
             Severity.WARNING,
-            f"keeps {ledgers} whose metadata is missing or belongs to a newer ledger",
+            f"keeps {ledgers} whose metadata was deleted, is missing or belongs to a newer ledger",
         )
     if statistics.integrity:
         yield (
@@ -511,3 +530,10 @@ def _check_versions(snapshot: Snapshot) -> Iterator[Problem]:
 
 def _minutes(span_ms: int) -> str:
     return f"{span_ms // 60_000} min"
+
+
+def _span(span_ms: int) -> str:
+    minutes, seconds = divmod(max(span_ms, 0) // 1000, 60)
+    if minutes < 120:
+        return _minutes(span_ms) if minutes else f"{seconds} s"
+    return f"{minutes // 60:,} h"

@@ -106,9 +106,9 @@ _ALL = (
     Explanation(
         "BOOKIE_LOST",
         Severity.ERROR,
-        "The bookie has a cookie but is not registered. Either it is not running, or it cannot register, "
-        "in which case its log gives the reason. Its replicas are missing until it returns, or until its "
-        "ledgers are re-replicated to other bookies. Once no ledger needs it, `bkctl bookie decommission` "
+        "The bookie is not registered: it is not running, hangs, or cannot reach the metadata store. Check "
+        "its log, and restart it. Its replicas are missing until it returns, or until its "
+        "ledgers are re-replicated to other bookies. If it is permanently lost, `bkctl bookie decommission` "
         "removes its cookie. During the bookie's maintenance this is only a warning.",
         "bkctl bookie show {subject}",
     ),
@@ -145,6 +145,14 @@ _ALL = (
         Severity.INFO,
         "A ledger directory has come online, and the bookie is copying its entries from other bookies. "
         "Until that is done, an Apache BookKeeper bookie does not start on this bookie's directories.",
+        "bkctl disk list {subject}",
+    ),
+    Explanation(
+        "JOURNAL_FILES_RETAINED",
+        Severity.INFO,
+        "A ledger directory went offline with unflushed entries, so the bookie keeps their journal files, "
+        "named bkctl-retained-*. They take space on the journal's disk, but do not grow. Do not delete them: "
+        "the bookie does so when the directory is restored, or when no ledger needs them.",
         "bkctl disk list {subject}",
     ),
     Explanation(

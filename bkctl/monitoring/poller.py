@@ -175,6 +175,7 @@ class ClusterPoller:
             identity=self._readings.get("identity"),
             membership=replace(membership, value=None if membership.value is None else len(members)),
             bookies=tuple(map(self._bookie, members)),
+            events=() if self._last is None else self._last.events,  # for the health checks
             counts=self.scanner.counts,
             page=replace(self.scanner.page, value=self._latest_page()),
             ledger=self._view(),

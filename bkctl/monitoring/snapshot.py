@@ -205,6 +205,7 @@ class Directory:
         stuck: whether it is a journal that has stopped syncing.
         corruption_incidents: how often its entries were found corrupt in the last 30 days.
         corrupt_entries: the number of those entries.
+        retained_journal_files: the journal files that hold what it had not flushed when it went offline.
     """
 
     path: str
@@ -218,6 +219,7 @@ class Directory:
     stuck: bool = False
     corruption_incidents: int | None = None
     corrupt_entries: int | None = None
+    retained_journal_files: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -640,6 +642,12 @@ class Snapshot:
     def count(self, condition: str) -> int:
         """Return the number of bookies with the given condition: rw, ro, lost or down."""
         return sum(bookie.condition == condition for bookie in self.bookies)
+
+    def describe_bookies(self) -> str:
+        """Return the number of bookies in each condition. Those in maintenance count only as `maint`."""
+        words = ["maint" if each.in_maintenance(self.taken_ms) else each.condition for each in self.bookies]
+        shown = ("rw", "ro", *(("maint",) if "maint" in words else ()), "down", "lost")
+        return ", ".join(f"{words.count(word)} {word}" for word in shown)
 
     @property
     def state(self) -> str:

@@ -236,10 +236,21 @@ def disk_messages(server: BookieServer) -> list[pb.Directory]:
 def _disk_message(
     server: BookieServer, report: DirectoryReport, status: DirectoryStatus | None
 ) -> pb.Directory:
-    kind = _KINDS[report.role]
+    kind, retained = _KINDS[report.role], 0
+    if report.role is DirectoryRole.LEDGERS:
+        retained = server.directories.retention.file_counts[
+            server.settings.ledger_directories.index(report.path)
+        ]
     if status is not None and status.state is ServiceState.OFFLINE:
         state, reason = DirectoryState.OFFLINE, status.reason
-        return pb.Directory(kind=kind, path=report.path, error=reason, state=state, reason=reason)
+        return pb.Directory(
+            kind=kind,
+            path=report.path,
+            error=reason,
+            state=state,
+            reason=reason,
+            retained_journal_files=retained,
+        )
     return pb.Directory(
         kind=kind,
         path=report.path,
@@ -249,6 +260,7 @@ def _disk_message(
         state="" if report.state is DirectoryState.OFFLINE else report.state,  # not checked since it returned
         reason=report.reason,
         restoring=status is not None and status.state is ServiceState.RESTORING,
+        retained_journal_files=retained,
         **disk_figures(server, report)._asdict(),
     )
 

@@ -82,7 +82,7 @@ class Mode(_message.Message):
     def __init__(self, state: _Optional[_Union[Mode.State, str]] = ..., read_only_reasons: _Optional[_Iterable[str]] = ..., high_priority_writes: _Optional[bool] = ...) -> None: ...
 
 class Directory(_message.Message):
-    __slots__ = ("kind", "path", "total_bytes", "free_bytes", "error", "state", "reason", "restoring", "sync_ms", "unsynced_age_ms", "stuck", "corruption_incidents", "corrupt_entries")
+    __slots__ = ("kind", "path", "total_bytes", "free_bytes", "error", "state", "reason", "restoring", "sync_ms", "unsynced_age_ms", "stuck", "corruption_incidents", "corrupt_entries", "retained_journal_files")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         KIND_UNSPECIFIED: _ClassVar[Directory.Kind]
@@ -106,6 +106,7 @@ class Directory(_message.Message):
     STUCK_FIELD_NUMBER: _ClassVar[int]
     CORRUPTION_INCIDENTS_FIELD_NUMBER: _ClassVar[int]
     CORRUPT_ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    RETAINED_JOURNAL_FILES_FIELD_NUMBER: _ClassVar[int]
     kind: Directory.Kind
     path: str
     total_bytes: int
@@ -119,7 +120,8 @@ class Directory(_message.Message):
     stuck: bool
     corruption_incidents: int
     corrupt_entries: int
-    def __init__(self, kind: _Optional[_Union[Directory.Kind, str]] = ..., path: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., error: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., restoring: _Optional[bool] = ..., sync_ms: _Optional[float] = ..., unsynced_age_ms: _Optional[int] = ..., stuck: _Optional[bool] = ..., corruption_incidents: _Optional[int] = ..., corrupt_entries: _Optional[int] = ...) -> None: ...
+    retained_journal_files: int
+    def __init__(self, kind: _Optional[_Union[Directory.Kind, str]] = ..., path: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., error: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., restoring: _Optional[bool] = ..., sync_ms: _Optional[float] = ..., unsynced_age_ms: _Optional[int] = ..., stuck: _Optional[bool] = ..., corruption_incidents: _Optional[int] = ..., corrupt_entries: _Optional[int] = ..., retained_journal_files: _Optional[int] = ...) -> None: ...
 
 class ListLedgerDirectoriesRequest(_message.Message):
     __slots__ = ()

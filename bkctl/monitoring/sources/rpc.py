@@ -193,6 +193,7 @@ def _directory(directory: pb.Directory) -> Directory:
         state=_directory_state(directory),
         reason=directory.reason,
         stuck=directory.stuck,
+        retained_journal_files=directory.retained_journal_files,
         **{name: getattr(directory, name) for name in _DISK_FIGURES if directory.HasField(name)},
     )
 

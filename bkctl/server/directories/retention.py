@@ -7,6 +7,7 @@ it needs this bookie any more. An offline directory accepts nothing, so its reco
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -52,6 +53,8 @@ class JournalRetention:
         self._record = record
         self._ledgers: dict[RetainedJournal, set[int]] = {}
         self._wake = asyncio.Event()
+        self.file_counts = Counter[int]()
+        """The number of retained files for each ledger directory, as of the last `release`."""
 
     async def retain(self, number: int, marks: Sequence[LogMark]) -> None:
         """Durably retain an offline directory's records after these log marks. Raises OSError."""
@@ -136,13 +139,16 @@ class JournalRetention:
     async def release(self, guard: StoreGuard) -> bool:
         """Delete the files that are not needed, and return whether any remain. Raises BkctlError, OSError."""
         loop, remaining = asyncio.get_running_loop(), False
-        for file in await loop.run_in_executor(None, list_retained, self._fs, self._journals):
+        files = await loop.run_in_executor(None, list_retained, self._fs, self._journals)
+        self.file_counts = counts = Counter(file.number for file in files)
+        for file in files:
             if await self._is_needed(file, guard):
                 remaining = True
             else:
                 with suppress(FileNotFoundError):
                     await loop.run_in_executor(None, self._fs.discard, file.path)
                 self._ledgers.pop(file, None)
+                counts[file.number] -= 1
         return remaining
 
     async def _is_needed(self, file: RetainedJournal, guard: StoreGuard) -> bool:

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from bkctl.formats.small_files import LogMark
 from tests.support.polling import eventually
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.threaded_bookie import ThreadedBookie
@@ -97,3 +98,14 @@ def test_offline_tools_do_not_use_a_stale_directory(site: Site, bkctl: Bkctl) ->
     shutil.rmtree(site.first)
     checks = json.loads(bkctl("doctor", "disk", "-c", str(site.conf), "-o", "json").out)["items"]
     assert [each["check"] for each in checks if site.first in each["subject"]] == ["state"]
+
+
+def test_health_reports_retained_journal_files_until_they_are_released(site: Site) -> None:
+    server = site.bookie.server
+    site.take_first_offline()
+    site.bookie.call(server.directories.retention.retain(0, [LogMark(0, 0)]))
+    assert site.bookie.call(server.directories.retention.release(server.guard))
+    assert f" for {site.first}" in site("health", "--filter", "code=JOURNAL_FILES_RETAINED", "-o", "json").out
+    assert site("ledger", "delete", "0", "--confirm", "0").code == 0
+    assert not site.bookie.call(server.directories.retention.release(server.guard))
+    assert "JOURNAL_FILES_RETAINED" not in site("health", "-o", "json").out

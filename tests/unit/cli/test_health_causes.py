@@ -78,7 +78,7 @@ def test_without_markers_ledgers_are_counted_from_the_metadata(
     add_closed(cluster, (0, 1), (1, 2), (2, 0))
     lose(cluster, 0)
     found = by_code(bkctl, 10)
-    assert found["BOOKIE_LOST"]["text"].endswith("2 ledgers have replicas on it")
+    assert found["BOOKIE_LOST"]["text"].endswith("2 ledgers have replicas on it; restart it")
     lacking = found["LEDGERS_UNDERREPLICATED"]
     assert (lacking["text"], lacking["next"]) == (
         f"2 ledgers are under-replicated, and autorecovery is {state}",
@@ -107,7 +107,7 @@ def test_only_a_lost_bookie_that_no_ledger_needs_is_to_be_decommissioned(
     lose(cluster, 0, 1)
     assert bkctl("health").err.splitlines()[1:] == [
         f"next, for BOOKIE_LOST: bkctl bookie show {ONE}",
-        f"next, for BOOKIE_LOST: bkctl bookie decommission {TWO}",
+        f"BOOKIE_LOST: if it cannot be restarted: bkctl bookie decommission {TWO}",
     ]
     assert "decommission" not in bkctl("health", "--no-ledgers").err
     cluster.source.strays.append("/ledgers/00/0000/what")  # a ledger whose bookies are unknown
@@ -127,8 +127,8 @@ def test_a_timed_out_wait_names_the_remaining_problem_and_its_remedy(
     result = bkctl("cluster", "wait-healthy", "--refresh", "0.5", "--code", "BOOKIE_LOST")
     assert result.code == 124
     assert result.err.splitlines()[0] == (
-        f"unresolved: BOOKIE_LOST {ONE}: has a cookie, but is not registered; no ledger needs it;"
-        f" next: bkctl bookie decommission {ONE}"
+        f"unresolved: BOOKIE_LOST {ONE}: is down; no ledger needs it; restart it;"
+        f" next: bkctl bookie show {ONE}"
     )
 
 

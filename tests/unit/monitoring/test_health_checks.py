@@ -28,9 +28,11 @@ from bkctl.monitoring.snapshot import (
     Certificate,
     Directory,
     Endpoint,
+    Event,
     GcStatistics,
     JournalStatistics,
     LedgerCounts,
+    Maintenance,
     Reading,
     Replication,
     ReplicationMarker,
@@ -293,3 +295,29 @@ def test_a_code_that_there_is_not_is_refused_with_those_there_are() -> None:
         BadInputError, match="unknown health code 'NONSENSE'; choose from METADATA_UNREACHABLE, "
     ):
         explain_code("NONSENSE")
+
+
+@pytest.mark.parametrize(
+    ("ages_s", "text"),
+    [
+        ({}, "is down"),
+        ({"bookie_rw": 90, "bookie_lost": 30}, "has been down for 30 s"),
+        ({"bookie_stopped": 600, "bookie_start_failed": 5}, "has been down for 10 min"),
+        ({"bookie_failed": 90_000}, "has been down for 25 h"),
+        ({"bookie_lost": -5}, "has been down for 0 s"),
+        ({"bookie_lost": 90, "bookie_started": 30}, "is down"),
+    ],
+)
+def test_a_lost_bookie_has_a_duration_if_its_last_event_gives_one(ages_s, text):
+    events = [Event(START_MS - 1000 * age_s, Severity.INFO, kind, ONE, "") for kind, age_s in ages_s.items()]
+    events.append(Event(START_MS, Severity.INFO, "bookie_rw", TWO, ""))
+    [problem] = find_problems(
+        snapshot(bookie(ONE, state=BookieState.LOST), bookie(TWO), events=tuple(events))
+    )
+    assert problem.text == f"{text}; restart it"
+
+
+def test_a_bookie_is_summarized_as_maint_until_its_maintenance_expires():
+    lost = bookie(ONE, state=BookieState.LOST, maintenance=Maintenance(0, START_MS + 1))
+    assert snapshot(lost).describe_bookies() == "0 rw, 0 ro, 1 maint, 0 down, 0 lost"
+    assert snapshot(lost, taken_ms=START_MS + 1).describe_bookies() == "0 rw, 0 ro, 0 down, 1 lost"
