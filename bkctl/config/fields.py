@@ -118,6 +118,7 @@ def _parse(each: Field[Any], text: str, where: str) -> Any:
     except ValueError:
         wanted = _WANTED.get(each.type, "another value")
         hint = "; put the comment on a line of its own" if COMMENT.search(text) else ""
+        hint = "; remove the quotes" if text[0] in "\"'" else hint
         raise BadInputError(f"{where}: {key} needs {wanted}, got {text!r}{hint}") from None
     if (low is not None and value < low) or (high is not None and value > high):
         raise BadInputError(

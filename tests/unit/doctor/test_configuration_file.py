@@ -137,3 +137,10 @@ def test_an_override_below_the_include_is_a_warning(tmp_path):
     conf = tmp_path / "own.conf"
     conf.write_text(f"include={write(tmp_path, 'bookiePort=3181')}\nbookiePort=3182\n")
     assert f"remove {conf}:2, or move it above the include" in findings(conf, "warning")
+
+
+@pytest.mark.parametrize(
+    ("value", "hint"), [('"3181"', "remove the quotes"), ("3181 # a", "put the comment")]
+)
+def test_a_rejected_number_names_the_cause(tmp_path, value, hint):
+    assert hint in findings(write(tmp_path, f"bookiePort={value}"), "problem")
