@@ -9,6 +9,7 @@ import asyncio
 import logging
 
 from bkctl.errors import CorruptDataError, MetadataSerializationError, NoSuchLedgerOnMetadataServerError
+from bkctl.runtime.text import count_of
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.scrub.index_search import is_readable, pages_from
@@ -56,7 +57,9 @@ class IndexMarkers:
                 marked += await self._mark(LedgerId(ledger_id))
         if marked:
             log.error(
-                "%d ledgers were marked as under-replicated: %s", marked, storage.corruption.index_error
+                "%s marked as under-replicated: %s",
+                count_of(marked, "ledger was", "ledgers were"),
+                storage.corruption.index_error,
             )
 
     async def _mark(self, ledger_id: LedgerId) -> bool:

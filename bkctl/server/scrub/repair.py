@@ -32,6 +32,7 @@ from bkctl.formats.scrub import ENTRY_IDS_MAX, UnrepairedEntries
 from bkctl.formats.scrub_state import ScrubProgress
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.batches import batched
+from bkctl.runtime.text import count_of
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.scrub.history import CorruptionHistory
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
@@ -234,7 +235,9 @@ class EntryRepair:
             )
         if self.repaired > before:
             log.warning(
-                "ledger %d: repaired %d entries from other bookies", ledger_id, self.repaired - before
+                "ledger %d: repaired %s from other bookies",
+                ledger_id,
+                count_of(self.repaired - before, "entry"),
             )
         omitted = sum(_entry_id(fault) in pending for fault in unlisted)
         self._progress.omitted |= omitted > 0
