@@ -39,6 +39,7 @@ from bkctl.errors import (
 )
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.text import count_of
 from bkctl.server.fence_check import ACCEPT_ALL, AddVerdict, VerdictCallback, decide_verdict
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import BookieId, LedgerId
@@ -148,7 +149,8 @@ class FenceLookup:
             if not group or await _ended(reading, _LONG_WAIT_S) or not group:
                 return
             log.warning(
-                "first adds of %d ledgers are rejected: the metadata store does not respond", len(group)
+                "first adds of %s are rejected: the metadata store does not respond",
+                count_of(len(group), "ledger"),
             )
             while group:
                 ledger_id, then = group.popitem()

@@ -30,6 +30,7 @@ from bkctl.errors import (
 )
 from bkctl.replicas.checker import LedgerChecker, LedgerCheckResult
 from bkctl.runtime.batches import batched
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -97,7 +98,11 @@ class BookieCheck:
                 del lacking[bookie_id]
         for bookie_id, of_bookie in list(lacking.items()):
             if bookie_id not in spared and bookie_id not in registered and await self._is_gone(bookie_id):
-                log.warning("bookie %s is lost: %d ledgers are under-replicated", bookie_id, len(of_bookie))
+                log.warning(
+                    "bookie %s is lost: %s under-replicated",
+                    bookie_id,
+                    count_of(len(of_bookie), "ledger is", "ledgers are"),
+                )
             else:
                 del lacking[bookie_id]
         return await self.mark_underreplicated(_by_ledger(lacking))

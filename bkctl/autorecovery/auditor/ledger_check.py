@@ -31,6 +31,7 @@ from bkctl.metadata.generations import Generations
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.runtime.batches import batched
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId
 
@@ -79,7 +80,9 @@ class AllLedgersCheck:
         level = logging.WARNING if self._marked else logging.INFO
         log.log(level, "checked the replicas of all ledgers: %d are newly marked", self._marked)
         if self._silent:
-            log.warning("%d ledgers could not be checked because their bookies did not respond", self._silent)
+            log.warning(
+                "%s could not be checked because bookies did not respond", count_of(self._silent, "ledger")
+            )
         return not self._silent
 
     async def check_ledgers(self, ledger_ids: list[LedgerId]) -> list[LedgerId]:

@@ -12,6 +12,7 @@ from bkctl.errors import BkctlError, CorruptDataError, NoSuchLedgerOnMetadataSer
 from bkctl.formats.directory_record import DirectoryRecord, ServiceState
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.batches import batched
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.integrity.preboot_check import read_all_ledgers
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
@@ -65,7 +66,7 @@ class ReplicaMarkers:
         for some in batched(lacking, _WRITES_AT_ONCE):
             marked += sum(await asyncio.gather(*map(self._mark, some)))
         if marked:
-            log.warning("%d ledgers of offline directories were marked as under-replicated", marked)
+            log.warning("marked %s of offline directories as under-replicated", count_of(marked, "ledger"))
 
     async def _check_watched(self) -> None:
         for ledger_id in map(LedgerId, sorted(self._watched)):

@@ -425,8 +425,9 @@ class GarbageCollector:
                 self._note_skipped(failure)
             elif collector.too_large:
                 self._note_skipped(
-                    f"{collector.directory} has too little free space to compact {len(collector.too_large)}"
-                    " entry logs; delete ledgers, remove foreign files, or grow the disk"
+                    f"{collector.directory} has too little free space to compact"
+                    f" {count_of(len(collector.too_large), 'entry log')}; delete ledgers, remove foreign"
+                    " files, or grow the disk"
                 )
             self._cleared[collector.directory].trim()
             if kind is not None:
@@ -587,9 +588,9 @@ class GarbageCollector:
         unindexed.warning = ""
         if obstacle and collector.usage is not None:
             unindexed.warning = message = (
-                f"{collector.directory}: {len(unindexed.kept)} entry logs are kept because the index does not"
-                f" account for all their entries ({obstacle}); if this persists, check the mount of the index"
-                " directory, or run 'bkctl index rebuild'"
+                f"{collector.directory}: {count_of(len(unindexed.kept), 'entry log is', 'entry logs are')}"
+                f" kept because the index does not account for all their entries ({obstacle}); if this"
+                " persists, check the mount of the index directory, or run 'bkctl index rebuild'"
             )
             log.warning("%s", message)
             self._note_skipped(message)

@@ -31,6 +31,7 @@ from bkctl.formats.entry import master_key
 from bkctl.formats.small_files import LogMark
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.text import count_of
 from bkctl.server.identity import CookieValidation, stamp_cookies
 from bkctl.server.integrity.unclean_shutdown import may_have_lost_unsynced
 from bkctl.storage.directory_storage import DirectoryStorage
@@ -271,7 +272,7 @@ class PreBootCheck:
             if noted
             else "none was stored here"
         )
-        log.info("pre-boot check: scanned %d ledgers in %.1f s: %s", read, took_s, found)
+        log.info("pre-boot check: scanned %s in %.1f s: %s", count_of(read, "ledger"), took_s, found)
         return noted
 
 

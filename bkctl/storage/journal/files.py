@@ -17,6 +17,7 @@ from bkctl.formats import journal as journal_format
 from bkctl.formats import journal_commit, small_files
 from bkctl.formats.journal import JournalRecord, RecordKind, Scan, ScanEnd, Stop
 from bkctl.formats.small_files import ZERO_MARK, LogMark
+from bkctl.runtime.text import count_of
 from bkctl.storage.fs import Fs, read_file, write_file
 from bkctl.storage.journal import tail
 
@@ -75,7 +76,7 @@ def replay(
             for scan in scan_untorn(fs, path, offset, _synced_end(fs, directory, journal_id), check_digest):
                 unknown = [r for r in scan.records if r.kind is RecordKind.UNKNOWN]
                 if unknown:
-                    log.warning("%s: %d records of unknown kinds skipped", path, len(unknown))
+                    log.warning("%s: %s of unknown kinds skipped", path, count_of(len(unknown), "record"))
                 yield [r for r in scan.records if r.kind is not RecordKind.UNKNOWN]
                 progress(read_bytes + max(0, scan.position - offset))
                 if scan.end is not None:

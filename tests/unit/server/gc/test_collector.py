@@ -408,7 +408,7 @@ async def test_a_requested_compaction_that_does_not_fit_is_reported(tmp_path, mo
         monkeypatch.setattr(OsFs, "usable_bytes", lambda *_: 1000)
         await w.collector.run_now(major=True)
         await w.collector.run_now()
-        assert "too little free space to compact 1 entry logs" in w.collector.status().skipped
+        assert "too little free space to compact 1 entry log" in w.collector.status().skipped
 
 
 async def test_a_pause_ends_a_compaction_that_runs_and_loses_nothing(tmp_path: Path) -> None:

@@ -671,7 +671,7 @@ def test_records_of_unknown_kinds_are_skipped_with_a_warning(
     unknown = struct.pack(">iqq", 16, 7, -0x10000)
     data = journal_format.header(6) + record(0) + unknown + record(1) + bytes(64)
     assert entry_ids(replay_of(tmp_path / "j", data)) == [0, 1]
-    assert "1 records of unknown kinds skipped" in caplog.text
+    assert "1 record of unknown kinds skipped" in caplog.text
 
 
 @pytest.mark.parametrize(
