@@ -22,12 +22,18 @@ _CUMULATIVE = {*_LISTS, *INCLUDES, *config_file.ALIASES, "zkServers"}
 _HOSTED_FILES = "bookie-*.conf"  # as `generate systemd --data` names them
 
 
-def check_file(conf: Path) -> list[Check]:
-    """Return one result for each problem, or a single OK result. Raises BadInputError if it is unreadable."""
+def check_file(conf: Path, default_uri: str = "") -> list[Check]:
+    """Return one result for each problem, or a single OK result.
+
+    `default_uri` applies if the file names no cluster. Raises BadInputError if the file is unreadable.
+    """
     values = config_file.read(conf)
     found = [*_repeated_keys(values), *_shared_ports(conf, values)]
     try:
-        found += check_configuration(load_bookie_settings(conf, {}))
+        settings = load_bookie_settings(conf, {})
+        if default_uri and not settings.metadata_uri:
+            settings = load_bookie_settings(conf, {"metadataServiceUri": default_uri})
+        found += check_configuration(settings)
     except BadInputError as error:
         found.append(unusable_configuration(str(conf), str(error)))
     return [each for each in found if each.state is not CheckState.OK] or found

@@ -106,6 +106,6 @@ def test_health_reports_retained_journal_files_until_they_are_released(site: Sit
     site.bookie.call(server.directories.retention.retain(0, [LogMark(0, 0)]))
     assert site.bookie.call(server.directories.retention.release(server.guard))
     assert f" for {site.first}" in site("health", "--filter", "code=JOURNAL_FILES_RETAINED", "-o", "json").out
-    assert site("ledger", "delete", "0", "--confirm", "0").code == 0
+    assert site("ledger", "delete", "0", "--confirm", "1").code == 0
     assert not site.bookie.call(server.directories.retention.release(server.guard))
     assert "JOURNAL_FILES_RETAINED" not in site("health", "-o", "json").out

@@ -32,7 +32,9 @@ def test_a_file_is_read_as_java_reads_it(tmp_path: Path, monkeypatch: pytest.Mon
     }
     changed.pop("dbStorage_writeCacheMaxSizeMb", None)  # grows with the directories
     assert changed == expected
-    assert len(settings.warnings) == sum(mark in str(value) for value in expected.values() for mark in '#"')
+    assert len(settings.warnings) == sum(
+        mark in str(value) for value in expected.values() for mark in (" #", '"')
+    )
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32", "latin-1"])
