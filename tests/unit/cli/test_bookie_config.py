@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.errors import BadInputError
@@ -135,3 +136,24 @@ def test_set_does_not_touch_what_another_file_says(bkctl: Bkctl, conf: Path) -> 
     conf.write_text(f"include=more.conf\n{FILE}\n")
     result = bkctl("bookie", "config", "set", "bookiePort=3183", "-c", str(conf))
     assert (result.code, "more.conf:1, which" in result.err) == (2, True), result.err
+
+
+def test_get_warns_about_a_comment_in_a_value(bkctl: Bkctl, conf: Path) -> None:
+    conf.write_text("ledgerDirectories=/data/1   # the new SSD")
+    assert "the comment is part of the value" in bkctl("bookie", "config", "get", "-c", str(conf)).err
+
+
+def test_lint_accepts_the_generated_file_of_a_pod(bkctl, conf, monkeypatch) -> None:
+    documents = yaml.safe_load_all(bkctl("generate", "k8s").out)
+    data = next(each["data"] for each in documents if each["kind"] == "ConfigMap")
+    conf.write_text(data["bk_server.conf"])
+    monkeypatch.setenv("POD_NAME", "bookie-0")
+    monkeypatch.setenv("POD_NAMESPACE", "default")
+    monkeypatch.setenv("BKCTL_METADATA_URI", data["metadata-uri"])
+    assert [row["state"] for row in run(bkctl, 0, "lint", "-c", str(conf))] == ["ok"]
+
+
+def test_a_port_conflict_needs_confirmation_and_fails_lint(bkctl: Bkctl, conf: Path) -> None:
+    assert bkctl("bookie", "config", "set", "bkctl.adminPort=3181", "-c", str(conf)).code == 4
+    run(bkctl, 0, "set", "bkctl.adminPort=3181", "-c", str(conf), "--yes")
+    assert [row["subject"] for row in run(bkctl, 10, "lint", "-c", str(conf))] == ["bkctl.adminPort"]

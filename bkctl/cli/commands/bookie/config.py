@@ -13,9 +13,10 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import confirm_change, note, preview, require_changes_allowed
-from bkctl.cli.context import metadata_uri
+from bkctl.cli.context import metadata_uri, resolve_context
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.admin_calls import query_bookies
 from bkctl.cli.shared.bookie_options import ConfFile
@@ -23,9 +24,8 @@ from bkctl.cli.traits import Traits
 from bkctl.config import file as config_file
 from bkctl.config import upstream_keys
 from bkctl.config.bookie import SECRETS, BookieSettings, load_bookie_settings, settings_as_text
-from bkctl.config.fields import HIDDEN
-from bkctl.doctor.check import Check, CheckArea, CheckState
-from bkctl.errors import BadInputError, NotFoundError
+from bkctl.doctor.check import CheckState
+from bkctl.errors import BadInputError, BkctlError, NotFoundError
 from bkctl.formats import properties
 from bkctl.runtime import text as user_text
 from bkctl.runtime.files import replace_file
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 app = CommandGroup("Show, compare, check and change the settings of a bookie.")
 
 _DEFAULT = "default"
-_DEFAULTS = {each.metadata["key"]: each.default for each in fields(BookieSettings) if each.metadata}
 
 Running = Annotated[
     str | None,
@@ -141,16 +140,21 @@ def diff(
 
 
 @app.command("lint")
-@Traits(cluster=False)
+@Traits(timeout=False)
 def lint(conf: ConfFile = None) -> None:
-    """Find unknown, ineffective and dangerous settings: `bkctl bookie config lint -c bk_server.conf`.
+    """Find conflicting, ineffective and risky settings: `bkctl bookie config lint -c bk_server.conf`.
 
     Only the file is checked; `bkctl doctor` also checks the machine. Exit code 0: no findings; 11: warnings
     only; 10: no bookie starts with this file.
     """
+    from bkctl.doctor.configuration_file import check_file
+
     if conf is None:
         raise BadInputError("which configuration? give -c FILE")
-    found = list(_findings(conf))
+    uri = ""
+    with contextlib.suppress(BkctlError, OSError):  # the file usually names the cluster
+        uri = resolve_context(global_options()).metadata_uri
+    found = check_file(conf, uri)
     emit(
         "SettingProblemList",
         (
@@ -194,7 +198,7 @@ def set_(
     said = config_file.read(conf)
     before: Stated = {}
     with contextlib.suppress(BadInputError):  # this command may correct it
-        before = _settings_in(conf)
+        before = _settings_in(conf, warn=False)
     data = file.read_bytes()
     text = user_text.decode(data)
     for key, value in wanted.items():
@@ -254,28 +258,12 @@ def _dangers(wanted: dict[str, str], before: Stated) -> Iterator[str]:
 def _new_findings(file: Path, settings: BookieSettings) -> Iterator[str]:
     """Return the dangerous settings that the file did not have before."""
     from bkctl.doctor.configuration import check_configuration
+    from bkctl.doctor.configuration_file import check_file
 
-    known = {each.subject for each in _findings(file)}
+    known = {each.subject for each in check_file(file)}
     for each in check_configuration(settings):
-        if each.name in ("danger", "threshold") and each.subject not in known:
+        if each.name in ("danger", "threshold", "conflict") and each.subject not in known:
             yield f"{each.subject}: {each.detail}"
-
-
-def _findings(conf: Path) -> Iterator[Check]:
-    from bkctl.doctor.configuration import check_configuration, unusable_configuration
-
-    said = config_file.read(conf).assignments
-    for key, lines in said.items():
-        is_list = key.lower() in properties.INCLUDES or isinstance(_DEFAULTS.get(key), tuple)
-        if not is_list and len({value for value, _ in lines}) > 1:
-            (first, where), (_, later) = lines[:2]
-            first = HIDDEN if key in SECRETS else first
-            detail = f"{later} changes nothing: the first value counts, {first} in {where}"
-            yield Check(CheckArea.CONF, "twice", CheckState.WARNING, key, detail, "remove one of the lines")
-    try:
-        yield from check_configuration(load_bookie_settings(conf, {}))
-    except BadInputError as error:
-        yield unusable_configuration(str(conf), str(error))
 
 
 def _pair(text: str) -> tuple[str, str]:
@@ -302,9 +290,11 @@ def _no_setting(key: str) -> str:
     )
 
 
-def _settings_in(conf: Path | None) -> Stated:
+def _settings_in(conf: Path | None, *, warn: bool = True) -> Stated:
     """Return the settings of a file, with defaults for the rest. Raises BadInputError."""
     settings = load_bookie_settings(conf, {})
+    for warning in settings.warnings if warn else ():
+        note(f"warning: {warning}")
     return {
         key: (value, settings.origins.get(key, _DEFAULT)) for key, value in settings_as_text(settings).items()
     }
