@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bkctl.cli.confirm import note
-from bkctl.cli.context_file import Context, select_context
 from bkctl.cli.options import GlobalOptions, command_line, global_options
 from bkctl.cli.traits import assert_declared
+from bkctl.config.contexts import Context, select_context
 from bkctl.errors import RefusedError
 
 if TYPE_CHECKING:
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 
 
 def resolve_context(options: GlobalOptions) -> Context:
-    """Select the cluster from -u, -C, BKCTL_METADATA_URI, BKCTL_CONTEXT or the current context, in order.
+    """Select the cluster as `select_context` does, and apply the global options to it.
 
     The name is empty if the cluster comes from a URI. Raises BadInputError if none is specified.
     """
-    context = select_context(options.metadata_uri, options.context)
+    context = select_context(options.metadata_uri, options.context, options.bookie_conf)
     if context.name and context.client_conf and (options.context or os.environ.get("BKCTL_CONTEXT")):
         context = replace(context, fallback_conf=options.client_conf)
     elif options.client_conf:
@@ -49,17 +49,11 @@ def _note_once(text: str) -> None:
     note(text)
 
 
-def _chosen(conf: Path | None) -> Context:
-    """Select and configure the cluster. That of the bookie file `conf` overrides the current context."""
-    options, own = global_options(), None
-    if conf is not None and not (options.metadata_uri or options.context):
-        from bkctl.config.bookie import load_bookie_settings
-
-        own = load_bookie_settings(conf, {})
-        if own.metadata_uri:
-            options = replace(options, metadata_uri=own.metadata_uri)
+def _chosen() -> Context:
+    """Select the cluster, and configure this command's clients for it."""
+    options = global_options()
     context = resolve_context(options)
-    configure_client_security(context, own)
+    configure_client_security(context)
     if context.client_conf and not options.client_conf:  # the shell's -conf is a bookie's file
         from bkctl.client.config_check import warnings_of
         from bkctl.config.security import read_client_conf
@@ -81,6 +75,10 @@ def configure_client_security(context: Context, own: "BookieSettings | None" = N
     """
     from bkctl.client.factory import configure_process
 
+    if own is None and context.bookie_conf:
+        from bkctl.config.bookie import load_bookie_settings
+
+        own = load_bookie_settings(Path(context.bookie_conf), {})
     files = [file for file in (context.client_conf, context.fallback_conf) if file]
     if files:
         from bkctl.config.security import read_client_conf
@@ -90,21 +88,19 @@ def configure_client_security(context: Context, own: "BookieSettings | None" = N
         configure_process(own)
 
 
-def metadata_uri(conf: Path | None = None) -> str:
-    """Return the metadata URI of the cluster to read. `conf` is as for `metadata_uri_to_change`."""
-    return _chosen(conf).metadata_uri
+def metadata_uri() -> str:
+    """Return the metadata URI of the cluster to read."""
+    return _chosen().metadata_uri
 
 
-def metadata_uri_to_change(conf: Path | None = None, *, stored: bool = True) -> str:
+def metadata_uri_to_change(*, stored: bool = True) -> str:
     """Return the metadata URI of the cluster to change. `stored` is False if only its bookies change.
-
-    If `conf` names a bookie's configuration, its cluster is used unless -u or -C specifies another one.
 
     Raises RefusedError if the cluster is read-only for this invocation, and MetadataUnreachableError if the
     store is not writable. The command therefore fails before it prompts or does part of its work.
     """
     assert_declared("--read-only")
-    context = _chosen(conf)
+    context = _chosen()
     if context.read_only:
         raise RefusedError(
             f"cluster '{context.name or context.metadata_uri}' is read-only here; nothing was changed"

@@ -3,6 +3,7 @@
 import functools
 from collections.abc import Callable
 from contextlib import nullcontext
+from pathlib import Path
 from typing import Any
 
 import click
@@ -44,6 +45,8 @@ def apply_conventions(command: click.Command, path: tuple[str, ...]) -> click.Co
     traits = traits_of(command)
     for parameter in command.params:
         _name_value(parameter)
+    if command.callback and any(parameter.name == "conf" for parameter in command.params):
+        command.callback = _with_shared_conf(command.callback)
     if traits.is_operation:
         command.params.append(dry_run_option(traits.dry_run))
     command.params.sort(key=lambda each: _LAST.index(each.opts[0]) if each.opts[0] in _LAST else -1)
@@ -66,6 +69,19 @@ def _in_change_scope(callback: Callable[..., Any]) -> Callable[..., Any]:
         dry_run = is_dry_run() or arguments.get("dry_run")  # `shell` commands have flags of their own
         with nullcontext() if dry_run else change_scope(command_line()):
             return callback(**arguments)
+
+    return invoke
+
+
+def _with_shared_conf(callback: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a command's own -c and the global -c the same value."""
+
+    @functools.wraps(callback)
+    def invoke(**arguments: Any) -> Any:
+        options = global_options()
+        if arguments["conf"] is not None:
+            options.bookie_conf = Path(arguments["conf"])
+        return callback(**arguments | {"conf": options.bookie_conf})
 
     return invoke
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from bkctl.cli.context_file import Context
+    from bkctl.config.contexts import Context
     from bkctl.metadata.store import MetadataStore
 
 COMMAND = "__values"  # bkctl __values KIND WORD...: the words are the command line so far
@@ -38,7 +38,7 @@ Value = tuple[str, str]  # the value and its description, which may be empty
 
 def print_completions(words: Sequence[str]) -> int:
     """Print one value per line, followed by a tab and its description. Always return 0."""
-    import_module("bkctl.cli.context_file")  # before the clock is read, so that a slow machine gets more time
+    import_module("bkctl.config.contexts")  # before the clock is read, so that a slow machine gets more time
     start_s, now_s = _process_start_s(), time.monotonic()
     deadline_s = start_s + _ANSWER_S_MAX
     # Even if the start-up has used all the time, read the cache and start a child that refreshes it.
@@ -69,9 +69,14 @@ def _process_start_s() -> float:
 def _values(kind: str, line: Sequence[str], deadline_s: float) -> list[Value]:
     found = local_values(kind, line)
     if found is None:
-        from bkctl.cli.context_file import select_context
+        from bkctl.config.contexts import select_context
 
-        context = select_context(_option(line, "-u", "--metadata-uri"), _option(line, "-C", "--context"))
+        conf = _option(line, "-c", "--conf")
+        context = select_context(
+            _option(line, "-u", "--metadata-uri"),
+            _option(line, "-C", "--context"),
+            Path(conf) if conf else None,
+        )
         found = _of_cluster(kind, context, deadline_s)
     return found
 
@@ -79,7 +84,7 @@ def _values(kind: str, line: Sequence[str], deadline_s: float) -> list[Value]:
 def local_values(kind: str, line: Sequence[str]) -> list[Value] | None:
     """Return the values that are known locally, or None if they must come from a cluster."""
     if kind == "contexts":
-        from bkctl.cli.context_file import read_contexts
+        from bkctl.config.contexts import read_contexts
 
         return [(context.name, context.metadata_uri) for context in read_contexts().by_name.values()]
     if kind == "journals":

@@ -1,8 +1,8 @@
 """Selects a local cluster's context while the cluster runs, and restores the previous one afterwards."""
 
 from bkctl.cli import confirm
-from bkctl.cli.context_file import Context, Contexts, edit_contexts, read_contexts
 from bkctl.cli.options import global_options
+from bkctl.config.contexts import Context, Contexts, edit_contexts, read_contexts
 from bkctl.errors import BkctlError, ConflictError, MetadataUnreachableError, NotFoundError
 from bkctl.localcluster.state import ClusterState, directory_of, read_state
 from bkctl.localcluster.tls import client_conf

@@ -8,6 +8,7 @@ import copy
 import dataclasses
 import enum
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import click
@@ -38,6 +39,7 @@ class GlobalOptions:
     arguments: tuple[str, ...] = ()  # the whole command line; in the REPL it differs from sys.argv
     context: str | None = None
     metadata_uri: str | None = None
+    bookie_conf: Path | None = None
     output: Output | None = None
     columns: tuple[str, ...] = ()
     sort: str | None = None
@@ -104,6 +106,8 @@ def _store(ctx: click.Context, param: click.Parameter, value: Any) -> None:
         value = Output(value)
     elif param.name == "columns":
         value = tuple(name.strip() for name in value.split(",") if name.strip())
+    elif param.name == "bookie_conf":
+        value = Path(value)
     elif param.name == "filters":
         value = options.filters + tuple(value)
     elif param.name == "read_migrated":
@@ -157,6 +161,13 @@ SHARED_OPTIONS: tuple[TyperOption, ...] = (
         metavar="URI",
         help="The cluster's metadata store: sqlite:///abs/path.db or zk://h1:2181;h2:2181/ledgers. "
         "Default: BKCTL_METADATA_URI.",
+    ),
+    _option(
+        "-c",
+        "--conf",
+        "bookie_conf",
+        metavar="FILE",
+        help="Use the cluster and the credentials of this bk_server.conf.",
     ),
     _option(
         "--timeout",

@@ -21,7 +21,7 @@ class Traits:
         dry_run: The help of a changing command's --dry-run. None is for servers and load generators, which
             have no single change to describe.
         read_only: Whether --read-only has an effect. By default, it has one if the command `changes`.
-        cluster: It uses -C and -u.
+        cluster: It uses -C, -u and -c.
         timeout: Whether --timeout has an effect. By default, it has one if the command uses a `cluster`.
         rows: It prints rows, and takes the output options.
         endless: It prints rows until it is stopped, so that there is no complete document for --query.
@@ -50,7 +50,7 @@ class Traits:
     def applies(self, option: str) -> bool:
         """Return whether the global option with the long spelling `option` has an effect on the command."""
         match option:
-            case "--context" | "--metadata-uri" | "--read-migrated":
+            case "--context" | "--metadata-uri" | "--conf" | "--read-migrated":
                 return self.cluster
             case "--timeout":
                 return self.cluster if self.timeout is None else self.timeout

@@ -35,8 +35,9 @@ _PULSAR_RESOLVERS = ("BookieRackAffinityMapping", "ZkBookieRackAffinityMapping")
 def configure_process(*sources: "AccessSettings | None") -> None:
     """Set the credentials and the placement of all clients that this process builds from now on.
 
-    Credentials come from the first source that enables TLS or authentication, and placement from the first
-    source that sets a placement key. Without sources, the process is anonymous and uses the default policy.
+    Credentials come from the first source that enables TLS or authentication. If that has no admin token, the
+    first token applies. Placement comes from the first source that sets a placement key.
+    Without sources, the process is anonymous and uses the default policy.
 
     Raises:
         BadInputError: a key file or a security setting cannot be used.
@@ -57,7 +58,12 @@ def _merged(sources: "list[AccessSettings]") -> "ClientConf":
     )
     if access is None:  # a bookie's settings may name files that an operator cannot read
         clients = [each for each in sources if not isinstance(each, SecuritySettings)]
-        access = next((each for each in clients if each != ClientConf()), ClientConf())
+        with_https = next((each for each in sources if each.http_tls), ClientConf())
+        access = next((each for each in clients if each != ClientConf()), with_https)
+    access = replace(
+        access,
+        admin_token=next((each.admin_token for each in (access, *sources) if each.admin_token), ""),
+    )
     default = placement_of(ClientConf())
     placements = (placement_of(client_conf_of(each)) for each in sources)
     return replace(client_conf_of(access), **next((each for each in placements if each != default), default))

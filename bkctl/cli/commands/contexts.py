@@ -10,10 +10,10 @@ import typer
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.context import report_current_context, resolve_context
-from bkctl.cli.context_file import Context, contexts_path, edit_contexts, read_contexts
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
+from bkctl.config.contexts import Context, contexts_path, edit_contexts, read_contexts
 from bkctl.errors import BadInputError, ConflictError
 from bkctl.formats import properties
 from bkctl.runtime import text as user_text

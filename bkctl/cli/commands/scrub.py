@@ -18,7 +18,6 @@ from bkctl.cli.shared.admin_calls import (
     AllBookies,
     BookieResponses,
     Bookies,
-    conf_for_target,
     for_each_bookie,
 )
 from bkctl.cli.shared.bookie_options import ConfFile
@@ -72,7 +71,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     The counts of corrupt and repaired entries start at 0 when a bookie starts. Apache BookKeeper bookies do
     not scrub.
     """
-    uri = metadata_uri(conf_for_target(bookies, conf))
+    uri = metadata_uri()
     _show(_call_each(uri, bookies, conf, lambda admin, b: admin.scrub_status(b), everyone=True))
 
 
@@ -103,7 +102,7 @@ def start(
     over the scrub period. With --wait, the exit code is 7 if entries remain unrepaired, and 9 if a pass was
     paused or incomplete.
     """
-    uri, bytes_per_s = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False), ceil(rate)
+    uri, bytes_per_s = metadata_uri_to_change(stored=False), ceil(rate)
     change = "starts a scrub pass on"
     responses = _call_each(
         uri,
@@ -143,7 +142,7 @@ def pause(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
 
     The bookie still repairs the corrupt entries that reads meet.
     """
-    uri, change = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False), "pauses scrubbing on"
+    uri, change = metadata_uri_to_change(stored=False), "pauses scrubbing on"
     _show(
         _call_each(
             uri, bookies, conf, lambda admin, b: admin.pause_scrub(b), everyone=all_bookies, change=change
@@ -158,7 +157,7 @@ def resume(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBooki
 
     `bkctl scrub resume b1:3181`
     """
-    uri, change = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False), "resumes scrubbing on"
+    uri, change = metadata_uri_to_change(stored=False), "resumes scrubbing on"
     _show(
         _call_each(
             uri, bookies, conf, lambda admin, b: admin.resume_scrub(b), everyone=all_bookies, change=change

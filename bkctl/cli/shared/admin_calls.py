@@ -46,11 +46,6 @@ class BookieResponses:
             raise typer.Exit(ExitCode.PARTIAL)
 
 
-def conf_for_target(bookies: Sequence[str] | None, conf: Path | None) -> Path | None:
-    """Return `conf` if it identifies the bookie to call, or None if the bookies are named explicitly."""
-    return None if bookies else conf
-
-
 async def query_bookies(
     uri: str,
     bookies: Sequence[str] | None,

@@ -107,8 +107,18 @@ class LocalBookie:
             if without_metadata:
                 return loaded
             raise
+        if context.bookie_conf and self.conf is None:  # BOOKIE_CONF
+            if not any(flags.values()):
+                own = replace(self, conf=Path(context.bookie_conf))
+                return own.load(without_metadata=without_metadata)
+            if without_metadata:
+                return loaded
+            # Mixing two bookies' ids and directories could format the wrong ones.
+            raise BadInputError(
+                'the options may describe another bookie than BOOKIE_CONF; add -c "$BOOKIE_CONF" or -u URI'
+            )
         overrides["metadataServiceUri"] = context.metadata_uri
-        configure_client_security(context)
+        configure_client_security(replace(context, bookie_conf=""))  # see `_use_store_credentials`
         origin = f"context {context.name}" if context.name else "BKCTL_METADATA_URI"
         return load_bookie_settings(self.conf, overrides, {"metadataServiceUri": origin})
 

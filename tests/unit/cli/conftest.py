@@ -24,7 +24,7 @@ Bkctl = Callable[..., Result]
 def _own_configuration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    for name in ("BKCTL_METADATA_URI", "BKCTL_CONTEXT", "BKCTL_LEDGER_PASSWORD", "NO_COLOR"):
+    for name in ("BKCTL_METADATA_URI", "BKCTL_CONTEXT", "BKCTL_LEDGER_PASSWORD", "BOOKIE_CONF", "NO_COLOR"):
         monkeypatch.delenv(name, raising=False)
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli.context_file import contexts_path
 from bkctl.client.factory import configure_process
+from bkctl.config.contexts import contexts_path
 from bkctl.formats import isolation
 from bkctl.metadata.rack_mapping import change_racks
 from bkctl.metadata.store import MetadataStore

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from bkctl.cli.context import resolve_context
-from bkctl.cli.context_file import Context, contexts_path, edit_contexts, read_contexts
 from bkctl.cli.options import GlobalOptions
+from bkctl.config.contexts import Context, contexts_path, edit_contexts, read_contexts
 from bkctl.config.security import read_client_conf
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from tests.unit.cli.conftest import Bkctl

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from bkctl.cli.context_file import read_contexts
+from bkctl.config.contexts import read_contexts
 from bkctl.errors import MetadataUnreachableError
 from tests.unit.cli.changing_fixtures import cluster
 from tests.unit.cli.conftest import Bkctl

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli.context_file import read_contexts
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.config.contexts import read_contexts
 from bkctl.localcluster.state import state_path
 from tests.unit.cli.conftest import Bkctl
 

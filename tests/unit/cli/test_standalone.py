@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli.context_file import read_contexts
 from bkctl.config.bookie import BookieSettings
+from bkctl.config.contexts import read_contexts
 from bkctl.errors import BookieExitCode
 from bkctl.localcluster.state import ClusterState, write_state
 from tests.unit.cli.conftest import Bkctl

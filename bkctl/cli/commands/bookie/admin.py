@@ -14,7 +14,6 @@ from bkctl.cli.shared.admin_calls import (
     BookieResponses,
     Bookies,
     RowCall,
-    conf_for_target,
     for_each_bookie,
 )
 from bkctl.cli.shared.bookie_options import ConfFile
@@ -78,7 +77,7 @@ def readonly(
         return asdict(await admin.set_read_only(bookie_id, read_only))
 
     if mode is Mode.STATUS:
-        uri = metadata_uri(conf_for_target(bookies, conf))
+        uri = metadata_uri()
         answers = for_each_bookie(uri, bookies, conf, call, everyone=True)
         emit("BookieModeList", answers.rows, _MODE_COLUMNS)
         answers.finish()
@@ -200,5 +199,5 @@ def _directory(directory: "pb.Directory") -> dict[str, Any]:
 def _change_each(
     bookies: Bookies, conf: ConfFile, call: RowCall, *, everyone: bool, change: str
 ) -> BookieResponses:
-    uri = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False)
+    uri = metadata_uri_to_change(stored=False)
     return for_each_bookie(uri, bookies, conf, call, everyone=everyone, change=change)

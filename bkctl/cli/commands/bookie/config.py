@@ -128,7 +128,7 @@ def diff(
     if against == _DEFAULT:
         other = _settings_in(None)
     else:
-        other = _settings_in(Path(against)) if Path(against).is_file() else _settings_of(against, conf)
+        other = _settings_in(Path(against)) if Path(against).is_file() else _settings_of(against)
     rows: list[Row] = [
         {"key": key, "value": value, "other": other[key][0], "origin": origin}
         for key, (value, origin) in here.items()
@@ -300,8 +300,8 @@ def _settings_in(conf: Path | None, *, warn: bool = True) -> Stated:
     }
 
 
-def _settings_of(bookie: str, conf: Path | None = None) -> Stated:
-    """Return the settings of a running bookie in the cluster of `conf`.
+def _settings_of(bookie: str) -> Stated:
+    """Return the settings of a running bookie.
 
     An Apache bookie reports only what its file sets. Raises NotFoundError if the bookie has no admin service
     or HTTP API.
@@ -313,6 +313,6 @@ def _settings_of(bookie: str, conf: Path | None = None) -> Stated:
     async def ask_java(java: "HttpAdminClient") -> dict[str, Any]:
         return {key: (value, "configuration") for key, value in (await java.settings()).items()}
 
-    answers = run(query_bookies(metadata_uri(conf), [bookie], None, ask, ask_java, everyone=False))
+    answers = run(query_bookies(metadata_uri(), [bookie], None, ask, ask_java, everyone=False))
     (row,) = answers.rows
     return {key: said for key, said in row.items() if key != "bookie_id"}

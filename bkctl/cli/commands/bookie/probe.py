@@ -10,13 +10,13 @@ import typer
 from bkctl.cli import quantities
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import configure_client_security, metadata_store, metadata_uri, metadata_uri_to_change
-from bkctl.cli.context_file import Context
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
 from bkctl.cli.shared.bookie_options import ConfFile, LocalBookie
 from bkctl.cli.traits import Traits
+from bkctl.config.contexts import Context
 from bkctl.errors import BadInputError, BookieStartError
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.operations.bookies.control import resolve_own_bookie_id

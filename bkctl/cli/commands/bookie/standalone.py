@@ -11,9 +11,9 @@ import shlex
 
 from bkctl.cli.confirm import note
 from bkctl.cli.context import resolve_context
-from bkctl.cli.context_file import Context, edit_contexts
 from bkctl.cli.options import global_options
 from bkctl.config.bookie import BookieSettings
+from bkctl.config.contexts import Context, edit_contexts
 from bkctl.errors import BadInputError, BkctlError, BookieStartError
 from bkctl.localcluster.standalone import Standalone, used_directories
 
@@ -66,7 +66,8 @@ def choose_standalone(*, requested: bool, configured: bool, settings: list[str])
 
 def _selected_cluster() -> Context | None:
     try:
-        return resolve_context(global_options())
+        context = resolve_context(global_options())
+        return None if context.bookie_conf else context
     except BadInputError:  # none is specified
         return None
 

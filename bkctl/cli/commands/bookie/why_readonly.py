@@ -8,7 +8,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit, sort_for_output
-from bkctl.cli.shared.admin_calls import Bookies, conf_for_target
+from bkctl.cli.shared.admin_calls import Bookies
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BkctlError, MetadataStoreError, NotFoundError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
@@ -37,7 +37,7 @@ def why_readonly(bookies: Bookies = None, conf: ConfFile = None) -> None:
     bookie reports only its disk space. With -c FILE, on the bookie's own machine, the command checks the
     directories, even if the bookie is not running.
     """
-    rows = run(_rows(metadata_uri(conf_for_target(bookies, conf)), bookies, conf))
+    rows = run(_rows(metadata_uri(), bookies, conf))
     emit("BookieReadOnlyReasonList", rows, _COLUMNS)
     if not rows:
         note("no bookie is read-only")

@@ -10,12 +10,12 @@ import typer
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change, resolve_context
-from bkctl.cli.context_file import read_contexts
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
 from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.cli.traits import Traits
+from bkctl.config.contexts import read_contexts
 
 app = CommandGroup("Inspect a cluster, or run one on this machine.")
 

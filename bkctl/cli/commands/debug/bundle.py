@@ -144,7 +144,7 @@ def bundle(
             raise BadInputError(f"the log {path} cannot be read; correct --log")
     found = _configuration(conf)
     made = _Bundle(secrets_in(_said(found)))
-    uri = _cluster(conf, made)
+    uri = _cluster(made)
     with progress("collecting", None) as update:
         _add_versions(made)
         if found is not None:
@@ -186,12 +186,12 @@ def _said(found: "ConfigValues | None") -> dict[str, list[str]]:
     return said | {name: [value] for name, value in os.environ.items()}
 
 
-def _cluster(conf: Path | None, made: _Bundle) -> str:
+def _cluster(made: _Bundle) -> str:
     """Return the metadata URI, or "" if there is none or its store is unreachable."""
     from bkctl.cli.shared.cluster_identity import identity_row
 
     try:
-        uri = metadata_uri(conf)
+        uri = metadata_uri()
         run(identity_row(uri))
     except (BkctlError, OSError) as error:
         made.missing["the cluster"] = " ".join(str(error).split()) or "no answer in time"

@@ -11,7 +11,7 @@ from bkctl.cli.event_loop import run as run_coroutine
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, emit
-from bkctl.cli.shared.admin_calls import AllBookies, Bookies, conf_for_target, query_bookies
+from bkctl.cli.shared.admin_calls import AllBookies, Bookies, query_bookies
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import format_bytes
@@ -69,9 +69,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     Counters start at 0 when a bookie starts. Apache BookKeeper bookies report fewer fields.
     """
     answers = run_coroutine(
-        query_bookies(
-            metadata_uri(conf_for_target(bookies, conf)), bookies, conf, _status, _java_status, everyone=True
-        )
+        query_bookies(metadata_uri(), bookies, conf, _status, _java_status, everyone=True)
     )
     emit("GcStatusList", answers.rows, _COLUMNS)
     answers.finish()
@@ -121,7 +119,7 @@ def run(
         await java.trigger_gc(minor=minor or force, major=major or force)
         return {"started": True} | await _java_status(java)
 
-    uri = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False)
+    uri = metadata_uri_to_change(stored=False)
     change = f"starts garbage collection{' with compaction' * compacts} on"
     answers = run_coroutine(
         query_bookies(uri, bookies, conf, ask, ask_java, everyone=all_bookies, change=change)
@@ -186,7 +184,7 @@ def _change(
         await (java.pause_gc if paused else java.resume_gc)(**kinds)
         return await _java_status(java)
 
-    uri = metadata_uri_to_change(conf_for_target(bookies, conf), stored=False)
+    uri = metadata_uri_to_change(stored=False)
     chosen = " and ".join(kind for kind, wanted in kinds.items() if wanted)
     change = f"{'pauses' if paused else 'resumes'} {chosen} compaction on"
     answers = run_coroutine(

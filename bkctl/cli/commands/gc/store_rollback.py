@@ -8,7 +8,7 @@ from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_chan
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, emit
-from bkctl.cli.shared.admin_calls import AllBookies, Bookies, conf_for_target, query_bookies
+from bkctl.cli.shared.admin_calls import AllBookies, Bookies, query_bookies
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import count_of
@@ -56,7 +56,7 @@ def accept_store(
     the ledger ids in use, and deletes nothing: each bookie retains the ledgers that the store does not know
     until `bkctl gc release`. After `bkctl metadata restore` this command is not needed.
     """
-    uri = metadata_uri(conf) if is_dry_run() else metadata_uri_to_change(conf)
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     refusing, next_ledger_id = run(_accept(uri, apply=False))
     if not is_dry_run():
         confirm_change(
@@ -96,8 +96,7 @@ def release(
     After `metadata restore` or `gc accept-store`, a bookie neither serves nor deletes such ledgers. It serves
     them again after the restore of a newer backup that has them. Releasing them cannot be undone.
     """
-    own = conf_for_target(bookies, conf)
-    uri = metadata_uri(own) if is_dry_run() else metadata_uri_to_change(own, stored=False)
+    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change(stored=False)
     answers = run(query_bookies(uri, bookies, conf, _retained, _java_retained, everyone=all_bookies))
     retaining = [row for row in answers.rows if row.get("retained")]
     if retaining and not is_dry_run():

@@ -16,8 +16,8 @@ from bkctl.cli.context import (
     metadata_uri_to_change,
     resolve_context,
 )
-from bkctl.cli.context_file import Context
 from bkctl.cli.options import global_options
+from bkctl.config.contexts import Context
 from bkctl.errors import BadInputError, NotFoundError, RefusedError
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def _use_context_of(namespace_uri: str) -> None:
     from bkctl.formats import log_binding, service_uri
 
     options, context = global_options(), Context("", "", client_conf=os.environ.get("BKCTL_CLIENT_CONF", ""))
-    if options.context or os.environ.get("BKCTL_CONTEXT"):
+    if options.context or options.bookie_conf or os.environ.get("BKCTL_CONTEXT"):
         context = resolve_context(options)
     else:
         servers = set(log_binding.parse_uri(namespace_uri).servers.split(","))

@@ -67,6 +67,7 @@ def _given(options: GlobalOptions) -> list[str]:
     """Return the session's options. They precede each command's own options, which override them."""
     words = ["-C", options.context] if options.context else []
     words += ["-u", options.metadata_uri] if options.metadata_uri else []
+    words += ["-c", str(options.bookie_conf)] if options.bookie_conf else []
     flags = {"--read-only": options.read_only, "--read-migrated": options.read_migrated}
     return [*words, *(flag for flag, given in flags.items() if given)]
 

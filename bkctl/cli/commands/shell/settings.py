@@ -63,7 +63,7 @@ def local_bookie_conf(bookie: str) -> Path:
 def configuration() -> Path | None:
     """Return the file of -conf or -localbookie, or else of BOOKIE_CONF, like upstream's launcher."""
     named = os.environ.get("BOOKIE_CONF")
-    return shell_settings().conf or (Path(named) if named else None)
+    return shell_settings().conf or global_options().bookie_conf or (Path(named) if named else None)
 
 
 def cluster_uri() -> str:
@@ -90,7 +90,7 @@ def _use_configured_cluster() -> None:
     in_environment = os.environ.get("BKCTL_METADATA_URI") or os.environ.get("BKCTL_CONTEXT")
     if conf is None or options.client_conf:
         return
-    named = shell_settings().conf is not None
+    named = shell_settings().conf or options.bookie_conf
     if not chosen and (named or not in_environment):
         options.metadata_uri = load_bookie_settings(conf, {}).metadata_uri or None
         options.client_conf = str(conf)  # upstream's shell also uses these keys

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
-from bkctl.cli.context_file import read_contexts
+from bkctl.config.contexts import read_contexts
 from bkctl.security.credentials import subprocess_environment
 from bkctl.tui.actions import CommandResult, ContextChoice
 

@@ -9,13 +9,13 @@ from bkctl.cli.app import CommandGroup
 from bkctl.cli.arguments import OnlyLedgers, parse_ledger_id
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_tree, metadata_uri, metadata_uri_to_change, resolve_context
-from bkctl.cli.context_file import read_contexts
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.restore_backup import describe_consequences, report_steps, restore_backup
 from bkctl.cli.traits import Traits
+from bkctl.config.contexts import read_contexts
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NoClusterError
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.operations.metadata.undo_records import (

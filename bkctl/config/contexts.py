@@ -2,8 +2,7 @@
 
 `$XDG_CONFIG_HOME/bkctl/contexts.json` is readable only by its owner and contains
 `{"current": NAME or null, "contexts": {NAME: {"metadata_uri": URI, "read_only": false}}}`. A context may also
-have a "client_conf". Shell completion reads the file while the user waits, so this module imports no other
-part of the command line.
+have a "client_conf". Shell completion reads the file while the user waits, so this module imports little.
 """
 
 import contextlib
@@ -16,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
+from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
 from bkctl.formats.bounded_json import parse_json
 from bkctl.runtime.files import replace_file
 
@@ -32,6 +31,7 @@ class Context:
     read_only: bool = False
     client_conf: str = ""
     fallback_conf: str = ""  # a second client file for one invocation; never stored
+    bookie_conf: str = ""  # the bookie's configuration that provides credentials; never stored
 
 
 @dataclass(slots=True)
@@ -99,8 +99,13 @@ def _parsed(content: Any, path: Path) -> Contexts:
     return Contexts(current if current in contexts else None, contexts)
 
 
-def select_context(uri: str | None, name: str | None) -> Context:
-    """Select the context from -u and -C, the environment or the file, in order. Raises BadInputError."""
+def select_context(uri: str | None, name: str | None, bookie_conf: Path | None = None) -> Context:
+    """Select the cluster from -u, -C, -c, the BKCTL variables, the current context or BOOKIE_CONF, in order.
+
+    Raises BadInputError if none of them names a cluster.
+    """
+    if uri is None and name is None and bookie_conf is not None:
+        return _context_of_bookie(bookie_conf)
     if uri is None and name is None:
         uri, name = os.environ.get("BKCTL_METADATA_URI"), os.environ.get("BKCTL_CONTEXT")
     client_conf = os.environ.get("BKCTL_CLIENT_CONF", "")
@@ -109,15 +114,33 @@ def select_context(uri: str | None, name: str | None) -> Context:
     contexts = read_contexts()
     name = name or contexts.current
     if name is None:
+        if (file := os.environ.get("BOOKIE_CONF")) and (uri := _configured_uri(Path(file))):
+            return Context("", uri, client_conf=client_conf, bookie_conf=file)
         known = ", ".join(contexts.by_name)
         how = (
             f"choose a context: bkctl context use NAME ({known})"
             if known
             else "start one: bkctl cluster up -d"
         )
-        raise BadInputError(f"no cluster specified; use -u URI, set BKCTL_METADATA_URI, or {how}")
+        raise BadInputError(f"no cluster specified; use -u URI or -c FILE, set BKCTL_METADATA_URI, or {how}")
     found = contexts.get(name)
     return found if found.client_conf else replace(found, client_conf=client_conf)
+
+
+def _context_of_bookie(conf: Path) -> Context:
+    """Return a bookie's cluster. If that is selected anyway, its client file and read-only flag apply too."""
+    if not (uri := _configured_uri(conf)):
+        return replace(select_context(None, None), bookie_conf=str(conf))
+    with contextlib.suppress(BkctlError, OSError):
+        if (selected := select_context(None, None)).metadata_uri == uri:
+            return replace(selected, name="", bookie_conf=str(conf))
+    return replace(select_context(uri, None), bookie_conf=str(conf))
+
+
+def _configured_uri(conf: Path) -> str:
+    from bkctl.config.bookie import load_bookie_settings
+
+    return load_bookie_settings(conf, {}).metadata_uri
 
 
 def _stored(context: Context) -> dict[str, Any]:
