@@ -37,6 +37,7 @@ _WORD_KEYS = ("state", "severity", "kind", "phase")  # filters on these keys ign
 _STATE_COLORS = {
     "rw": "green",
     "ro": "yellow",
+    "maint": "yellow",
     "lost": "red",
     "ok": "green",
     "failed": "red",
@@ -287,7 +288,8 @@ class RowWriter:
         if self._narrow is None and not self._color:
             return _padded(cells, self._widths) + "\n"
         line, *below = self._narrow.lines(cells) if self._narrow else [_padded(cells, self._widths)]
-        color = _STATE_COLORS.get(str(row.get("state", ""))) if self._color else None
+        state = next((each.cell(row) for each in self._columns if each.key == "state"), row.get("state", ""))
+        color = _STATE_COLORS.get(str(state)) if self._color else None
         return "\n".join([colored(line, color) if color else line, *below, ""])
 
 

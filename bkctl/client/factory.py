@@ -78,11 +78,27 @@ def client_settings(**options: "Unpack[ClientOptions]") -> "ClientSettings":
     Raises:
         BadInputError: an option is unknown or invalid.
     """
+    return _with_placement(process_access(), **options)
+
+
+def settings_from_file(path: str, **options: "Unpack[ClientOptions]") -> "ClientSettings":
+    """Return the credentials and placement of a client file, overridden by `options`.
+
+    The process is not configured, so a program can use several files. Raises BadInputError.
+    """
+    from bkctl.config.security import AccessSettings, client_conf_of, read_client_conf
+
+    conf = client_conf_of(read_client_conf(path))
+    merged = {each.name: getattr(conf, each.name) for each in fields(AccessSettings)}
+    merged.update(options)
+    return _with_placement(conf, **merged)
+
+
+def _with_placement(conf: "AccessSettings | None", /, **options: "Unpack[ClientOptions]") -> "ClientSettings":
     from bkctl.client.settings import ClientSettings, UnplaceableSettings
 
     if unknown := options.keys() - {each.name for each in fields(ClientSettings)}:
         raise BadInputError(f"unknown client setting: {', '.join(sorted(unknown))}")
-    conf = process_access()
     if conf is None:
         return ClientSettings(**options)
     if problem := placement_problem(conf):

@@ -1,8 +1,31 @@
 """The intervals, timeouts and limits of the cluster poller."""
 
 from dataclasses import dataclass
+from typing import Any
 
 PROBE_ATTEMPTS = 2  # a bookie is unreachable only after this many probes have timed out
+RESPONSE_MS = 3_000
+_SCAN_MS = 5_000  # a single snapshot counts the ledgers that it has read by then
+_RATES_MS = 250  # between the two responses from which rates are computed
+_BUDGET_MS_MIN = 300
+
+
+def budget_of(timeout_s: float | None) -> int | None:
+    """Return the time in ms that a single snapshot may take."""
+    return None if timeout_s is None else max(_BUDGET_MS_MIN, int(timeout_s * 1000))
+
+
+def for_single_snapshot(budget_ms: int | None) -> dict[str, Any]:
+    """Return the fields of PollerSettings for a snapshot that fits into the budget, or takes a few seconds.
+
+    The ledger scan gets the time after the session opens. Bookies respond during and after the scan.
+    """
+    return {
+        "refresh_ms": _RATES_MS,
+        "timeout_ms": RESPONSE_MS if budget_ms is None else budget_ms // 6,
+        "scan_ms_max": _SCAN_MS if budget_ms is None else budget_ms * 2 // 5,
+        "lac_rows_max": 0,
+    }
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,17 +57,24 @@ if TYPE_CHECKING:
     from bkctl.operations.metadata.undo_records import UndoRecord
     from bkctl.operations.metadata.verify import MetadataVerification, NodeProblem
     from bkctl.operations.progress import Notice, Progress, ProgressCallback
+    from bkctl.operations.status.autorecovery import AutorecoveryStatus
+    from bkctl.operations.status.bookies import BookieInfo
+    from bkctl.operations.status.gc import GcStatus
+    from bkctl.operations.status.health import ClusterHealth, HealthProblem
     from bkctl.replicas.lost_entries import LostRange
 
 __all__ = [
     "AffectedLedgers",
+    "AutorecoveryStatus",
     "BackupResult",
     "BadRange",
     "BlockingBookKeeperAdmin",
     "BlockingLedger",
     "BookKeeperAdmin",
+    "BookieInfo",
     "BookieMode",
     "BookieRestart",
+    "ClusterHealth",
     "ClusterRemovalPlan",
     "ClusterRemovalResult",
     "DecommissionPlan",
@@ -77,6 +84,8 @@ __all__ = [
     "ExportedLedger",
     "FragmentMove",
     "FullRestoreResult",
+    "GcStatus",
+    "HealthProblem",
     "ImportedLedger",
     "LedgerCount",
     "LedgerDeletionPlan",
@@ -156,6 +165,7 @@ _MODULES = (
     "metadata.ledger_file", "metadata.migration", "metadata.nodes", "metadata.restore_plans",
     "metadata.steps", "metadata.undo_plans", "metadata.undo_records", "ledgers.delete", "ledgers.export",
     "ledgers.impact", "ledgers.import_", "ledgers.scan",
+    "status.autorecovery", "status.bookies", "status.gc", "status.health",
 )  # fmt: skip
 
 

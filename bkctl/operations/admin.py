@@ -8,6 +8,7 @@ cluster, or that create or delete one, are static methods.
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
 
+from bkctl.errors import BadInputError
 from bkctl.operations.api.backups import BackupOperations
 from bkctl.operations.api.bookies import BookieOperations
 from bkctl.operations.api.checks import CheckOperations
@@ -16,6 +17,7 @@ from bkctl.operations.api.directories import DirectoryOperations
 from bkctl.operations.api.ledgers import LedgerOperations
 from bkctl.operations.api.maintenance import MaintenanceOperations
 from bkctl.operations.api.replicas import ReplicaOperations
+from bkctl.operations.api.status import StatusOperations
 from bkctl.operations.api.undo import UndoOperations
 
 if TYPE_CHECKING:
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 
 
 class BookKeeperAdmin(
+    StatusOperations,
     ReplicaOperations,
     CheckOperations,
     BookieOperations,
@@ -43,7 +46,9 @@ class BookKeeperAdmin(
     """
 
     @classmethod
-    async def connect(cls, metadata_uri: str, **settings: "Unpack[ClientOptions]") -> Self:
+    async def connect(
+        cls, metadata_uri: str = "", *, context: str = "", **settings: "Unpack[ClientOptions]"
+    ) -> Self:
         """Connect to a cluster.
 
         Each operation that changes or deletes metadata writes a record to the user's undo log first, as the
@@ -51,6 +56,8 @@ class BookKeeperAdmin(
 
         Args:
             metadata_uri: The metadata service URI of the cluster.
+            context: Instead of a URI, the name of one of the user's contexts. Its client file provides the
+                defaults of `settings`. If it is read-only, changes to the cluster raise RefusedError.
             **settings: The credential, TLS, placement and timeout options of `BookKeeper.connect`.
 
         Returns:
@@ -58,20 +65,28 @@ class BookKeeperAdmin(
 
         Raises:
             BadInputError: The URI or a setting is invalid, or a key file cannot be used.
+            NotFoundError: The context does not exist.
             NoClusterError: The metadata store contains no cluster at this URI.
             MetadataUnreachableError: The metadata store is unavailable.
         """
         from bkctl.client.bookkeeper import client_over
-        from bkctl.client.factory import client_settings, open_store
+        from bkctl.client.factory import client_settings, open_store, settings_from_file
+        from bkctl.config.contexts import Context, select_context
         from bkctl.operations.metadata.recording import new_undo_log_tree
 
-        parsed = client_settings(**settings)
+        if bool(metadata_uri) == bool(context):
+            raise BadInputError("give either a metadata URI or the name of a context")
+        cluster = select_context(None, context) if context else Context("", metadata_uri)
+        metadata_uri, file = cluster.metadata_uri, cluster.client_conf
+        parsed = settings_from_file(file, **settings) if file else client_settings(**settings)
         store = await open_store(metadata_uri, parsed, tree=new_undo_log_tree(metadata_uri, parsed))
         try:
-            return cls.from_client(client_over(store, parsed))
+            admin = cls.from_client(client_over(store, parsed))
         except BaseException:
             await store.close()
             raise
+        admin._read_only = cluster.read_only
+        return admin
 
     @classmethod
     def from_client(cls, client: "BookKeeper") -> Self:

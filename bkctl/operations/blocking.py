@@ -46,21 +46,31 @@ class BlockingBookKeeperAdmin(Closeable):
 
     Args:
         metadata_uri: The metadata service URI of the cluster.
+        context: Instead of a URI, the name of one of the user's contexts. Its client file provides the
+            defaults of `settings`. If it is read-only, changes to the cluster raise RefusedError.
         **settings: The credential, TLS, placement and timeout options of `BookKeeper.connect`.
 
     Raises:
         BadInputError: The URI or a setting is invalid, or a key file cannot be used.
+        NotFoundError: The context does not exist.
         NoClusterError: The metadata store contains no cluster at this URI.
         MetadataUnreachableError: The metadata store is unavailable.
     """
 
-    def __init__(self, metadata_uri: str, **settings: Unpack[ClientOptions]) -> None:
+    def __init__(
+        self, metadata_uri: str = "", *, context: str = "", **settings: Unpack[ClientOptions]
+    ) -> None:
         self._loop = LoopThread()
-        self._admin = self._loop.open(BookKeeperAdmin.connect(metadata_uri, **settings))
+        self._admin = self._loop.open(BookKeeperAdmin.connect(metadata_uri, context=context, **settings))
 
     def close(self) -> None:
         """Close the admin and stop its thread. Repeated calls have no effect."""
         self._loop.close(self._admin.close())
+
+    health = _blocking(BookKeeperAdmin.health)
+    list_bookies = _blocking(BookKeeperAdmin.list_bookies)
+    autorecovery_status = _blocking(BookKeeperAdmin.autorecovery_status)
+    gc_status = _blocking(BookKeeperAdmin.gc_status)
 
     plan_decommission = _blocking(BookKeeperAdmin.plan_decommission)
     plan_decommission_loss = _blocking(BookKeeperAdmin.plan_decommission_loss)

@@ -10,6 +10,7 @@ from bkctl.cli import quantities
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.options import global_options
 from bkctl.cli.shared.scan_positions import read_position, save_position
+from bkctl.monitoring import settings as poller_settings
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
@@ -26,12 +27,7 @@ Refresh = Annotated[
     ),
 ]
 
-# The limits without --timeout. With --timeout, the first two are fractions of it.
-_ANSWER_MS = 3_000
-_PASS_MS = 5_000  # for a ledger scan, which counts the ledgers that it has read by then
 _SESSION_MS = 10_000
-_BUDGET_MS_MIN = 300
-_RATES_MS = 250  # between the two responses from which rates are computed
 
 
 async def take_snapshot(**settings: Any) -> "Snapshot":
@@ -52,23 +48,13 @@ async def take_snapshot(**settings: Any) -> "Snapshot":
 
 
 def single_snapshot_settings() -> dict[str, Any]:
-    """Return the PollerSettings for a snapshot that fits into --timeout.
-
-    The ledger scan gets the time after the session opens. Bookies respond during and after the scan.
-    """
-    budget_ms = _budget_ms()
-    return {
-        "refresh_ms": _RATES_MS,
-        "timeout_ms": response_timeout_ms(),
-        "scan_ms_max": _PASS_MS if budget_ms is None else budget_ms * 2 // 5,
-        "lac_rows_max": 0,
-    }
+    """Return the PollerSettings for a snapshot that fits into --timeout."""
+    return poller_settings.for_single_snapshot(_budget_ms())
 
 
 def response_timeout_ms() -> int:
     """Return the timeout of one response in a command that takes a single snapshot."""
-    budget_ms = _budget_ms()
-    return _ANSWER_MS if budget_ms is None else budget_ms // 6
+    return int(single_snapshot_settings()["timeout_ms"])
 
 
 async def poll_snapshots(
@@ -79,7 +65,7 @@ async def poll_snapshots(
     collector = create_poller(
         await open_store(),
         refresh_ms=refresh_ms,
-        timeout_ms=_ANSWER_MS,
+        timeout_ms=poller_settings.RESPONSE_MS,
         replication_every_ms=refresh_ms,
         scan_pause_ms=max(refresh_ms, 1_000),
         lac_rows_max=0,
@@ -106,14 +92,12 @@ async def open_store() -> "MetadataStore":
 def create_poller(store: "MetadataStore", **settings: Any) -> "ClusterPoller":
     """Create a poller that takes ownership of `store`. `settings` override PollerSettings."""
     from bkctl.monitoring.poller import ClusterPoller
-    from bkctl.monitoring.settings import PollerSettings
     from bkctl.monitoring.sources.live import LiveSource
 
-    chosen = PollerSettings(**settings)
+    chosen = poller_settings.PollerSettings(**settings)
     source = LiveSource(store, interval_ms=chosen.refresh_ms, timeout_ms=chosen.timeout_ms)
     return ClusterPoller(source, chosen)
 
 
 def _budget_ms() -> int | None:
-    timeout_s = global_options().timeout_s
-    return None if timeout_s is None else max(_BUDGET_MS_MIN, int(timeout_s * 1000))
+    return poller_settings.budget_of(global_options().timeout_s)

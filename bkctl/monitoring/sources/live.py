@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookieHandleNotAvailableError, CorruptDataError, NotFoundError
 from bkctl.formats.availability import Availability
@@ -39,24 +40,40 @@ from bkctl.streams.owners import StreamOwner, stream_owners
 from bkctl.types import INVALID_ENTRY_ID, BookieId, LedgerId, LedgerMetadata, Versioned
 
 if TYPE_CHECKING:  # each is imported at run time only when it is needed
+    from bkctl.config.security import AccessSettings
     from bkctl.monitoring.sources.http import HttpStatistics
     from bkctl.monitoring.sources.rpc import AdminStatistics
     from bkctl.monitoring.sources.streams import StreamRows
 
 
 class LiveSource:
-    """Reads a running cluster. `close` also closes `store`.
+    """Reads a running cluster. `close` also closes `store`, unless `owns_store` is False.
 
-    `interval_ms` is the interval at which bookies are asked to send statistics.
+    `interval_ms` is the interval at which bookies are asked to send statistics. `credentials` and `access`
+    replace those of the process for bookies and for their admin services.
     """
 
-    def __init__(self, store: MetadataStore, *, interval_ms: int, timeout_ms: int) -> None:
+    def __init__(
+        self,
+        store: MetadataStore,
+        *,
+        interval_ms: int,
+        timeout_ms: int,
+        credentials: Credentials = NO_CREDENTIALS,
+        access: "AccessSettings | None" = None,
+        owns_store: bool = True,
+    ) -> None:
         self._store = store
+        self._owns_store = owns_store
+        self._access = access
         self._interval_ms = interval_ms
         self._timeout_ms = timeout_ms
         pool_ms = PROBE_ATTEMPTS * timeout_ms  # the first probe stays in flight during its retry
         self._pool = BookiePool(
-            store.registration.resolve, connect_timeout_ms=pool_ms, read_timeout_ms=pool_ms
+            store.registration.resolve,
+            connect_timeout_ms=pool_ms,
+            read_timeout_ms=pool_ms,
+            credentials=credentials,
         )
         self._obstacles = ObstacleFinder(store.ledgers)
         self._infos: dict[BookieId, BookieServiceInfo] = {}  # only of registered bookies
@@ -133,7 +150,9 @@ class LiveSource:
             if self._admin is None:
                 from bkctl.monitoring.sources.rpc import AdminStatistics
 
-                self._admin = AdminStatistics(self._store.registration, self._interval_ms)
+                self._admin = AdminStatistics(
+                    self._store.registration, self._interval_ms, access=self._access
+                )
             return await self._admin.latest(member.bookie_id)
         if info.address_of(HTTP) is not None:
             from bkctl.admin.endpoint import find_endpoint
@@ -142,7 +161,7 @@ class LiveSource:
                 from bkctl.monitoring.sources.http import HttpStatistics
 
                 self._http = HttpStatistics()
-            endpoint = find_endpoint(info, HTTP)
+            endpoint = find_endpoint(info, HTTP, self._access)
             assert endpoint is not None
             return await self._http.read(member.bookie_id, endpoint)
         return None
@@ -210,4 +229,5 @@ class LiveSource:
         if self._streams is not None:
             await self._streams.close()
         await self._pool.close()
-        await self._store.close()
+        if self._owns_store:
+            await self._store.close()

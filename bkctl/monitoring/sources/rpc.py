@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from bkctl.admin.rpc.client import connect
 from bkctl.admin.rpc.scrub_messages import decode_scrub_status
 from bkctl.admin.v1 import admin_pb2 as pb
+from bkctl.config.security import AccessSettings
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.monitoring.snapshot import (
@@ -51,7 +52,9 @@ class AdminStatistics:
         registration: RegistrationClient,
         interval_ms: int,
         clock: Callable[[], float] = time.monotonic,
+        access: AccessSettings | None = None,
     ) -> None:
+        self._access = access
         self._registration = registration
         self._interval_ms = min(max(interval_ms, _INTERVAL_MS_MIN), _INTERVAL_MS_MAX)
         self._clock = clock
@@ -105,7 +108,7 @@ class AdminStatistics:
 
     async def _follow(self, bookie_id: BookieId, stream: _Stream) -> None:
         try:
-            async with await connect(self._registration, bookie_id) as client:
+            async with await connect(self._registration, bookie_id, access=self._access) as client:
                 stream.version = (await client.describe()).version
                 async for stats in client.watch_stats(self._interval_ms):
                     stream.newest, stream.last_message_s = stats, self._clock()

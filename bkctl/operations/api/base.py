@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
 
+from bkctl.errors import RefusedError
 from bkctl.runtime.change_scope import change_scope
 
 if TYPE_CHECKING:
@@ -19,6 +20,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 A = TypeVar("A", bound="AdminBase")
 
+# Backups change only files, and `check_replication` checks for itself.
+_ALLOWED_IF_READ_ONLY = ("backup_metadata", "rotate_backups", "check_replication")
+
 
 class AdminBase:
     """Holds a metadata session, and a client that is created when an operation first needs bookies."""
@@ -32,6 +36,11 @@ class AdminBase:
         self._store = store
         self._settings = settings  # None: the configuration of this process
         self._created_client = client
+        self._read_only = False
+
+    def _require_writable(self, changes: bool = True) -> None:
+        if changes and self._read_only:
+            raise RefusedError("the admin's context is read-only; nothing was changed")
 
     @property
     def _client(self) -> "BookKeeper":
@@ -60,6 +69,8 @@ def changing(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Corouti
 
     @functools.wraps(method)
     async def run(*args: P.args, **kwargs: P.kwargs) -> T:
+        if args and isinstance(args[0], AdminBase) and method.__name__ not in _ALLOWED_IF_READ_ONLY:
+            args[0]._require_writable(not kwargs.get("dry_run"))
         with nullcontext() if kwargs.get("dry_run") else change_scope(f"BookKeeperAdmin.{method.__name__}"):
             return await method(*args, **kwargs)
 

@@ -146,6 +146,7 @@ class CheckOperations(AdminBase):
         """
         from bkctl.operations.bookies.verify import check_replication
 
+        self._require_writable(clear_markers)
         ledger_ids, done = None if ledgers is None else ledger_id_list(ledgers), 0
         checks: list[ReplicationCheck] = []
         with report_step(progress, "ledgers", None if ledger_ids is None else len(ledger_ids)) as update:
@@ -183,6 +184,7 @@ class CheckOperations(AdminBase):
         from bkctl.operations.bookies.probe import Probe, run_probe
         from bkctl.operations.metadata.recording import without_undo
 
+        self._require_writable(write)
         require_positive(within_s=within_s)
         probe = Probe(
             parse_bookie_id(bookie_id),
@@ -227,6 +229,7 @@ class CheckOperations(AdminBase):
         from bkctl.operations.bookies.ping import PingResult, ping
         from bkctl.operations.metadata.recording import without_undo
 
+        self._require_writable(write)
         require_non_negative(count=count, interval_s=interval_s)
         store, result = self._store, result or PingResult()
         chosen = sorted(await require_registered_bookies(store)) if bookies is None else bookies
@@ -263,6 +266,7 @@ class CheckOperations(AdminBase):
         from bkctl.operations.bookies.self_test import SelfTestResult, self_test
         from bkctl.operations.metadata.recording import without_undo
 
+        self._require_writable()
         result = result or SelfTestResult()
         with without_undo(self._store):
             await self_test(self._client, result, progress)

@@ -329,7 +329,7 @@ def test_a_bookie_that_did_not_answer_yet_is_awaited(
     bkctl: Bkctl, cluster: FakeMonitoredCluster, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
     monkeypatch.setattr(
-        "bkctl.cli.shared.snapshots._ANSWER_MS", 600_000
+        "bkctl.monitoring.settings.RESPONSE_MS", 600_000
     )  # the answer is never late, also after a halt
     cluster.source.fails[what, TWO] = True
     assert wait(bkctl, "--timeout", "1") == (124, [])

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from bkctl.cli.commands.gc import online as gc_online
 from bkctl.formats import entry_log as fmt
+from bkctl.operations.status import gc as gc_status
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import DB, IDX, changed_ledgers, copied, untouched
@@ -125,10 +125,10 @@ def test_the_moment_of_the_last_run_does_not_flicker(monkeypatch: pytest.MonkeyP
     moments = set()
     for late_s in (0.0, 0.004, 0.011):  # that the answer was on its way
         now_s = 1_767_225_700.2 + late_s
-        monkeypatch.setattr("bkctl.cli.commands.gc.online.time.time", lambda now_s=now_s: now_s)
-        moments.add(gc_online._time_ago(100.0))
-    assert moments == {"2026-01-01T00:00:00.000Z"}
-    assert gc_online._time_ago(-1.0) is None
+        monkeypatch.setattr("bkctl.operations.status.gc.time.time", lambda now_s=now_s: now_s)
+        moments.add(gc_status._time_ago(100.0))
+    assert moments == {1_767_225_600_000}
+    assert gc_status._time_ago(-1.0) is None
 
 
 def test_explain_of_a_running_bookie_says_what_to_type(bkctl: Bkctl) -> None:

@@ -92,7 +92,7 @@ def test_subjects_of_a_code_are_one_row_and_with_detail_one_each(
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """So that nobody waits 3 s for what hangs. What answers does so at once."""
-    monkeypatch.setattr("bkctl.cli.shared.snapshots._ANSWER_MS", 100)
+    monkeypatch.setattr("bkctl.monitoring.settings.RESPONSE_MS", 100)
 
 
 @pytest.mark.usefixtures("impatient")

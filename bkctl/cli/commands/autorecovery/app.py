@@ -12,13 +12,14 @@ from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.autorecovery.underreplicated import list_marked
 from bkctl.cli.confirm import note, preview
-from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change, open_admin
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import LocalBookie
+from bkctl.cli.shared.status_rows import status_row
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
 from bkctl.runtime.log_format import configured_level
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from bkctl.formats.underreplication import Check
     from bkctl.metadata.store import MetadataStore
     from bkctl.metadata.underreplication import Underreplication
-    from bkctl.monitoring.snapshot import LedgerCounts
 
 app = CommandGroup("Re-replicate ledgers, and inspect under-replicated ones.")
 
@@ -179,51 +179,8 @@ async def _switch(uri: str, *, on: bool) -> list[Row]:
 
 
 async def _status(uri: str, *, scan: bool = True) -> list[Row]:
-    """Build the status row. With `scan`, read the ledger metadata if the markers give no count."""
-    from bkctl.formats.underreplication import Check
-    from bkctl.monitoring.snapshot import Replication
-    from bkctl.monitoring.under_replication import count_under_replicated
-
-    async with metadata_store(uri) as store:
-        marks = store.underreplication
-        auditor = await _auditor(marks)
-        count = 0
-        async for ledger_ids in marks.list_marked():
-            count += len(ledger_ids)
-        enabled = await marks.disabled_stat() is None
-        replication = Replication(enabled, auditor=auditor["auditor"] if auditor else None, mark_count=count)
-        is_marking = replication.running and enabled
-        lacking = count_under_replicated(
-            replication, await _scan_ledgers(store) if scan and not is_marking else None
-        )
-        return [
-            {
-                "enabled": enabled,
-                "running": replication.running,
-                "auditor": auditor and auditor["auditor"],
-                "auditor_since": auditor and auditor["auditor_since"],
-                "lost_bookie_delay_s": await marks.lost_bookie_delay_s(),
-                "underreplicated": None if lacking is None else lacking.ledgers,
-                "underreplicated_complete": lacking is not None and lacking.complete,
-                "marked_ledgers": count,
-                "ledgers_in_work": len(await marks.locked()),
-                **{
-                    f"{name}_checked": None
-                    if (ms := await marks.last_check_ms(Check[name.name])) is None
-                    else iso_time(ms)
-                    for name in CheckName
-                },
-            }
-        ]
-
-
-async def _scan_ledgers(store: "MetadataStore") -> "LedgerCounts | None":
-    """Scan the ledger metadata once, within a time limit and without contacting any bookie."""
-    from bkctl.cli.shared.snapshots import create_poller, single_snapshot_settings
-
-    passes = create_poller(store, **single_snapshot_settings()).scanner
-    await passes.scan_once(unthrottled=True)
-    return passes.counts.value
+    async with open_admin(uri) as admin:
+        return [status_row(await admin.autorecovery_status(scan=scan, within_s=global_options().timeout_s))]
 
 
 @app.command("auditor")

@@ -28,10 +28,10 @@ from bkctl.errors import (
     BookieExitCode,
     BookieStartError,
     ConflictError,
-    MetadataStoreError,
     NotFoundError,
     RefusedError,
 )
+from bkctl.operations.status import bookies as listing
 from bkctl.runtime.connection_errors import describe_unresponsive, strip_bookie_prefix
 from bkctl.runtime.text import format_bytes
 from bkctl.types import BookieId
@@ -243,12 +243,20 @@ def erase_bookie(
     return {"bookie_id": identity, "emptied": directories, "cookie_deleted": delete_cookie}
 
 
+class _StateColumn(Column):
+    """Shows `maint` in tables, as `top` does. Filters and the other formats use the registration's state."""
+
+    def cell(self, row: Row) -> str:
+        return "maint" if row["maintenance"] else super().cell(row)
+
+
 _LIST_COLUMNS = [
     Column("bookie_id"),
-    Column("state", words=("rw", "ro", "lost")),
+    _StateColumn("state", words=("rw", "ro", "lost")),
     Column("address"),
     Column("properties", wide=True),
     Column("cookie", wide=True),
+    Column("maintenance", wide=True),
 ]
 
 
@@ -268,6 +276,9 @@ def list_bookies(
 
     The states come from the metadata store. A bookie that dies keeps its state until its session expires, 10
     s by default; `bkctl health` contacts the bookies themselves.
+
+    The table shows `maint` for a bookie in maintenance. Filters and the other formats keep its state, and
+    have the field `maintenance`.
     """
     wanted = {state for state, flag in (("rw", writable), ("ro", readonly), ("lost", lost)) if flag}
     rows = run(bookie_rows(metadata_uri(), wanted or {"rw", "ro", "lost"}))
@@ -284,7 +295,7 @@ def show(bookie_id: Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie
     row = run(_show(metadata_uri(), bookie_id))
     columns = [
         Column("bookie_id"),
-        Column("state"),
+        _StateColumn("state"),
         Column("address"),
         Column("free_bytes", text=format_bytes),
         Column("total_bytes", text=format_bytes),
@@ -295,9 +306,12 @@ def show(bookie_id: Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie
         Column("properties", wide=True),
         Column("cookie", wide=True),
         Column("error", wide=True),
+        Column("maintenance", wide=True),
     ]
     emit("Bookie", [row], columns)
-    if row["state"] == "lost":
+    if row["state"] == "lost" and row["maintenance"]:
+        confirm.note(f"{bookie_id} is down for maintenance; see 'bkctl bookie maintenance list'")
+    elif row["state"] == "lost":
         confirm.note(
             f"{bookie_id} is not registered: it does not run, or lost its session; its log says why."
             " Start it (with --accept-empty if it has lost a disk), or if it is permanently lost:"
@@ -358,29 +372,14 @@ async def _state(store: "MetadataStore", bookie_id: BookieId) -> str:
 async def bookie_rows(uri: str, wanted: set[str]) -> list[Row]:
     """Return rows for the bookies whose state is in `wanted`: rw, ro or lost."""
     async with metadata_store(uri) as store:
-        with_cookie, sets = set(await store.cookies.list()), await store.registration.sets()
-        rows: list[Row] = []
-        for bookie_id in sort_for_output(sets.registered | with_cookie):
-            if (state := sets.state_of(bookie_id)) in wanted:
-                row = await _registered(store, bookie_id) if state != "lost" else {}
-                rows.append(
-                    {"bookie_id": bookie_id, "state": state} | row | {"cookie": bookie_id in with_cookie}
-                )
-        return rows
+        found = {each.bookie_id: each for each in await listing.list_bookies(store) if each.state in wanted}
+    return [_row(found[each]) | {"cookie": found[each].has_cookie} for each in sort_for_output(found)]
 
 
-async def _registered(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
-    """Return what a registered bookie publishes, or nothing if it has just unregistered."""
-    try:
-        info = await store.registration.service_info(bookie_id)
-    except MetadataStoreError:
-        raise
-    except BkctlError as error:
-        return {"address": None, "endpoints": [], "properties": {}, "error": str(error)}
-    address = info.bookie_rpc_address
-    return {
-        "address": None if address is None else str(address),
-        "endpoints": [
+def _row(bookie: listing.BookieInfo) -> dict[str, Any]:
+    row: dict[str, Any] = {"bookie_id": bookie.bookie_id, "state": bookie.state}
+    if bookie.state != "lost":
+        endpoints = [
             {
                 "id": e.id,
                 "protocol": e.protocol,
@@ -389,10 +388,10 @@ async def _registered(store: "MetadataStore", bookie_id: BookieId) -> dict[str, 
                 "auth": list(e.auth),
                 "extensions": list(e.extensions),
             }
-            for e in info.endpoints
-        ],
-        "properties": dict(info.properties),
-    }
+            for e in bookie.endpoints
+        ]
+        row |= {"address": bookie.address, "endpoints": endpoints, "properties": bookie.properties}
+    return row | {"maintenance": bookie.in_maintenance} | ({"error": bookie.error} if bookie.error else {})
 
 
 async def _show(uri: str, text: str) -> Row:
@@ -404,12 +403,10 @@ async def _show(uri: str, text: str) -> Row:
     async with await BookKeeper.connect(uri) as client:
         store = client.metadata
         cookie = await store.cookies.read(bookie_id)
-        state = await _state(store, bookie_id)
-        if state == "lost" and cookie is None:
+        if not (found := await listing.list_bookies(store, bookie_id)):
             raise NotFoundError(f"no bookie {bookie_id}; see 'bkctl bookie list'")
-        row: dict[str, Any] = {"bookie_id": bookie_id, "state": state}
-        if state != "lost":
-            row |= await _registered(store, bookie_id)
+        row = _row(found[0])
+        if row["state"] != "lost":
             try:
                 row["total_bytes"], row["free_bytes"] = await client.pool.channel(bookie_id).bookie_info()
             except BkctlError as error:

@@ -56,6 +56,7 @@ _COLUMNS = [
     Column("fullest_ratio", wide=True, text=_percent),
     Column("versions", wide=True),
     Column("problems", wide=True),
+    Column("maintenance", wide=True),
 ]
 
 
@@ -155,6 +156,7 @@ def status_row(snapshot: "Snapshot") -> Row:
         **_disk(snapshot),
         "versions": dict(sorted(Counter(b.version for b in snapshot.bookies if b.version).items())),
         "problems": dict(Counter(problem.code for problem in snapshot.problems)),
+        "maintenance": sum(bookie.in_maintenance(snapshot.taken_ms) for bookie in snapshot.bookies),
     }
 
 
@@ -182,12 +184,11 @@ def screen(snapshot: "Snapshot", *, color: bool) -> str:
     def line(title: str, text: str) -> str:
         return f"{title:<12}{one_line(text)}\n"
 
-    words = [f"{snapshot.count(word)} {word}" for word in ("rw", "ro", "down", "lost")]
     lines = [
         line("cluster", f"{row['instance_id'] or '-'}  {row['metadata_uri'] or ''}"),
         f"{'health':<12}{painted(snapshot.state)}\n",
         *_problem_lines(snapshot, painted),
-        line("bookies", f"{len(snapshot.bookies)}: {', '.join(words)}"),
+        line("bookies", f"{len(snapshot.bookies)}: {snapshot.describe_bookies()}"),
     ]
     if row["versions"]:
         lines.append(line("versions", ", ".join(f"{name} ({n})" for name, n in row["versions"].items())))

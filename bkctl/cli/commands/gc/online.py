@@ -1,6 +1,5 @@
 """`bkctl gc status|run|pause|resume`: control the garbage collection of running bookies."""
 
-import time
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -11,23 +10,24 @@ from bkctl.cli.event_loop import run as run_coroutine
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, emit
-from bkctl.cli.shared.admin_calls import AllBookies, Bookies, query_bookies
+from bkctl.cli.shared.admin_calls import AllBookies, Bookies, for_each_bookie, query_bookies
 from bkctl.cli.shared.bookie_options import ConfFile
+from bkctl.cli.shared.status_rows import status_row
 from bkctl.cli.traits import Traits
+from bkctl.operations.status.gc import decode_status, read_http_status
 from bkctl.runtime.text import format_bytes
-from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.rpc.client import AdminClient
     from bkctl.admin.v1 import admin_pb2 as pb
+    from bkctl.operations import BookKeeperAdmin
 
 Minor = Annotated[bool, typer.Option("--minor", help="Apply to minor compactions.")]
 Major = Annotated[bool, typer.Option("--major", help="Apply to major compactions.")]
 
 _POLL_S = 0.3
 _BUSY = "another garbage collection is running; use --wait to compact after it"
-_PAUSED_IN_JAVA = "suspended"
 
 _COLUMNS = [
     Column("bookie_id"),
@@ -68,9 +68,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
 
     Counters start at 0 when a bookie starts. Apache BookKeeper bookies report fewer fields.
     """
-    answers = run_coroutine(
-        query_bookies(metadata_uri(), bookies, conf, _status, _java_status, everyone=True)
-    )
+    answers = for_each_bookie(metadata_uri(), bookies, conf, _status, everyone=True)
     emit("GcStatusList", answers.rows, _COLUMNS)
     answers.finish()
 
@@ -209,62 +207,13 @@ async def _wait_for_run(admin: "AdminClient", runs_before: int) -> "pb.GcStatus"
             await asyncio.sleep(_POLL_S)
 
 
-async def _status(admin: "AdminClient") -> dict[str, Any]:
-    return _gc_row(await admin.gc_status())
+async def _status(admin: "BookKeeperAdmin", bookie_id: str) -> dict[str, Any]:
+    return status_row(await admin.gc_status(bookie_id))
 
 
 def _gc_row(state: "pb.GcStatus") -> dict[str, Any]:
-    kinds = {"minor": state.minor_paused_by, "major": state.major_paused_by}
-    return {
-        "phase": state.phase,
-        "compaction": state.compaction or None,
-        "current_log": state.current_log or None,
-        "last_run": _time_ago(state.last_run_ago_s),
-        "last_minor": _time_ago(state.last_minor_ago_s),
-        "last_major": _time_ago(state.last_major_ago_s),
-        "paused": [kind for kind, reasons in kinds.items() if reasons],
-        "minor_paused_by": list(state.minor_paused_by),
-        "major_paused_by": list(state.major_paused_by),
-        "runs": state.runs_total,
-        "minor_compactions": state.minor_compactions_total,
-        "major_compactions": state.major_compactions_total,
-        "deleted_ledgers": state.deleted_ledgers_total,
-        "deleted_logs": state.deleted_logs_total,
-        "compacted_logs": state.compacted_logs_total,
-        "closed_logs": state.closed_logs,
-        "closed_log_bytes": state.closed_log_bytes,
-        "live_bytes": state.live_bytes,
-        "copied_entries": state.copied_entries_total,
-        "copied_bytes": state.copied_bytes_total,
-        "reclaimed_bytes": state.reclaimed_bytes_total,
-        "damaged_logs": dict(state.damaged_logs),
-        "retained_ledgers": state.retained_ledgers,
-        "skipped": state.skipped or None,
-        "error": state.error or None,
-    }
+    return status_row(decode_status(state))
 
 
 async def _java_status(java: "HttpAdminClient") -> dict[str, Any]:
-    details = await java.gc_details()
-    minor, major = await java.paused()
-    compaction = next((kind for kind in ("major", "minor") if details.get(f"{kind}Compacting")), None)
-    return {
-        "phase": "compacting" if compaction else "idle",
-        "compaction": compaction,
-        "last_minor": _java_time(details.get("lastMinorCompactionTime")),
-        "last_major": _java_time(details.get("lastMajorCompactionTime")),
-        "paused": [kind for kind, paused in (("minor", minor), ("major", major)) if paused],
-        "minor_paused_by": [_PAUSED_IN_JAVA] * minor,
-        "major_paused_by": [_PAUSED_IN_JAVA] * major,
-        "minor_compactions": details.get("minorCompactionCounter"),
-        "major_compactions": details.get("majorCompactionCounter"),
-    }
-
-
-def _time_ago(ago_s: float) -> str | None:
-    """Convert an age to a timestamp in whole seconds, because the latency of the response varies."""
-    return None if ago_s < 0 else iso_time(round(time.time() - ago_s) * 1000)
-
-
-def _java_time(value: object) -> str | None:
-    return iso_time(value) if isinstance(value, int) and value > 0 else None
+    return status_row(await read_http_status(java))

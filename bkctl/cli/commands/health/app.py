@@ -237,7 +237,7 @@ def _summarize(report: HealthReport) -> None:
     """Print a summary to stderr. Scripts use the exit code instead."""
     snapshot = report.snapshot
     if snapshot is not None and snapshot.membership.value is not None:
-        bookies = ", ".join(f"{snapshot.count(word)} {word}" for word in ("rw", "ro", "down", "lost"))
+        bookies = snapshot.describe_bookies()
         replication = snapshot.replication.value
         stopped = (
             "; autorecovery is not running" if replication is not None and not replication.running else ""

@@ -1,0 +1,134 @@
+"""The methods of `BookKeeperAdmin` that read the state of a cluster."""
+
+from collections.abc import Iterable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from bkctl.operations.api.base import AdminBase
+from bkctl.operations.arguments import string_list
+from bkctl.operations.bookies.common import parse_bookie_id, require_positive
+
+if TYPE_CHECKING:
+    from bkctl.admin.rpc.client import AdminClient
+    from bkctl.monitoring.ledger_scan import ScanPosition
+    from bkctl.monitoring.poller import ClusterPoller
+    from bkctl.monitoring.snapshot import LedgerCounts
+    from bkctl.operations.status.autorecovery import AutorecoveryStatus
+    from bkctl.operations.status.bookies import BookieInfo
+    from bkctl.operations.status.gc import GcStatus
+    from bkctl.operations.status.health import ClusterHealth
+
+
+class StatusOperations(AdminBase):
+    """Operations that read the state of a cluster."""
+
+    _scan_position: "ScanPosition | None" = None
+
+    async def health(
+        self, *, ledgers: bool = True, mute: str | Iterable[str] = (), within_s: float | None = None
+    ) -> "ClusterHealth":
+        """Run the checks of `bkctl health`.
+
+        Args:
+            ledgers: Also scan the ledger metadata. If time runs out, the next call continues the scan.
+            mute: The codes to ignore. The mutes of `bkctl health --mute` do not apply.
+            within_s: The time to divide among probes and the scan. By default, they get 3 s and 5 s.
+
+        Returns:
+            The state and the problems. An unavailable bookie or store is a problem, not an exception.
+
+        Raises:
+            BadInputError: A code is unknown, or `within_s` is not positive.
+        """
+        from bkctl.monitoring.health_codes import explain_code
+        from bkctl.operations.status.health import health_of
+
+        muted = {explain_code(code).code for code in string_list(mute)}
+        poller = self._poller(within_s, ledgers=ledgers)
+        try:
+            poller.scanner.position = self._scan_position or poller.scanner.position
+            snapshot = await poller.collect_once()
+            self._scan_position = poller.scanner.position
+        finally:
+            await poller.close()
+        return health_of(snapshot, muted)
+
+    async def list_bookies(self) -> "list[BookieInfo]":
+        """List the registered bookies, and the lost ones that still have a cookie.
+
+        Returns:
+            The bookies, sorted by id. None is contacted, so one that has died keeps its state until its
+            session expires.
+        """
+        from bkctl.operations.status.bookies import list_bookies
+
+        return await list_bookies(self._store)
+
+    async def autorecovery_status(
+        self, *, scan: bool = True, within_s: float | None = None
+    ) -> "AutorecoveryStatus":
+        """Report whether autorecovery runs, and how many ledgers are under-replicated.
+
+        Args:
+            scan: Count from the ledger metadata if autorecovery is disabled or not running.
+            within_s: The scan gets two fifths of this time. By default, it gets 5 s.
+
+        Returns:
+            The status.
+
+        Raises:
+            BadInputError: `within_s` is not positive.
+        """
+        from bkctl.operations.status.autorecovery import read_status
+
+        return await read_status(
+            self._store.underreplication, partial(self._scan, within_s) if scan else None
+        )
+
+    async def gc_status(self, bookie_id: str) -> "GcStatus":
+        """Ask a running bookie for the state of its garbage collector.
+
+        Args:
+            bookie_id: The bookie.
+
+        Returns:
+            Its phase, counters and pauses.
+
+        Raises:
+            BookieHandleNotAvailableError: The bookie is not registered or does not respond.
+            NotFoundError: It has neither an admin service nor an HTTP admin API.
+        """
+        from bkctl.operations.bookies.control import call_bookie
+        from bkctl.operations.status.gc import decode_status, read_http_status
+
+        async def call_grpc(admin: "AdminClient") -> "GcStatus":
+            return decode_status(await admin.gc_status())
+
+        return await call_bookie(
+            self._store, parse_bookie_id(bookie_id), call_grpc, read_http_status, self._admin_access
+        )
+
+    async def _scan(self, within_s: float | None) -> "LedgerCounts | None":
+        poller = self._poller(within_s)
+        try:
+            await poller.scanner.scan_once(unthrottled=True)
+            return poller.scanner.counts.value
+        finally:
+            await poller.close()
+
+    def _poller(self, within_s: float | None, *, ledgers: bool = True) -> "ClusterPoller":
+        from bkctl.monitoring.poller import ClusterPoller
+        from bkctl.monitoring.settings import PollerSettings, budget_of, for_single_snapshot
+        from bkctl.monitoring.sources.live import LiveSource
+
+        require_positive(within_s=within_s)
+        settings = PollerSettings(**for_single_snapshot(budget_of(within_s)), ledgers=ledgers)
+        source = LiveSource(
+            self._store,
+            interval_ms=settings.refresh_ms,
+            timeout_ms=settings.timeout_ms,
+            credentials=self._credentials,
+            access=self._admin_access,
+            owns_store=False,
+        )
+        return ClusterPoller(source, settings)

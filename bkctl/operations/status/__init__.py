@@ -1,0 +1,1 @@
+"""Reads the state of a cluster: health, bookies, autorecovery and garbage collection."""
