@@ -20,7 +20,7 @@ from bkctl.cli.help_text import HelpText
 from bkctl.cli.option_groups import expand_option_groups
 from bkctl.cli.options import add_shared_options
 from bkctl.cli.traits import Function, traits_of
-from bkctl.cli.verbs import resolve_alias, suggest
+from bkctl.cli.verbs import equivalents_of, resolve_alias, suggest
 
 _MODULES = {  # by help panel
     "Clusters": {
@@ -62,6 +62,7 @@ _MODULES = {  # by help panel
         "version": "bkctl.cli.commands.version",
     },
 }
+_ABOUT_BOOKIES = ("health", "top", "events", "gc", "scrub", "disk", "rack", "autorecovery", "doctor", "bench")
 
 
 class BkctlGroup(TyperGroup):
@@ -87,9 +88,17 @@ class BkctlGroup(TyperGroup):
                 return self.resolve_command(ctx, [*args[1:], "--help"])
             click.echo(ctx.get_help())
             ctx.exit()
-        meant = " or ".join(f"'{ctx.command_path} {words}'" for words in self.nearest(ctx, name))
+        meant = " or ".join(f"'bkctl {line}'" for line in self._suggestions(ctx, name))
         hint = f"; did you mean {meant}?" if meant else ""
         raise click.UsageError(f"no such command '{ctx.command_path} {name}'{hint}", ctx=ctx)
+
+    def _suggestions(self, ctx: click.Context, name: str) -> Sequence[str]:
+        """Return whole commands, which may be outside this group, for the unknown command `name`."""
+        if found := equivalents_of(" ".join((*self.path, name))):
+            return found
+        if self.path in (("cluster",), ("bookie",)) and name in _ABOUT_BOOKIES:
+            return [name]
+        return [" ".join((*self.path, words)) for words in self.nearest(ctx, name)]
 
     def nearest(self, ctx: click.Context, name: str) -> list[str]:
         """Return suggestions for the unknown command `name`."""

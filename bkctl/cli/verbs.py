@@ -20,10 +20,26 @@ _GROUP_ALIASES = {
 }
 _RELATED = {  # not equivalent, so only suggested
     "status": ("show", "list"),
-    "drain": ("decommission",),
     "close": ("recover",),
     **dict.fromkeys(("delete", "rm", "remove"), ("decommission",)),
     **dict.fromkeys((*_LIST, *_SHOW), ("status", "list", "show")),
+}
+_EQUIVALENTS = {  # the commands that users of similar tools mean
+    ("bookie maintenance",): ("bookie drain", "drain", "maintenance", "cluster maintenance"),
+    ("bookie maintenance stop",): ("bookie undrain",),
+    ("bookie readonly",): ("bookie cordon", "bookie uncordon", "cordon", "uncordon"),
+    ("bookie ok-to-stop", "bookie maintenance start"): ("bookie stop", "bookie shutdown"),
+    ("cluster rolling-restart",): ("bookie restart", "bookie reboot", "cluster restart", "restart"),
+    ("disk offline", "disk online"): ("disk replace", "disk swap"),
+    ("disk offline",): ("disk drain", "disk remove"),
+    ("bookie expand",): ("disk add",),
+    ("gc run",): ("gc start", "gc trigger", "gc compact", "bookie compact"),
+    ("gc pause",): ("gc stop", "gc suspend"),
+    ("scrub start",): ("scrub run", "scrub trigger"),
+    ("scrub pause",): ("scrub stop", "scrub cancel"),
+    ("autorecovery off",): ("autorecovery stop", "autorecovery pause"),
+    ("autorecovery on",): ("autorecovery resume",),
+    ("metadata backup",): ("cluster backup",),
 }
 _READING = (
     *_LIST, *_SHOW, "status", "state", "stat", "stats", "read", "cat", "view", "verify", "check", "count",
@@ -45,6 +61,11 @@ def aliases_in(group: str, names: Collection[str]) -> dict[str, str]:
     """Return the command among `names` for each alias that `group` accepts."""
     words = [*(word for family in _SYNONYMS for word in family), *_GROUP_ALIASES.get(group, ())]
     return {word: name for word in words if (name := resolve_alias(group, word, names)) != word}
+
+
+def equivalents_of(line: str) -> tuple[str, ...]:
+    """Return the commands that do what the unknown command `line` asks for."""
+    return next((meant for meant, lines in _EQUIVALENTS.items() if line in lines), ())
 
 
 def suggest(word: str, names: Sequence[str], changing: Collection[str]) -> str | None:

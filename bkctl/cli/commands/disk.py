@@ -8,7 +8,7 @@ import typer
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import confirm_change, note, preview
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.admin_calls import Bookies, for_each_bookie
 from bkctl.cli.traits import Traits
@@ -24,12 +24,20 @@ _Directory = Annotated[
     str, typer.Argument(metavar="DIRECTORY", help="A ledger or index directory, as in 'bkctl disk list'.")
 ]
 
+
+class _ReasonColumn(Column):
+    """Omits from tables why a restoring directory went offline, because it would read as a current error."""
+
+    def cell(self, row: Row) -> str:
+        return "-" if row.get("state") == "restoring" else super().cell(row)
+
+
 _COLUMNS = [
     Column("bookie_id"),
     Column("path"),
     Column("state"),
     Column("ledgers"),
-    Column("reason"),
+    _ReasonColumn("reason"),
     Column("error"),
     Column("index_path", wide=True),
     Column("number", wide=True),
@@ -143,6 +151,13 @@ def online(
         preview(f"changes nothing, because {found.path} of {bookie} is not offline")
         note(f"{found.path} is not offline")
     emit("LedgerDirectoryList", [_row(bookie, found)], _COLUMNS)
+    if found.state == "restoring":
+        note("to wait until it is restored: bkctl cluster wait-healthy --code DIRECTORY_RESTORING")
+    if keep_data:
+        note(
+            "ledgers on the old disk that have been deleted are kept, and reported as LEDGERS_RETAINED;"
+            f" to review and delete them: bkctl gc release {bookie}"
+        )
 
 
 def _row(bookie_id: str, directory: "LedgerDirectory") -> dict[str, Any]:

@@ -1,6 +1,7 @@
 """The command tree: shared options, wrong verbs, errors as text and as JSON."""
 
 import json
+from pathlib import Path
 
 import click
 import pytest
@@ -154,8 +155,16 @@ def test_the_help_has_a_line_for_each_command(bkctl: Bkctl, monkeypatch: pytest.
 
     monkeypatch.setenv("COLUMNS", "80")
     shown = [line.strip("│ ").split()[0] for line in bkctl("--help").out.splitlines() if line[:1] == "│"]
-    names = [name for name in root_command().list_commands(None) if name != "man"]  # type: ignore[arg-type]
+    names = root_command().list_commands(None)  # type: ignore[arg-type]
     assert shown == ["--version", "--help", *names]
+
+
+def test_the_manual_has_a_row_for_each_command() -> None:
+    from bkctl.cli.app import root_command
+
+    page = (Path(__file__).parents[3] / "docs/reference/cli.md").read_text()
+    cells = "".join(line.split("|")[1] for line in page.splitlines() if line.startswith("|"))
+    assert [name for name in root_command().list_commands(None) if f"`{name}`" not in cells] == []
 
 
 def test_no_arguments_show_the_help_and_exit_with_2(bkctl: Bkctl) -> None:

@@ -228,7 +228,7 @@ def test_the_text_output_explains_the_verdict(bkctl: Bkctl, uri: str) -> None:
     result = bkctl("bookie", "ok-to-stop", B1, "-u", uri, *words)
     assert result.code == 10
     first, second, *rest = result.out.splitlines()
-    assert first == "no: stop b1:3181: 3 ledgers checked, 3 of them there, 3 block"
+    assert first == "no: stop b1:3181: 3 ledgers checked, 3 affected, 3 blocking"
     assert second == "✗ entries would have no replica left: 3 ledgers"
     assert rest[0].startswith("    every replica of some entries")
     assert "LEDGER ID" in result.out

@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 import pytest
 
+from bkctl.cli import verbs
 from bkctl.cli.app import BkctlGroup
 from bkctl.cli.command_tree import nodes
 from bkctl.cli.options import GlobalOptions
@@ -87,7 +88,12 @@ def test_a_reading_verb_never_leads_to_a_changing_command() -> None:
     ("line", "meant"),
     [
         ("bookie status", "bookie show"),
-        ("bookie drain", "bookie decommission"),
+        ("bookie drain", "bookie maintenance"),
+        ("bookie restart", "cluster rolling-restart"),
+        ("cluster health", "health"),
+        ("gc start", "gc run"),
+        ("scrub run", "scrub start"),
+        ("disk replace", "disk offline' or 'bkctl disk online"),
         ("bookie decomission", "bookie decommission"),
         ("ledger close", "ledger recover"),
         ("ledger delte", "ledger delete"),
@@ -95,6 +101,13 @@ def test_a_reading_verb_never_leads_to_a_changing_command() -> None:
 )
 def test_a_related_verb_is_suggested(bkctl: Bkctl, line: str, meant: str) -> None:
     assert f"did you mean 'bkctl {meant}'?" in bkctl(*line.split()).err
+
+
+def test_every_equivalent_exists_and_is_suggested(bkctl: Bkctl) -> None:
+    for meant, lines in verbs._EQUIVALENTS.items():
+        assert all(any(f"{name} ".startswith(f"{each} ") for name in _COMMANDS) for each in meant)
+        for line in lines:
+            assert f"did you mean 'bkctl {meant[0]}'" in bkctl(*line.split()).err
 
 
 def test_lists_and_health_take_the_options_for_lists() -> None:

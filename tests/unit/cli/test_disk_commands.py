@@ -109,3 +109,11 @@ def test_health_reports_retained_journal_files_until_they_are_released(site: Sit
     assert site("ledger", "delete", "0", "--confirm", "1").code == 0
     assert not site.bookie.call(server.directories.retention.release(server.guard))
     assert "JOURNAL_FILES_RETAINED" not in site("health", "-o", "json").out
+
+
+def test_online_names_the_next_steps_but_not_the_old_error(site: Site) -> None:
+    site.take_first_offline()
+    result = site("disk", "online", "bookie-1", site.first, "--keep-data")
+    assert ("restoring" in result.out, "operator" in result.out) == (True, False)
+    assert "bkctl gc release bookie-1" in result.err
+    assert "--code DIRECTORY_RESTORING" in result.err

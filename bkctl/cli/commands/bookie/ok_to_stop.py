@@ -171,7 +171,7 @@ def _show(row: Mapping[str, Any], explain: bool) -> None:
     looked = f"{count_of(row['ledgers'], 'ledger')} checked"
     print(
         f"{row['verdict']}: {act} {', '.join(row['bookies'])}: {looked},"
-        f" {row['affected']:,} of them there, {row['blocking']:,} block"
+        f" {row['affected']:,} affected, {row['blocking']:,} blocking"
     )
     for bookie_id in row["not_registered"]:
         print(f"  {bookie_id} is not registered: judged as if it ran")

@@ -88,13 +88,14 @@ def release(
     all_bookies: AllBookies = False,
     confirmed: Annotated[str | None, confirm_option("COUNT", "the number of replicas to delete")] = None,
 ) -> None:
-    """Delete the retained ledgers that a restored metadata store does not know.
+    """Delete the retained ledgers that the metadata store does not know.
 
     `bkctl gc release --all --dry-run`
     `bkctl gc release b1:3181 --confirm 12`
 
-    After `metadata restore` or `gc accept-store`, a bookie neither serves nor deletes such ledgers. It serves
-    them again after the restore of a newer backup that has them. Releasing them cannot be undone.
+    After `metadata restore`, `gc accept-store` or `disk online --keep-data`, a bookie neither serves nor
+    deletes such ledgers. It serves them again after the restore of a newer backup that has them.
+    Releasing them cannot be undone.
     """
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change(stored=False)
     answers = run(query_bookies(uri, bookies, conf, _retained, _java_retained, everyone=all_bookies))

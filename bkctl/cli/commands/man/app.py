@@ -10,12 +10,14 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.app import single_command
+from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError
 
 app = single_command()
 
 
-@app.command(hidden=True)
+@app.command()
+@Traits(cluster=False, rows=False)
 def man(
     words: Annotated[
         list[str] | None, typer.Argument(metavar="[COMMAND]...", help="A command, such as: ledger write.")

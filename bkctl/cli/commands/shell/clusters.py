@@ -121,7 +121,7 @@ def initnewcluster() -> None:
     if not row["created"]:
         with exit_one_on_failure(ConflictError):
             raise ConflictError(f"Ledger root path: {root} already exists")
-    note(f"made a cluster at {root}, instance id {row['instance_id']}")
+    note(f"created a cluster at {root}, instance id {row['instance_id']}")
 
 
 @Traits(changes=True)
