@@ -14,7 +14,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode, exit_code_of
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.errors import BkctlError
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import count_of, one_line
 
 _HOME, _END_OF_LINE, _BELOW = "\x1b[H", "\x1b[K\n", "\x1b[J"
 
@@ -63,6 +63,6 @@ def _redraw(command: Callable[[], object]) -> None:
     rows, below = screen.read().splitlines(), notes.getvalue().splitlines()
     space = max(2, shutil.get_terminal_size().lines - len(below) - 2)
     if len(rows) > space:
-        rows[space - 1 :] = [f"({len(rows) - space + 1:,} more lines)"]
+        rows[space - 1 :] = [f"({count_of(len(rows) - space + 1, 'more line')})"]
     title = f"{click.get_current_context().command_path}, {time.strftime('%H:%M:%S')}; Ctrl-C stops"
     sys.stdout.write(_HOME + "".join(line + _END_OF_LINE for line in (title, *rows, *below)) + _BELOW)

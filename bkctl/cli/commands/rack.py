@@ -265,7 +265,11 @@ async def _check(uri: str, min_racks: int | None, policy_text: str | None) -> No
                 rows = [row for each in some for row in _violations(*each, policy, cluster, min_racks)]
                 writer.write(rows)
                 looked, found = looked + len(some), found + len(rows)
-                update(looked, f"{looked:,} checked, {found:,} segments violate the policy")
+                update(
+                    looked,
+                    f"{looked:,} checked, {count_of(found, 'segment violates', 'segments violate')} the "
+                    "policy",
+                )
     writer.end()
     left_out.end()
     if found:

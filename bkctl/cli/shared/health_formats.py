@@ -11,6 +11,7 @@ from bkctl.admin.metrics.exposition import MetricsText
 from bkctl.monitoring.health_checks import DISK_ERROR_RATIO, DISK_WARNING_RATIO
 from bkctl.monitoring.snapshot import Problem, Snapshot
 from bkctl.monitoring.under_replication import under_replicated
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.cli.shared.health_report import HealthReport
@@ -35,7 +36,7 @@ def nagios_line(report: "HealthReport") -> tuple[str, int]:
         words += f"; and {more} more"
     snapshot = report.snapshot
     if not words and snapshot is not None:
-        words = f"{snapshot.count('rw')} writable bookies"
+        words = count_of(snapshot.count("rw"), "writable bookie")
     performance = "" if snapshot is None else " ".join(_performance(snapshot))
     line = f"BOOKKEEPER {_NAGIOS_WORDS[code]} - {words or 'the metadata store cannot be reached'}"
     return f"{line} | {performance}" if performance else line, code

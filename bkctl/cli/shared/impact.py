@@ -46,5 +46,5 @@ async def describe_ledgers(uri: str, bookie_id: BookieId) -> str:
     if not sole:
         return f"{text}, and each entry is also assigned to a running bookie"
     impact = await assess_impact(uri, list(sole))
-    entries = f"{'at least ' if impact.unclosed else ''}{sum(sole.values()):,} entries"
+    entries = f"{'at least ' if impact.unclosed else ''}{count_of(sum(sole.values()), 'entry')}"
     return f"{text}, and {entries} of {count_of(len(sole), 'ledger')} are on no running bookie{impact.users}"

@@ -17,6 +17,7 @@ from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.errors import BadInputError
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.operations import RestorePlan
@@ -74,7 +75,7 @@ def restore_backup(
     steps = plan.steps
     count = sum(step.wanted for step in steps)
     if count and not is_dry_run():
-        confirm_change(f"restores {count} nodes from {file}{describe_consequences(steps)}")
+        confirm_change(f"restores {count_of(count, 'node')} from {file}{describe_consequences(steps)}")
         steps = run_admin(uri, lambda admin, progress: admin.partial_restore(plan, progress=progress)).steps
     report_steps(steps, done=not is_dry_run())
 
@@ -108,8 +109,8 @@ def _restore_all(file: Path, streams_under: str | None) -> None:
 
 def _describe(plan: "RestorePlan") -> str:
     parts = [
-        f"writes {plan.missing_nodes:,} nodes, with {plan.ledgers:,} ledgers and {plan.streams:,} streams, "
-        f"to {plan.metadata_uri}"
+        f"writes {count_of(plan.missing_nodes, 'node')}, with {count_of(plan.ledgers, 'ledger')} and "
+        f"{count_of(plan.streams, 'stream')}, to {plan.metadata_uri}"
     ]
     if plan.replaced_streams:
         parts.append(f"it replaces {plan.replaced_streams:,} existing streams")

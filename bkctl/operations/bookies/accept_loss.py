@@ -30,6 +30,7 @@ from bkctl.replicas.lost_entries import (
     bookies_with_offline_directory,
     find_unreadable,
 )
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -244,7 +245,7 @@ async def plan_loss_acceptance(
             def on_read(count: int) -> None:
                 nonlocal total
                 total += count
-                update(total, f"{total:,} entries")
+                update(total, count_of(total, "entry"))
 
             acceptance = LossAcceptance(
                 parts, ledger_id, holder=socket.gethostname(), lost_bookies=lost_bookies, access=access

@@ -279,7 +279,7 @@ async def preview_moves(
                     if isinstance(metadata, LedgerMetadata) and (metadata.closed or not plan.skip_open):
                         await preview(ledger_id, metadata)
                 done += len(group)
-                update(done, f"{done:,} ledgers")
+                update(done, count_of(done, "ledger"))
 
 
 @asynccontextmanager

@@ -39,6 +39,7 @@ from bkctl.offline.repair.preconditions import exclusive_access
 from bkctl.operations.bookies.common import registered_bookies, without_notices
 from bkctl.operations.ledgers.scan import SkipReport, all_metadata
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.text import count_of
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Segment
 
 NO_JOURNAL = "/nonexistent"  # a bookie takes its id from its journal directory, if that has a cookie
@@ -161,7 +162,7 @@ async def rename_bookie(
         notify(
             progress,
             f"start the bookie, and then run 'bkctl metadata replace-bookie {plan.old} {plan.new}':"
-            f" {unclosed:,} ledgers are not closed, and their last segments still name {plan.old}",
+            f" {plan.old} is still in the last segment of {count_of(unclosed, 'unclosed ledger')}",
         )
     return RenameResult(len(plan.ledgers), unclosed, list(backups))
 

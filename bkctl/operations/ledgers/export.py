@@ -13,6 +13,7 @@ from bkctl.operations.files import FilePath
 from bkctl.operations.ledgers.archive import ArchivedLedger, ArchiveWriter
 from bkctl.operations.ledgers.create import UNCLAIMED
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.text import count_of
 from bkctl.types import EntryId, LedgerId, MetadataState
 
 if TYPE_CHECKING:
@@ -145,7 +146,7 @@ async def _read_batches(
                     if size >= _BATCH_BYTES or len(payloads) == _BATCH_ENTRIES or entry.entry_id == last:
                         yield found, payloads
                         found = found._replace(next_entry_id=EntryId(entry.entry_id + 1))
-                        update(found.next_entry_id, f"{found.next_entry_id:,} entries")
+                        update(found.next_entry_id, count_of(found.next_entry_id, "entry"))
                         payloads, size = [], 0
     if not found.complete:
         raise CorruptDataError(f"ledger {ledger_id} ends before entry {last}")

@@ -27,6 +27,7 @@ from bkctl.operations.ledgers.archive import ArchivedLedger, read_archive
 from bkctl.operations.ledgers.create import attach_writer
 from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.text import count_of
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ async def import_ledgers(
                 target = _LedgerImport(client, found, sizes, progress, new_ids=new_ids)
             assert target is not None, "an archive begins a ledger with its metadata"
             await target.take(payloads, is_last=found.complete)
-            update(len(outcomes), f"ledger {found.ledger_id}: {found.next_entry_id:,} entries")
+            update(len(outcomes), f"ledger {found.ledger_id}: {count_of(found.next_entry_id, 'entry')}")
             if found.complete:
                 outcomes.append(target.outcome())
     return LedgerImportResult(tuple(outcomes))
@@ -181,8 +182,8 @@ class _LedgerImport:
             if ensemble < metadata.ensemble_size:
                 notify(
                     self._progress,
-                    f"only {there} bookies are writable, so the ensemble size of ledger "
-                    f"{self._source.ledger_id} is {ensemble}",
+                    f"only {count_of(there, 'bookie is', 'bookies are')} writable, so the ensemble size of "
+                    f"ledger {self._source.ledger_id} is {ensemble}",
                 )
         if write_quorum is None:
             write_quorum = max(min(metadata.write_quorum_size, ensemble), ack_quorum or 0)

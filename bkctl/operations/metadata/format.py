@@ -32,6 +32,7 @@ from bkctl.operations.metadata.undo_log import UndoLogWriter, create_undo_direct
 from bkctl.operations.metadata.undo_records import list_undo_records
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime.change_scope import current_change
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.owners import StreamOwner, stream_owners
 
@@ -90,7 +91,7 @@ async def plan_removal(
             async for node in walk_nodes(tree, uri.root, manager):
                 kinds[classify_node(uri.root, manager, node.path).kind] += 1
                 count = kinds.total()
-                update(count, f"{count:,} nodes")
+                update(count, count_of(count, "node"))
         instance_id = await _instance_id(tree, uri)
         owners = tuple((await stream_owners(tree, uri.root)).values())
     return ClusterRemovalPlan(

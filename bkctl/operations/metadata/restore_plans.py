@@ -34,6 +34,7 @@ from bkctl.operations.metadata.restore import (
 from bkctl.operations.metadata.steps import RestoreStep
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.change_scope import current_change
+from bkctl.runtime.text import count_of
 from bkctl.types import LedgerId
 
 
@@ -119,7 +120,8 @@ async def plan_restore(
     if missing and contents.unclosed:
         notify(
             progress,
-            f"{contents.unclosed:,} ledgers were open at the backup and are restored as IN_RECOVERY: "
+            f"{count_of(contents.unclosed, 'ledger was', 'ledgers were')} open at the backup and will be "
+            "restored as IN_RECOVERY: "
             "their writers cannot continue, and a recovery finds entries only on their bookies of that time",
         )
     return RestorePlan(
@@ -149,7 +151,7 @@ async def execute_restore(plan: RestorePlan, progress: ProgressCallback | None =
     )
     if contents.replaced_streams > plan.replaced_streams:
         raise ConflictError(
-            f"the restore would now replace {contents.replaced_streams:,} streams instead of "
+            f"the restore would now replace {count_of(contents.replaced_streams, 'stream')} instead of "
             f"{plan.replaced_streams:,}; nothing was changed, so plan it again"
         )
     if missing:
@@ -192,7 +194,7 @@ def _reported(backup: BackupSource, progress: ProgressCallback | None, step: str
             count = 0
             async for node in backup.nodes():
                 count += 1
-                update(count, f"{count:,} nodes")
+                update(count, count_of(count, "node"))
                 yield node
 
         yield backup._replace(nodes=nodes)

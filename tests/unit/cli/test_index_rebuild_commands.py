@@ -193,7 +193,7 @@ def test_corruption_is_code_7_and_names_the_way_on(bkctl: Bkctl, home: Path) -> 
     result = bkctl(*line, "--yes", "--skip-damaged", "-o", "json")
     [row] = items(result)
     assert (row["state"], row["damaged_logs"], row["limbo_ledgers"]) == ("rebuilt", 1, 1)
-    assert "1 ledgers are in limbo" in result.err
+    assert "1 ledger is in limbo" in result.err
 
 
 def test_a_corrupt_journal_is_code_7_and_skipping_it_doubts_everything(bkctl: Bkctl, home: Path) -> None:

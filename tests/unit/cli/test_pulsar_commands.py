@@ -230,7 +230,7 @@ def test_orphans_are_a_list_to_delete_from(bkctl: Bkctl, cluster: ScriptedCluste
     }  # fmt: skip
     result = bkctl("pulsar", "orphans", "-o", "name")
     assert (result.code, result.out) == (0, "18\n")
-    assert "1 ledgers are not Pulsar's" in result.err
+    assert "1 ledger is not Pulsar's" in result.err
     assert later == ["1 of 10 ledgers are unreferenced"] * 2
 
 
@@ -285,7 +285,7 @@ def test_ledgers_of_unknown_topics_are_listed_only_with_no_others(
 ) -> None:
     careful = bkctl("pulsar", "orphans", "-o", "name")
     assert (careful.code, careful.out) == (0, "18\n")
-    assert "1 ledgers are left out because their topics, such as persistent://a/b/far," in careful.err
+    assert "1 ledger is left out because some topics, such as persistent://a/b/far," in careful.err
     told = bkctl("pulsar", "orphans", "-o", "name", "--no-others")
     assert told.out == "18\n20\n"
     assert "1 of the ledgers belong to topics that do not exist here" in told.err

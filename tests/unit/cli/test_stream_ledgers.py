@@ -123,7 +123,7 @@ def test_a_backup_has_streams_and_diff_shows_their_changes(
         {"position": "1,5,0"},
     )
     prompt = bkctl("metadata", "restore", file, "--no-input", "-u", new).err
-    assert ("2 ledgers and 1 streams" in prompt, "subscribers return to their positions" in prompt) == (
+    assert ("2 ledgers and 1 stream," in prompt, "subscribers return to their positions" in prompt) == (
         True,
         True,
     )
@@ -148,7 +148,7 @@ def test_a_backup_without_streams_and_versions_is_restored_with_a_warning(
     compared = bkctl("metadata", "diff", str(file))
     assert (compared.code, "streams are not compared" in compared.err) == (0, True)
     result = bkctl("metadata", "restore", str(file), "--yes", "-u", new)
-    assert (result.code, "has no streams" in result.err, "1 ledgers were open" in result.err) == (
+    assert (result.code, "has no streams" in result.err, "1 ledger was open" in result.err) == (
         0,
         True,
         True,

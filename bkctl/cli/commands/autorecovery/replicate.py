@@ -82,7 +82,7 @@ async def _replicate(uri: str, wanted: list[LedgerId], bytes_per_s: float) -> Co
                 reason = None if error is None else str(error)
                 writer.write([{"ledger_id": ledger_id, "state": str(outcome), "error": reason}])
                 writer.flush()
-                update(states.total(), f"of {len(wanted):,} ledgers")
+                update(states.total(), f"of {count_of(len(wanted), 'ledger')}")
 
             result = await admin.replicate(plan, bytes_per_second=bytes_per_s, on_ledger=write)
             writer.end()

@@ -11,6 +11,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
+from bkctl.runtime.text import count_of
 from bkctl.types import BookieId
 
 _COLUMNS = [
@@ -60,7 +61,7 @@ def rename_bookie(old: BookieId, new: BookieId, conf: Path) -> Row:
         return {**row, "ledgers": len(plan.ledgers)}
     require_changes_allowed()
     require_unused_directories(plan)
-    confirm_change(f"gives bookie {old} the id {new}, in {len(plan.ledgers):,} ledgers, too")
+    confirm_change(f"gives bookie {old} the id {new}, in {count_of(len(plan.ledgers), 'ledger')}, too")
     result = run_admin(
         loaded.metadata_uri, lambda admin, progress: admin.rename_bookie(plan, progress=progress)
     )

@@ -19,7 +19,7 @@ from bkctl.cli.shared.bookie_options import LocalBookie, StorageOptions
 from bkctl.cli.shared.offline_files import LedgerOption
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.offline.check.index import IndexCheck, IndexFinding
@@ -305,8 +305,8 @@ def _summary(
         note(f"stopped after --limit {limit}: the rest was not checked")
     rate = f", {check.entry_count / max(passed_s, 0.001):,.0f}/s" if check.entry_count else ""
     note(
-        f"{f'{count} wrong' if count else 'nothing wrong'}: {check.ledger_count} ledgers, "
-        f"{check.entry_count} entries, {len(found)} indexes{rate}"
+        f"{f'{count} wrong' if count else 'nothing wrong'}: {count_of(check.ledger_count, 'ledger')}, "
+        f"{count_of(check.entry_count, 'entry')}, {count_of(len(found), 'index', 'indexes')}{rate}"
     )
 
 

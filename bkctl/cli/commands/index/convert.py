@@ -13,7 +13,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import DirectoryOptions, LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.offline.directories import BookieDirectories
@@ -109,7 +109,8 @@ def _convert(directories: "BookieDirectories", to: str, page_bytes: int) -> list
     copied_bytes = sum(planned.copied_bytes)
     copies = f", and copies {format_bytes(copied_bytes)} to other directories" if copied_bytes else ""
     confirm_change(
-        f"converts the index of {ledgers:,} ledgers with {entries:,} entries for {storage}{copies}"
+        f"converts the index of {count_of(ledgers, 'ledger')} with {count_of(entries, 'entry')} for "
+        f"{storage}{copies}"
     )
     with counting_progress("converting", "entries", entries) as counted:
         backups = convert_storage(
@@ -121,7 +122,7 @@ def _convert(directories: "BookieDirectories", to: str, page_bytes: int) -> list
             page_bytes=page_bytes,
         )
     if planned.journaled:
-        note(f"the journal has {planned.journaled:,} more records; the next start of the bookie replays them")
+        note(f"the journal has {count_of(planned.journaled, 'more record')} for the next start to replay")
     for backup in backups:
         note(f"the old index is {backup}; delete it once the bookie runs well")
     note(f"an Apache bookie reads the new one with {_setting(to)}")

@@ -141,7 +141,9 @@ def run_locations_rebuild(
         guesses = {number: _size(found) // _LOG_BYTES_PER_INDEX_BYTE for number, found in logs.items()}
         _check_free_space(directories, guesses, "locations")
     count, where = sum(map(len, logs.values())), count_of(len(chosen), "directory")
-    plan = f"rebuilds the locations of {where} from {count} entry logs, {format_bytes(total_bytes)}"
+    plan = (
+        f"rebuilds the locations of {where} from {count_of(count, 'entry log')}, {format_bytes(total_bytes)}"
+    )
     plan += _SKIPS if skip_damaged else ""
     return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "entries")
 
@@ -332,14 +334,15 @@ def report_next_steps(rows: list[Row]) -> None:
             )
         if row.get("unknown_entries"):
             note(
-                f"{row['directory']}: {row['unknown_entries']} entries belong to ledgers that the bookie does"
+                f"{row['directory']}: {count_of(row['unknown_entries'], 'entry belongs', 'entries belong')} "
+                "to ledgers that the bookie does"
                 " not have: they were deleted, or 'bkctl index rebuild ledgers' brings them back"
             )
         if row.get("limbo_ledgers"):
-            will = "would be" if is_dry_run() else "are"
+            will = "would be" if is_dry_run() else ("is" if row["limbo_ledgers"] == 1 else "are")
             note(
-                f"{row['directory']}: {row['limbo_ledgers']} ledgers {will} in limbo: the bookie responds"
-                " 'unknown' for their missing entries"
+                f"{row['directory']}: {count_of(row['limbo_ledgers'], 'ledger')} {will} in limbo: the "
+                "bookie responds 'unknown' for their missing entries"
             )
     wrong = [row for row in rows if row["state"] in ("damaged", "failed") or (is_dry_run() and row["error"])]
     if wrong and wrong[0]["state"] == "failed":

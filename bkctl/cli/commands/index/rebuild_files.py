@@ -17,6 +17,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import LocalBookie, StorageOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
+from bkctl.runtime.text import count_of
 
 _COLUMNS = [
     Column("ledger_id"),
@@ -87,7 +88,7 @@ def run_files_rebuild(
         if not dry_run and any(each.entry_ids for each in found):
             require_changes_allowed()
             confirm_change(
-                f"rebuilds the index files of {len(found)} ledgers, and fences them here,"
+                f"rebuilds the index files of {count_of(len(found), 'ledger')}, and fences them here,"
                 " which stops their writers"
             )
             index_files_rebuild.rebuild(

@@ -12,7 +12,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import DirectoryOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.offline.directories import BookieDirectories
@@ -88,7 +88,8 @@ def replay(
         if not skip_damaged:
             _raise_damage(plans)
         records = sum(found.records for found in plans)
-        plan = f"replays {records} records, {format_bytes(sum(found.entry_bytes for found in plans))}"
+        size = format_bytes(sum(found.entry_bytes for found in plans))
+        plan = f"replays {count_of(records, 'record')}, {size}"
         if corrupt := sum(bool(found.damage) for found in plans):
             plan += (
                 f"; it skips the corrupt parts of {corrupt} journals, so this bookie loses the entries in"

@@ -286,7 +286,7 @@ def _describe_target(target: LedgerId | str, impact: "LedgerImpact") -> str:
 
 
 def _describe_contents(impact: "LedgerImpact") -> str:
-    parts = [f"{impact.entries:,} entries, {format_bytes(impact.length)}"] if impact.entries else []
+    parts = [f"{count_of(impact.entries, 'entry')}, {format_bytes(impact.length)}"] if impact.entries else []
     if impact.unclosed:
         parts.append(f"{impact.unclosed:,} not closed, so a writer may be active")
     return f" ({'; '.join(parts)})" if parts else ""
@@ -352,7 +352,7 @@ async def _recover(uri: str, ledger_id: LedgerId, password: bytes | None, *, fen
                 ledger_id,
                 password,
                 on_progress=lambda at: update(
-                    at.entries_rewritten, f"{at.phase}: {at.entries_rewritten:,} entries"
+                    at.entries_rewritten, f"{at.phase}: {count_of(at.entries_rewritten, 'entry')}"
                 ),
             )
     lacs = report.lac_by_bookie.items()

@@ -13,6 +13,7 @@ from bkctl.pulsar.managed_ledgers import Position, decode_progress
 from bkctl.pulsar.messages import StoredEntry, StoredMessage, decode_entry
 from bkctl.pulsar.owners import Owner, owner_of
 from bkctl.pulsar.schema_entries import TopicSchema, decode_schema
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import EntryId, LedgerId, LedgerMetadata
 
@@ -161,6 +162,6 @@ def _about(stored: StoredEntry, schema: TopicSchema | None) -> dict[str, Any]:
 
 def _position_text(data: bytes) -> str:
     progress = decode_progress(data, complete=False)
-    more = [f"{progress.single_acks} entries behind it"] if progress.single_acks else []
+    more = [f"{count_of(progress.single_acks, 'entry')} behind it"] if progress.single_acks else []
     more += [f"{name}={number}" for name, number in progress.numbers.items()]
     return ", ".join([f"all up to {progress.position}", *more])

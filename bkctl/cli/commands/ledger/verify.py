@@ -192,7 +192,8 @@ def _summary(result: "VerificationResult") -> Iterator[str]:
     count = result.states.total()
     bad = ", ".join(f"{number:,} {fault}" for fault, number in sorted(result.faults.items()) if number)
     ledgers = count_of(count, "ledger")
-    yield f"{ledgers}, {result.entries:,} entries, {result.replicas:,} replicas read: {bad or 'none bad'}"
+    entries, replicas = count_of(result.entries, "entry"), count_of(result.replicas, "replica")
+    yield f"{ledgers}, {entries}, {replicas} read: {bad or 'none bad'}"
     if result.without_digest:
         dummies = result.without_digest
         yield f"{dummies:,} of them are DUMMY, without a digest: their replicas were only compared"

@@ -22,6 +22,7 @@ from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
@@ -78,7 +79,7 @@ def truncate(
     if plan is not None:
         effect = (
             f"removes {plan.impact.describe_records()} of stream {stream}, all before {plan.end}, and "
-            f"deletes {len(going)} segments; {plan.impact.describe_subscribers()}"
+            f"deletes {count_of(len(going), 'segment')}; {plan.impact.describe_subscribers()}"
         )
         if is_dry_run():
             confirm.note(f"this {effect}")

@@ -22,6 +22,7 @@ from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.log_record import PAYLOAD_BYTES_MAX, codec_named
 from bkctl.operations.ledgers.create import resolve_replication
 from bkctl.operations.ledgers.framing import Framing
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.formats.dlsn import Dlsn
@@ -200,7 +201,9 @@ async def _write(
     except BaseException as error:
         if isinstance(error, Exception):
             await _close_writer(writer)
-        stored = f"{written.records} records, up to {written.last}," if written.records else "nothing"
+        stored = (
+            f"{count_of(written.records, 'record')}, up to {written.last}," if written.records else "nothing"
+        )
         confirm.note(f"stream {stream}: {stored} stored before it stopped")
         raise
     return {

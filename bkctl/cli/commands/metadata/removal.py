@@ -12,6 +12,7 @@ from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
+from bkctl.runtime.text import count_of
 
 _COLUMNS = [
     Column("state"),
@@ -73,7 +74,7 @@ def remove_cluster(confirmed: str | None, *, initialise: bool) -> Row:
     segments = planned.stream_segments
     streams = f", including all records of {describe_streams(segments)}" if segments else ""
     confirm_destruction(
-        f"deletes the metadata of {planned.ledgers:,} ledgers at {planned.metadata_uri}, so all their "
+        f"deletes the metadata of {count_of(planned.ledgers, 'ledger')} at {planned.metadata_uri}, so all "
         f"entries are lost{streams}",
         what="the instance id" if planned.instance_id else "the root of the metadata",
         expected=planned.instance_id or planned.root,

@@ -13,6 +13,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
 from bkctl.operations.bookies.common import parse_bookie_id
+from bkctl.runtime.text import count_of
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ def replace_bookie(
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     planned = plan_replacement(uri, gone, successor, limit)
     if planned.ledgers and not is_dry_run():
-        confirm_change(f"names {successor} in place of {gone} in {len(planned.ledgers):,} ledgers")
+        confirm_change(f"names {successor} in place of {gone} in {count_of(len(planned.ledgers), 'ledger')}")
     result = run_replacement(uri, planned, rate, dry_run=is_dry_run())
     changed = "would change" if is_dry_run() else "ok"
     rows: list[Row] = [

@@ -21,7 +21,7 @@ from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.shared.pulsar_stores import ExtraStores, pulsar
 from bkctl.errors import BadInputError, CorruptDataError, RefusedError
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.types import LedgerId
 
@@ -170,7 +170,10 @@ async def _orphans(
         with _shown(search):
             first = await search.scan(now_ms())
         if search.foreign:
-            note(f"{search.foreign:,} ledgers are not Pulsar's or have no owner; they are never listed")
+            note(
+                f"{count_of(search.foreign, 'ledger is', 'ledgers are')} not Pulsar's or without an owner, "
+                "and never listed"
+            )
         for owner, ledger_id in [*search.unknown_owners.items()][:_OWNERS_SHOWN]:
             note(f"among them is ledger {ledger_id}, whose owner has an unknown kind of name: {owner}")
         if not no_others:
@@ -191,7 +194,8 @@ async def _without_unknown_topics(
     known = await search.of_known_topics(found)
     if unknown := [each.owner.topic for ledger_id, each in found.items() if ledger_id not in known]:
         note(
-            f"{len(unknown):,} ledgers are left out because their topics, such as {unknown[0]}, do not exist "
+            f"{count_of(len(unknown), 'ledger is', 'ledgers are')} left out because some topics, such as "
+            f"{unknown[0]}, do not exist "
             "here: they were deleted, or belong to another Pulsar cluster; name that cluster's store with "
             "--also, or add --no-others if there is none"
         )
@@ -202,9 +206,9 @@ def _describe_loss(found: "dict[int, UnreferencedLedger]", of_known_topics: int)
     size = sum(each.metadata.length for each in found.values())
     topics = {each.owner.topic for each in found.values()}
     return (
-        f"deleting these {len(found):,} ledgers destroys at least {format_bytes(size)} of "
-        f"{len(topics):,} topics, which no subscription here can read; {len(found) - of_known_topics:,} of "
-        "the ledgers belong to topics that do not exist here"
+        f"deleting {count_of(len(found), 'ledger')} destroys at least {format_bytes(size)} of "
+        f"{count_of(len(topics), 'topic')}, which no subscription here can read; "
+        f"{len(found) - of_known_topics:,} of the ledgers belong to topics that do not exist here"
     )
 
 
@@ -218,7 +222,7 @@ async def _missing(
         with _shown(search):
             found = await search.scan()
         if found:
-            await _pause(times.wait_ms, f"{len(found):,} ledgers are missing")
+            await _pause(times.wait_ms, f"{count_of(len(found), 'ledger is', 'ledgers are')} missing")
             with _shown(search):
                 found = await search.scan(found)
     for description in search.skipped:

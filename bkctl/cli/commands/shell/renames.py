@@ -20,6 +20,7 @@ from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.bookies.control import resolve_own_bookie_id
+from bkctl.runtime.text import count_of
 from bkctl.types import BookieId
 
 Rate = Annotated[
@@ -92,7 +93,7 @@ def _replace(old: BookieId, successor: BookieId, rate: int, limit: int | None) -
     result = new.run_replacement(uri, new.plan_replacement(uri, old, successor, limit), rate, dry_run=False)
     for ledger_id, reason in result.unchanged.items():
         note(f"ledger {ledger_id} stays as it is: {reason}")
-    note(f"{len(result.replaced)} ledgers name {successor} now")
+    note(f"{count_of(len(result.replaced), 'ledger names', 'ledgers name')} {successor} now")
     if result.unchanged:
         raise typer.Exit(ExitCode.PARTIAL)
 
