@@ -198,7 +198,8 @@ def test_which_cluster_is_asked_once_and_plainly(bkctl: Bkctl) -> None:
     result = bkctl("bookie", "list")
     assert result.code == ExitCode.USAGE
     assert result.err == (
-        "bkctl: no cluster specified; use -u URI, set BKCTL_METADATA_URI, or start one: bkctl cluster up -d\n"
+        "bkctl: no cluster specified; use -u URI or -c FILE, set BKCTL_METADATA_URI,"
+        " or start one: bkctl cluster up -d\n"
     )
     bkctl("context", "add", "prod", "zk://h1:2181/ledgers")
     bkctl("context", "add", "test", "zk://h2:2181/ledgers")

@@ -24,7 +24,7 @@ def conf(tmp_path: Path, uri: str) -> Path:
     path = tmp_path / "bk_server.conf"
     path.write_text(
         f"metadataServiceUri={uri}\nbookieId=bookie-1\nbookiePort=3181\nadvertisedAddress=127.0.0.1\n"
-        f"journalDirectories={tmp_path}/journal\nledgerDirectories={tmp_path}/ledgers\n"
+        f"allowLoopback=true\njournalDirectories={tmp_path}/journal\nledgerDirectories={tmp_path}/ledgers\n"
     )
     return path
 
@@ -111,7 +111,7 @@ def test_the_whole_document(bkctl: Bkctl, conf: Path, machine: dict[str, Any], t
             "wall clock",
             "it is synchronised, according to adjtimex, off by 5 ms at most",
         ),
-        *(places or [row("conf", "settings", "configuration", "6 keys are set")]),
+        *(places or [row("conf", "settings", "configuration", "7 keys are set")]),
         row("cookie", "cookie", "bookie-1", "no directory has one yet: a new bookie"),
         row(
             "limits",

@@ -81,7 +81,7 @@ def test_verify_of_a_sound_disk_says_so_and_lists_nothing(bkctl: Bkctl, tmp_path
         with untouched(current):
             result = bkctl("index", "verify", "-l", str(current), "-o", "json")
         assert items(result) == []
-        assert "nothing wrong: {} ledgers, {} entries".format(*ENTRY_COUNTS[disk]) in result.err
+        assert "nothing wrong: {:,} ledgers, {:,} entries".format(*ENTRY_COUNTS[disk]) in result.err
 
 
 def test_verify_lists_corruption_and_exits_7(bkctl: Bkctl, tmp_path: Path) -> None:

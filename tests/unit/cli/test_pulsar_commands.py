@@ -349,7 +349,7 @@ def test_a_ledger_that_names_no_topic_is_not_an_orphan(
     cluster.ledger(22, custom_metadata=made_for("managed-ledger", managed_ledger="a/b/of-another-program"))
     result = bkctl("pulsar", "orphans", "-o", "name")
     assert (result.code, result.out) == (0, "18\n")
-    assert "4 ledgers are not Pulsar's or have no owner" in result.err
+    assert "4 ledgers are not Pulsar's or without an owner" in result.err
     assert "ledger 22, whose owner has an unknown kind of name: pulsar managed-ledger a/b/of-" in result.err
     cluster.ledger(23, custom_metadata=made_for("compacted-ledger", compacted_topic="new://a/b/c"))
     rows = items(bkctl("ledger", "owner", "22", "23", "-o", "json"))
