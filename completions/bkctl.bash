@@ -3,7 +3,7 @@
 _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) and places (VALUES of arguments)
     verbs='' options='' places='' aliases='' # aliases: ALIAS=VERB
     case $1 in
-    '') verbs='demo cluster health top events bookie ledger log autorecovery rack gc disk scrub metadata undo pulsar bench exporter doctor journal entrylog index cookie context repl explain generate debug shell completion version' aliases='stream=log streams=log ledgers=ledger bookies=bookie' options='--version -h --help' ;;
+    '') verbs='demo cluster health top events bookie ledger log autorecovery rack gc disk scrub metadata undo pulsar bench exporter doctor journal entrylog index cookie context repl explain generate debug shell completion man version' aliases='stream=log streams=log ledgers=ledger bookies=bookie' options='--version -h --help' ;;
     ' demo') options='--keep --no-headers -h --help' ;;
     ' cluster') verbs='up down status df self-test rebalance rolling-restart wait-healthy certificates nuke init info' aliases='show=info describe=info get=info inspect=info' options='-h --help' ;;
     ' cluster up') options='-n= --bookies= --dir=@directories -d --detach --base-port= --no-autorecovery --secure --no-headers -h --help' ;;
@@ -251,13 +251,14 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' shell triggeraudit') options='-h --help' ;;
     ' shell forceauditchecks') options='-calc --checkallledgerscheck -ppc --placementpolicycheck -rc --replicascheck -h --help' ;;
     ' shell lostbookierecoverydelay') options='-g --get -s= --set= -h --help' ;;
-    ' shell listunderreplicated') options='-mr=@bookies --missingreplica=@bookies -emr=@bookies --excludingmissingreplica=@bookies -pmr --printmissingreplica -prw --printreplicationworkerid -c --onlydisplayledgercount -l=hex|long|uuid --ledgeridformatter=hex|long|uuid -h --help' ;;
+    ' shell listunderreplicated') options='-mr=@bookies --missingreplica=@bookies -emr=@bookies --excludingmissingreplica=@bookies -pmr --printmissingreplica -prw --printreplicationworkerid -c --onlydisplayledgercount -l=hex|long|uuid --ledgeridformatter=hex|long|uuid --conf=@files -h --help' ;;
     ' shell queryautorecoverystatus') options='-h --help' ;;
     ' shell help') options='-h --help' places='-' ;;
     ' completion') options='-h --help' places='bash|zsh|fish' ;;
+    ' man') options='--to=@directories -h --help' places='-...' ;;
     ' version') options='--no-headers --query= -h --help' ;;
     esac
-    options+=' -o=table|wide|json|jsonl|yaml|csv|name --output=table|wide|json|jsonl|yaml|csv|name --columns= --sort= --filter= --limit= -C=@contexts --context=@contexts -u= --metadata-uri= --timeout= -y --yes --no-input --read-only --read-migrated -q --quiet -v --verbose --color=auto|always|never'
+    options+=' -o=table|wide|json|jsonl|yaml|csv|name --output=table|wide|json|jsonl|yaml|csv|name --columns= --sort= --filter= --limit= -C=@contexts --context=@contexts -u= --metadata-uri= -c=@files --conf=@files --timeout= -y --yes --no-input --read-only --read-migrated -q --quiet -v --verbose --color=auto|always|never'
 }
 
 _bkctl_takes() { # OPTION: does it take a value? sets values

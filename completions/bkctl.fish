@@ -10,7 +10,7 @@ function __bkctl_at # PATH...: does the command line, up to the cursor, name thi
             continue
         end
         switch $word
-            case -o --output --columns --sort --filter --limit -C --context -u --metadata-uri --timeout --color -conf -localbookie -ledgeridformat -entryformat --java-log
+            case -o --output --columns --sort --filter --limit -C --context -u --metadata-uri -c --conf --timeout --color -conf -localbookie -ledgeridformat -entryformat --java-log
                 set value 1
             case '-*'
             case '*'
@@ -71,6 +71,7 @@ complete -c bkctl -l filter -x -d 'Show only rows with COLUMN=value; also !=, <,
 complete -c bkctl -l limit -x -d 'Show at most this many rows.'
 complete -c bkctl -s C -l context -x -k -a '(__bkctl_values contexts)' -d 'The named cluster to use. Default: BKCTL_CONTEXT.'
 complete -c bkctl -s u -l metadata-uri -x -d 'The cluster\'s metadata store: sqlite:///abs/path.db or zk://h1:2181;h2:2181/ledgers. Default: BKCTL_METADATA_URI.'
+complete -c bkctl -s c -l conf -r -F -d 'Use the cluster and the credentials of this bk_server.conf.'
 complete -c bkctl -l timeout -x -d 'Fail with exit code 124 after this time, such as 30s or 10m.'
 complete -c bkctl -s y -l yes -d 'Confirm risky changes without a prompt.'
 complete -c bkctl -l no-input -d 'Never prompt; fail with exit code 4 instead.'
@@ -109,6 +110,7 @@ complete -c bkctl -n '__bkctl_at' -a generate -d 'Generate units, images, manife
 complete -c bkctl -n '__bkctl_at' -a debug -d 'Collect diagnostics and decode raw bytes.'
 complete -c bkctl -n '__bkctl_at' -a shell -d 'Run commands of Apache BookKeeper\'s bookkeeper shell.'
 complete -c bkctl -n '__bkctl_at' -a completion -d 'Print the completion script for a shell.'
+complete -c bkctl -n '__bkctl_at' -a man -d 'Show the man page of a command.'
 complete -c bkctl -n '__bkctl_at' -a version -d 'Show the versions of bkctl, Python and the platform.'
 complete -c bkctl -n '__bkctl_at' -l version -d 'Print the version and exit.'
 complete -c bkctl -n '__bkctl_at' -s h -l help -d 'Show this message and exit.'
@@ -420,7 +422,7 @@ complete -c bkctl -n '__bkctl_at bookie id' -l query -x -d 'Print the result of 
 complete -c bkctl -n '__bkctl_at bookie id' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at bookie config' -a get -d 'Show settings, and where each was set.'
 complete -c bkctl -n '__bkctl_at bookie config' -a diff -d 'Compare settings.'
-complete -c bkctl -n '__bkctl_at bookie config' -a lint -d 'Find unknown, ineffective and dangerous settings.'
+complete -c bkctl -n '__bkctl_at bookie config' -a lint -d 'Find conflicting, ineffective and risky settings.'
 complete -c bkctl -n '__bkctl_at bookie config' -a set -d 'Change settings in a file.'
 complete -c bkctl -n '__bkctl_at bookie config' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at bookie config get' -s c -l conf -r -F -d 'Configuration file, such as bk_server.conf.'
@@ -854,7 +856,7 @@ complete -c bkctl -n '__bkctl_at gc' -a run -d 'Start a garbage collection now.'
 complete -c bkctl -n '__bkctl_at gc' -a pause -d 'Pause compactions until gc resume or the next restart of the bookie.'
 complete -c bkctl -n '__bkctl_at gc' -a resume -d 'Resume the compactions that gc pause paused.'
 complete -c bkctl -n '__bkctl_at gc' -a accept-store -d 'Let bookies start on a metadata store that is older than their data.'
-complete -c bkctl -n '__bkctl_at gc' -a release -d 'Delete the retained ledgers that a restored metadata store does not know.'
+complete -c bkctl -n '__bkctl_at gc' -a release -d 'Delete the retained ledgers that the metadata store does not know.'
 complete -c bkctl -n '__bkctl_at gc' -a explain -d 'Show why each entry log is kept, and which step would reclaim it.'
 complete -c bkctl -n '__bkctl_at gc' -a simulate -d 'Show what a garbage collection with other thresholds would free and copy.'
 complete -c bkctl -n '__bkctl_at gc' -s h -l help -d 'Show this message and exit.'
@@ -1768,11 +1770,14 @@ complete -c bkctl -n '__bkctl_at shell listunderreplicated' -o pmr -l printmissi
 complete -c bkctl -n '__bkctl_at shell listunderreplicated' -o prw -l printreplicationworkerid -d 'Show each ledger\'s worker.'
 complete -c bkctl -n '__bkctl_at shell listunderreplicated' -s c -l onlydisplayledgercount -d 'Show only the number of ledgers.'
 complete -c bkctl -n '__bkctl_at shell listunderreplicated' -s l -l ledgeridformatter -x -a 'hex long uuid' -d 'The format of ledger ids.'
+complete -c bkctl -n '__bkctl_at shell listunderreplicated' -l conf -r -F -d 'Use the cluster and the credentials of this bk_server.conf.'
 complete -c bkctl -n '__bkctl_at shell listunderreplicated' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at shell queryautorecoverystatus' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at shell help' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at completion' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at completion' -a 'bash zsh fish'
+complete -c bkctl -n '__bkctl_at man' -l to -x -a '(__fish_complete_directories (commandline -ct))' -d 'Write all pages into this directory.'
+complete -c bkctl -n '__bkctl_at man' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at version' -l no-headers -d 'Omit the header of a table or of CSV.'
 complete -c bkctl -n '__bkctl_at version' -l query -x -d 'Print the result of this expression on the JSON output, such as \'items[].state\'.'
 complete -c bkctl -n '__bkctl_at version' -s h -l help -d 'Show this message and exit.'
