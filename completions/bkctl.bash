@@ -251,7 +251,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' shell triggeraudit') options='-h --help' ;;
     ' shell forceauditchecks') options='-calc --checkallledgerscheck -ppc --placementpolicycheck -rc --replicascheck -h --help' ;;
     ' shell lostbookierecoverydelay') options='-g --get -s= --set= -h --help' ;;
-    ' shell listunderreplicated') options='-mr=@bookies --missingreplica=@bookies -emr=@bookies --excludingmissingreplica=@bookies -pmr --printmissingreplica -prw --printreplicationworkerid -c --onlydisplayledgercount -l=hex|long|uuid --ledgeridformatter=hex|long|uuid --conf=@files -h --help' ;;
+    ' shell listunderreplicated') options='-mr=@bookies --missingreplica=@bookies -emr=@bookies --excludingmissingreplica=@bookies -pmr --printmissingreplica -prw --printreplicationworkerid -c --onlydisplayledgercount -l=hex|long|uuid --ledgeridformatter=hex|long|uuid -h --help' ;;
     ' shell queryautorecoverystatus') options='-h --help' ;;
     ' shell help') options='-h --help' places='-' ;;
     ' completion') options='-h --help' places='bash|zsh|fish' ;;

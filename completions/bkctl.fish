@@ -1770,7 +1770,6 @@ complete -c bkctl -n '__bkctl_at shell listunderreplicated' -o pmr -l printmissi
 complete -c bkctl -n '__bkctl_at shell listunderreplicated' -o prw -l printreplicationworkerid -d 'Show each ledger\'s worker.'
 complete -c bkctl -n '__bkctl_at shell listunderreplicated' -s c -l onlydisplayledgercount -d 'Show only the number of ledgers.'
 complete -c bkctl -n '__bkctl_at shell listunderreplicated' -s l -l ledgeridformatter -x -a 'hex long uuid' -d 'The format of ledger ids.'
-complete -c bkctl -n '__bkctl_at shell listunderreplicated' -l conf -r -F -d 'Use the cluster and the credentials of this bk_server.conf.'
 complete -c bkctl -n '__bkctl_at shell listunderreplicated' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at shell queryautorecoverystatus' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at shell help' -s h -l help -d 'Show this message and exit.'

@@ -40,7 +40,9 @@ def apply_conventions(command: click.Command, path: tuple[str, ...]) -> click.Co
     for each in command.commands.values() if isinstance(command, click.Group) else [command]:
         if each.callback and traits_of(each).is_operation:  # only `shell` has loaded its commands by now
             each.callback = _in_change_scope(each.callback)
-    if isinstance(command, click.Group) or path[0] == "shell":
+    if path[0] == "shell":  # its parser cannot distinguish --conf from its own -conf
+        return add_shared_options(command, omit=("-c", "--conf"))
+    if isinstance(command, click.Group):
         return add_shared_options(command)
     traits = traits_of(command)
     for parameter in command.params:

@@ -219,22 +219,22 @@ def dry_run_option(help_text: str | None) -> TyperOption:
 
 
 def add_shared_options(
-    command: click.Command, applies: Callable[[str], bool] = lambda _option: True
+    command: click.Command, applies: Callable[[str], bool] = lambda _option: True, omit: tuple[str, ...] = ()
 ) -> click.Command:
-    """Add the global options to `command` and to all its subcommands.
+    """Add the global options to `command` and to all its subcommands, except the spellings in `omit`.
 
     A command keeps any spelling that it defines itself, as the `shell` commands do. All options are accepted,
     but the help shows only those for whose long spelling `applies` is true. The help of a group hides them
     all, so that its commands stand out.
     """
-    own = {spelling for parameter in command.params for spelling in parameter.opts}
+    own = {spelling for parameter in command.params for spelling in parameter.opts}.union(omit)
     is_group = isinstance(command, click.Group)
     command.params.extend(
         _without(option, own, shown=not is_group and applies(option.opts[-1])) for option in SHARED_OPTIONS
     )
     if isinstance(command, click.Group):
         for child in command.commands.values():
-            add_shared_options(child)
+            add_shared_options(child, omit=omit)
     return command
 
 

@@ -79,6 +79,7 @@ def test_status_is_one_document(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> 
         "free_bytes": 1500 * GIB,
         "used_ratio": pytest.approx(1 - 1500 / 3072),
         "fullest_bookie": THREE,
+        "maintenance": 0,
         "fullest_ratio": pytest.approx(1 - 400 / 1024),
         "versions": {"4.18.0": 3},
         "problems": {"LEDGERS_UNDERREPLICATED": 1},

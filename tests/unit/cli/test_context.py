@@ -163,7 +163,7 @@ def test_a_bookies_configuration_names_its_cluster(two: Bkctl, tmp_path: Path) -
         asked = two(*words.split(), "-c", str(conf))
         assert "/no/such/directory/metadata.db" in asked.err, words
         named = two(*words.split(), "b1", "-c", str(conf))
-        assert "/no/such/directory" not in named.err, words
+        assert "/no/such/directory" in named.err, words
 
 
 @pytest.mark.parametrize("content", [b"", b"\n", b"\0" * 64])

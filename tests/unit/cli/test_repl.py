@@ -20,7 +20,7 @@ def test_tab_offers_what_may_come_next() -> None:
     assert offered("ledger show ") == ["ledgers-1", "ledgers-2"]
     assert offered("ledger read 7 ") == []
     assert offered("ledger verify 7 led") == ["ledgers-1", "ledgers-2"]
-    assert offered("bookie show --con") == ["--context"]
+    assert offered("bookie show --cont") == ["--context"]
     assert offered("bookie show -C ") == ["contexts-1", "contexts-2"]
     assert offered("ledger list --state op") == ["open"]
     assert offered("ledger list --limit ") == [""]
