@@ -259,6 +259,7 @@ WITHOUT_JSON = {
     "exporter": "runs until SIGTERM; tests/integration/test_exporter.py",
     "generate k8s": "takes no store that is a file; tests/unit/cli/test_generate.py",
     "repl": "runs other commands; tests/integration/test_repl.py",
+    "man": "prints a page; tests/unit/cli/test_generated_files.py",
     "completion": "prints a script; tests/unit/cli/test_generated_files.py",
 }
 

@@ -51,7 +51,7 @@ def test_the_library_and_the_commands_agree(bkctl, bookie, uri):
 
 
 def test_a_bookie_in_maintenance_is_maint_for_people_and_keeps_its_state_for_programs(bkctl, bookie):
-    assert items(bkctl, "bookie maintenance start bookie-1")
+    assert items(bkctl, "bookie maintenance start bookie-1 --ignore new_ledgers")
     bookie.call(bookie.server.stop())
     for line in ("bookie list", "bookie show bookie-1"):
         assert " maint " in bkctl(*line.split(), "-C", "prod").out

@@ -373,7 +373,10 @@ async def bookie_rows(uri: str, wanted: set[str]) -> list[Row]:
     """Return rows for the bookies whose state is in `wanted`: rw, ro or lost."""
     async with metadata_store(uri) as store:
         found = {each.bookie_id: each for each in await listing.list_bookies(store) if each.state in wanted}
-    return [_row(found[each]) | {"cookie": found[each].has_cookie} for each in sort_for_output(found)]
+    return [
+        _row(found[each]) | {"cookie": found[each].has_cookie, "maintenance": found[each].in_maintenance}
+        for each in sort_for_output(found)
+    ]
 
 
 def _row(bookie: listing.BookieInfo) -> dict[str, Any]:
@@ -391,7 +394,7 @@ def _row(bookie: listing.BookieInfo) -> dict[str, Any]:
             for e in bookie.endpoints
         ]
         row |= {"address": bookie.address, "endpoints": endpoints, "properties": bookie.properties}
-    return row | {"maintenance": bookie.in_maintenance} | ({"error": bookie.error} if bookie.error else {})
+    return row | ({"error": bookie.error} if bookie.error else {})
 
 
 async def _show(uri: str, text: str) -> Row:
@@ -420,4 +423,4 @@ async def _show(uri: str, text: str) -> Row:
                 "index_directories": value.index_dirs,
                 "instance_id": value.instance_id,
             }
-        return row
+        return row | {"maintenance": found[0].in_maintenance}
