@@ -17,9 +17,12 @@ from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, Corrup
 from bkctl.runtime.background_log import BackgroundLog
 from bkctl.runtime.log_format import configured_level, log_to, message_line
 from bkctl.runtime.python_gc import freeze_long_lived_objects
+from bkctl.runtime.tasks import cancel
 
 if TYPE_CHECKING:
     from bkctl.autorecovery.metrics import AutorecoveryMetrics
+    from bkctl.metadata.event_history import EventQueue
+    from bkctl.server.event_reporter import EventReporter
     from bkctl.server.lifecycle import BookieServer
     from bkctl.server.replay import ReplayCallback
     from bkctl.types import BookieId
@@ -125,6 +128,8 @@ async def _serve(
     from bkctl.admin.component import AdminComponent
     from bkctl.client.factory import configure_process, open_store
     from bkctl.client.repair.peers import ClientPeers
+    from bkctl.metadata.event_history import EventQueue
+    from bkctl.server.event_reporter import EventReporter
     from bkctl.server.lifecycle import BookieServer, stop_timeout_s
     from bkctl.server.sd_notify import notify_service_manager
     from bkctl.storage.fs import NativeFs
@@ -137,11 +142,13 @@ async def _serve(
         log.warning("%s", warning)
     configure_process(client_conf_of(settings))
     store = await open_store(settings.metadata_uri, session_timeout_ms=settings.zk_timeout_ms)
+    events = EventQueue(store.tree, store.root)
     try:
         peers = ClientPeers(store)
         recovery = _autorecovery_metrics(settings)
         administration = AdminComponent(settings, [recovery.write] if recovery else ())
         server = BookieServer(settings, store, NativeFs(), administration, peers)
+        administration.events, reporter = events, EventReporter(server, events)
         _monitor_security(server)
         if replaying is not None:
             server.replaying = replaying
@@ -150,7 +157,7 @@ async def _serve(
         if not starting.done():
             log.warning("interrupted during startup; the next startup begins again")
             exits.now(BookieExitCode.INTERRUPTED)  # a replay cannot be cancelled
-        await starting
+        reporting = _report_events(starting, server, reporter, events, recovery)
         freeze_long_lived_objects()
         announcing = asyncio.ensure_future(asyncio.to_thread(_announce, server, exits.log, on_ready))
         waited: set[asyncio.Future[Any]] = {server.failed, stopping}
@@ -168,17 +175,39 @@ async def _serve(
         notify_service_manager("STOPPING=1")
         if failure is None:
             log.info("received a signal, shutting down; a second signal exits immediately")
-        if autorecovery_task is not None:
-            autorecovery_task.cancel()
-            await asyncio.wait([autorecovery_task])
-        await server.stop()
+        reporter.stopping(failure)
+        await cancel([autorecovery_task, *reporting])
+        await asyncio.gather(server.stop(), events.close())
         log.info("stopped")
         if server.abandoned:  # a normal exit would wait for the threads that a hung disk blocks
             await store.close()
             exits.now(exit_code)
         return exit_code
     finally:
+        await events.close()
         await store.close()
+
+
+def _report_events(
+    starting: asyncio.Future[None],
+    server: "BookieServer",
+    reporter: "EventReporter",
+    events: "EventQueue",
+    recovery: "AutorecoveryMetrics | None",
+) -> list[asyncio.Task[None]]:
+    """Record the outcome of the start. Raise its error, or return the tasks that record further events."""
+    from bkctl.metadata.event_observer import EventObserver
+
+    if (error := starting.exception()) is not None:
+        reporter.start_failed(error)
+        raise error
+    reporter.started()
+    work = [reporter.run(), EventObserver(server.store).run()]
+    if recovery is not None:
+        from bkctl.autorecovery.event_reporter import report_replication
+
+        work.append(report_replication(recovery.worker, server.bookie_id, events))
+    return [asyncio.create_task(each) for each in work]
 
 
 def _announce(server: "BookieServer", queued: BackgroundLog, on_ready: Callable[[], None] | None) -> None:

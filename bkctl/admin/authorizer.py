@@ -89,6 +89,14 @@ class Authorizer:
             self._rejections.record(str(error), path, str(error))
             raise
 
+    def user_of(self, caller: Caller, authorization: str) -> str:
+        """Return the name of an authenticated caller, and otherwise ""."""
+        try:
+            identity = self._authenticate(caller.subject, authorization)
+        except UnauthorizedAccessError:
+            return ""
+        return "" if identity == ANONYMOUS else identity.name
+
     def _require(self, permission: Permission, subject: Subject, authorization: str) -> None:
         identity = self._authenticate(subject, authorization)
         if self._permissions is not None:

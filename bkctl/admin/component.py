@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP, Endpoint
+from bkctl.metadata.event_history import EventQueue
 from bkctl.server.lifecycle import BookieServer
 from bkctl.types import Address
 
@@ -35,6 +36,7 @@ class AdminComponent:
         """
         self._settings = settings
         self._metrics = metrics
+        self.events: EventQueue | None = None  # receives the HTTP requests that change something
         self._service: AdminService | None = None
         self._listener: LazyListener | None = None
         self._http: HttpServer | None = None
@@ -90,6 +92,7 @@ class AdminComponent:
             handlers |= LedgerRoutes(server.store, self._commands).handlers
             handlers |= AutorecoveryRoutes(server.store, self._commands).handlers
         self._http = HttpServer.of(settings, BookieMetrics(server, self._metrics).text, handlers)
+        self._http.events = self.events
         return await self._http.open(*address)
 
     async def serving(self, yes: bool) -> None:

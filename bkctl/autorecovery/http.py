@@ -14,6 +14,7 @@ from bkctl.admin.component import http_bind_address
 from bkctl.autorecovery.metrics import AutorecoveryMetrics
 from bkctl.config.bookie import BookieSettings, open_services_warning
 from bkctl.errors import BookieStartError, MetadataStoreError
+from bkctl.metadata.event_history import EventQueue
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
 
@@ -32,7 +33,7 @@ class AutorecoveryHttpService:
         self._name = name
         self._started_s = time.monotonic()
 
-    async def serve(self, store: MetadataStore) -> None:
+    async def serve(self, store: MetadataStore, events: EventQueue | None = None) -> None:
         """Serve until cancelled. Return at once if HTTP is disabled or its port cannot be used."""
         address = http_bind_address(self._settings)
         if address is None:
@@ -54,6 +55,7 @@ class AutorecoveryHttpService:
         runner = CommandRunner(self._settings.metadata_uri)
         handlers = AutorecoveryRoutes(store, runner).handlers | ClusterRoutes(store).handlers
         server = HttpServer.of(self._settings, self._text, handlers if self._settings.http_enabled else None)
+        server.events = events
         try:
             self.port = await server.open(*address)
             log.info("serving HTTP on port %d", self.port)

@@ -69,7 +69,7 @@ from bkctl.server.identity import (
 )
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.integrity.preboot_check import PreBootCheck
-from bkctl.server.integrity.unclean_shutdown import clear_dirty, mark_dirty
+from bkctl.server.integrity.unclean_shutdown import clear_dirty, is_dirty, mark_dirty
 from bkctl.server.journal_callbacks import JournalCallbacks
 from bkctl.server.read_only import CHECKPOINT, ReadOnlyPolicy, journal_key
 from bkctl.server.replay import ReplayCallback, ReplayLog, replay_journal
@@ -163,6 +163,8 @@ class BookieServer:
         self._disks = ReadOnlyPolicy(settings, self.read_only_reasons)
         self._monitor: DiskMonitor
         self._dirty_marked = False
+        self.crashed = False  # the previous run did not shut down cleanly
+        self.on_change: Callable[[], object] = lambda: None  # the mode or a directory may have changed
         self.replaying: ReplayCallback = ReplayLog()
         self.keys = bookie_tls_context(settings)
         self.security: SecurityMonitor | None = None  # set by the process that owns the internal client
@@ -359,6 +361,7 @@ class BookieServer:
 
     def _replay_journals(self, loop: asyncio.AbstractEventLoop, integrity: PreBootCheck) -> list[Journal]:
         """Replay all journals and flush, then return the journals, started and ready for appends."""
+        self.crashed = is_dirty(self.storage.online_directories)
         journal_currents = current_directories(self.settings.journal_directories)
         journals = []
         for number, directory in enumerate(journal_currents):
@@ -502,6 +505,7 @@ class BookieServer:
         if hasattr(self, "collector"):
             self.collector.directories_changed()
             self.index_compaction.directories_changed()
+        self.on_change()
         self._attach_scrubber()
         self._disk_check_wanted.set()
         self.bookie.resume_writers()
@@ -709,6 +713,7 @@ class BookieServer:
     async def _publish_mode(self) -> None:
         """Apply the read-only reasons, then publish the mode."""
         self._apply_read_only()
+        self.on_change()
         await self.state_publisher.update(self.read_only_reasons)
 
     # -- shutdown --------------------------------------------------------------------------------

@@ -20,12 +20,15 @@ from bkctl.admin.http.origin_check import OriginCheck
 from bkctl.admin.http.responses import Handler
 from bkctl.admin.sockets import create_listening_socket
 from bkctl.errors import BkctlError, BookieExitCode, BookieStartError, UnauthorizedAccessError
+from bkctl.formats.events import Report
 from bkctl.runtime import connection_errors
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.fd_limit import with_fd_reserve
 
 if TYPE_CHECKING:
     from bkctl.admin.authorizer import Authorizer
     from bkctl.config.bookie import BookieSettings
+    from bkctl.metadata.event_history import EventQueue
     from bkctl.security.tls import ReloadingContext
 
 # These paths are exempt from the Host and Origin check, because probes and scrapers use them.
@@ -61,8 +64,9 @@ class HttpServer:
         self._tls = keys
         self._origin_check = OriginCheck(names)
         self._requests = 0
+        self.events: EventQueue | None = None  # receives the requests that change something
         self._listener: asyncio.Server | None = None
-        app = web.Application(client_max_size=_BODY_BYTES_MAX, middlewares=[self._bounded])
+        app = web.Application(client_max_size=_BODY_BYTES_MAX, middlewares=[self._bounded, self._audited])
         all_handlers: dict[str, Handler] = {"/metrics": self._get_metrics}
         if handlers is not None:
             all_handlers |= {"/heartbeat": _heartbeat, **handlers}
@@ -150,6 +154,24 @@ class HttpServer:
             return web.Response(status=500, text=" ".join(str(error).split()))
         finally:
             self._requests -= 1
+
+    @web.middleware
+    async def _audited(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        changes = request.method in ("PUT", "POST", "DELETE") and request.path.startswith("/api/")
+        if self.events is None or not changes or request.match_info.http_exception is not None:
+            return await handler(request)
+        from bkctl.admin.http.audit import request_event
+
+        started_ms, status = now_ms(), 500
+        try:
+            response = await handler(request)
+            status = response.status
+            return response
+        except web.HTTPException as error:
+            status = error.status
+            raise
+        finally:
+            self.events.put_report(Report(request_event(request, status, started_ms, self._authorizer)))
 
     def _authorize(self, request: web.Request, authorizer: "Authorizer") -> web.Response | None:
         from bkctl.admin.authorizer import UnauthenticatedError, identify_caller, required_permission

@@ -9,6 +9,7 @@ shutdown exactly if journalWriteData is false.
 """
 
 import contextlib
+import os
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -36,6 +37,11 @@ def clear_dirty(currents: Sequence[Path], fs: Fs) -> None:
         if fs.exists(current / NAME):
             fs.unlink(current / NAME)
             fs.fsync_dir(current)
+
+
+def is_dirty(currents: Sequence[Path]) -> bool:
+    """Return whether the last run ended without a clean shutdown."""
+    return any(os.path.exists(current / NAME) for current in currents)
 
 
 def may_have_lost_unsynced(settings: BookieSettings, currents: Sequence[Path]) -> bool:
