@@ -210,7 +210,7 @@ def _ledger_changes(old: Snapshot, new: Snapshot) -> Iterator[_Change]:
                 subject,
                 _with_owner(f"now on {', '.join(row.bookies)}", row),
             )
-        if row.state != earlier.state:
+        if row.stage > earlier.stage:  # a scan can be older than the previous row
             yield (
                 Severity.INFO,
                 f"ledger_{row.state.lower()}",
@@ -224,7 +224,7 @@ def _view_changes(subject: str, before: LedgerView, after: LedgerView) -> Iterat
         segment = after.segments[-1]
         text = f"from entry {segment.first_entry_id} on: {', '.join(segment.bookies)}"
         yield Severity.WARNING, "ensemble_changed", subject, _with_owner(text, after.row)
-    if after.row.state != before.row.state:
+    if after.row.stage > before.row.stage:
         yield (
             Severity.INFO,
             f"ledger_{after.row.state.lower()}",

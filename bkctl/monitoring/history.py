@@ -57,7 +57,7 @@ def _points_of(snapshot: Snapshot) -> Iterator[tuple[tuple[str, str], float | No
             if value is not None:
                 sums[name] = sums.get(name, 0.0) + value
                 largest[name] = max(largest.get(name, value), value)
-    for name in ("adds", "reads", "add_bytes", "read_bytes"):
+    for name in ("adds", "recovery_adds", "reads", "add_bytes", "read_bytes"):
         yield (CLUSTER, name), sums.get(name)
     for name in ("add_p99_ms", "read_p99_ms", "sync_p99_ms"):
         yield (CLUSTER, name), largest.get(name)
@@ -71,6 +71,7 @@ def _points_of_bookie(bookie: Bookie) -> Iterator[tuple[str, float | None]]:
     if reported is None:
         return  # the graph shows a gap instead of repeating a stale value
     yield "adds", reported.add.per_second
+    yield "recovery_adds", reported.recovery_adds_per_second
     yield "reads", reported.read.per_second
     yield "add_bytes", reported.add.bytes_per_second
     yield "read_bytes", reported.read.bytes_per_second

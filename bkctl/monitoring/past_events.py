@@ -1,25 +1,34 @@
-"""Reconstructs past events from the creation times of nodes in the metadata store.
+"""Reads past events from the history, and reconstructs others from the creation times of metadata nodes.
 
-Only a few kinds of events can be recovered in this way, such as the registration of a bookie, the election of
-the auditor, and the marking of ledgers that are still under-replicated. Deleted nodes leave no trace. All
-times come from the store's clock.
+Reconstruction also works in a cluster without bkctl processes, but only for a few kinds of events, such as
+the registration of a bookie and the marking of ledgers that are still under-replicated.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
-from bkctl.errors import MetadataSerializationError, NoNodeError, NoSuchLedgerOnMetadataServerError
+from bkctl.errors import (
+    MetadataAccessError,
+    MetadataSerializationError,
+    NoNodeError,
+    NoSuchLedgerOnMetadataServerError,
+)
 from bkctl.metadata.api import MetadataTree
+from bkctl.metadata.event_history import EventHistory
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.maintenance import MaintenanceManager
+from bkctl.metadata.store import MetadataStore
 from bkctl.metadata.underreplication import Underreplication
+from bkctl.monitoring.event_log import EventMerger, is_routine
 from bkctl.monitoring.ledger_scan import ledger_row
 from bkctl.monitoring.snapshot import Event, Replication, ReplicationMarker, Severity
 from bkctl.monitoring.sources.replication import read_replication
 from bkctl.runtime.batches import batched
 from bkctl.types import LedgerId
 
+LEDGERS_MAX = 1_000
+_LEDGERS_S_MAX = 15.0  # the time limit for listing all ledgers and reading the newest
 _AT_ONCE = 64
 _MARKER_EVENTS_MAX = 20  # more markers than this for the same bookies become one event
 _BOOKIE_NODES = (
@@ -28,6 +37,53 @@ _BOOKIE_NODES = (
     ("available/readonly", Severity.WARNING, "bookie_ro", "registered as read-only"),
 )
 _NOT_BOOKIES = ("readonly",)
+
+
+async def read_events(
+    store: MetadataStore,
+    since_ms: int,
+    warn: Callable[[str], None],
+    *,
+    ledgers: bool,
+    merger: EventMerger | None = None,
+) -> list[Event]:
+    """Return the events since `since_ms`, oldest first. Raises MetadataStoreError.
+
+    `ledgers` includes the routine events of ledgers. `warn` is told what is missing from the result. `merger`
+    learns the stored events, so that it does not report them again.
+    """
+    history = await read_history(EventHistory(store.tree, store.root), warn)
+    if merger is not None:
+        merger.skip(history)
+    past = EventMerger()
+    found = past.stored(history) + past.derived(await past_events(store.tree, store.root, since_ms))
+    if ledgers:
+        found += await _newest_creations(store.ledgers, since_ms, warn)
+    wanted = (each for each in found if each.time_ms >= since_ms and (ledgers or not is_routine(each)))
+    return sorted(wanted, key=lambda event: event.time_ms)
+
+
+async def read_history(history: EventHistory, warn: Callable[[str], None]) -> list[Event]:
+    """Return the stored events, or none with a warning if the store denies access to them."""
+    try:
+        return await history.read()
+    except MetadataAccessError as error:
+        warn(f"without the history of events: {error}")
+        return []
+
+
+async def _newest_creations(
+    ledgers: LedgerManager, since_ms: int, warn: Callable[[str], None]
+) -> list[Event]:
+    try:
+        async with asyncio.timeout(_LEDGERS_S_MAX):
+            found = await ledger_creation_events(ledgers, since_ms, LEDGERS_MAX)
+    except TimeoutError:
+        warn(f"without created ledgers: they could not be listed within {_LEDGERS_S_MAX:g} s")
+        return []
+    if len(found) == LEDGERS_MAX:
+        warn(f"only the {LEDGERS_MAX:,} newest ledgers are reported")
+    return found
 
 
 async def past_events(tree: MetadataTree, root: str, since_ms: int) -> list[Event]:

@@ -7,7 +7,6 @@ the results of the others (see `cache`). The metadata of all ledgers is scanned 
 
 import asyncio
 import time
-from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable
 from contextlib import suppress
 from dataclasses import replace
@@ -16,6 +15,7 @@ from typing import Any
 
 from bkctl.monitoring.busy_ledgers import BusyLedgers
 from bkctl.monitoring.cache import ReadingCache
+from bkctl.monitoring.event_log import RecentEvents
 from bkctl.monitoring.events import events_between
 from bkctl.monitoring.health_checks import find_problems, find_unchecked, sort_by_severity
 from bkctl.monitoring.ledger_scan import LedgerScanner, ledger_row
@@ -23,7 +23,6 @@ from bkctl.monitoring.ledger_view import EntryListing, bookies_of, last_known_en
 from bkctl.monitoring.settings import PROBE_ATTEMPTS, PollerSettings
 from bkctl.monitoring.snapshot import (
     Bookie,
-    Event,
     LedgerPage,
     LedgerQuery,
     LedgerRow,
@@ -35,7 +34,6 @@ from bkctl.monitoring.snapshot import (
 from bkctl.monitoring.sources.api import ClusterSource, Member
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
-EVENTS_MAX = 200
 _LAC_SHARE = 0.5  # share of the timeout for a LAC read, so that a hung bookie does not hide the others
 _SLACK_MS = 250  # `collect_once` waits this much beyond the timeout, so that the snapshot shows it
 
@@ -67,7 +65,7 @@ class ClusterPoller:
         self._busy = BusyLedgers(self.settings.busiest_max, self._latest_row)
         self._ledger_id: LedgerId | None = None
         self._last: Snapshot | None = None
-        self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self._recent = RecentEvents()
         self._wake = asyncio.Event()
 
     # -- selection and interval ------------------------------------------------------------------
@@ -139,6 +137,8 @@ class ClusterPoller:
             request("replication", self._source.replication, every_ms=settings.replication_every_ms)
         if settings.streams_every_ms is not None:
             request("streams", self._source.streams, every_ms=settings.streams_every_ms)
+        if settings.history_every_ms is not None:
+            request("history", self._source.history, every_ms=settings.history_every_ms)
         if self._ledger_id is not None:
             request(("ledger", self._ledger_id), partial(self._source.ledger, self._ledger_id))
         await self._readings.wait_for_reads(settings.refresh_wait_ms)
@@ -185,9 +185,9 @@ class ClusterPoller:
             busiest=self._busy.busiest if self.settings.busiest_max else None,
         )
         snapshot = replace(snapshot, problems=find_problems(snapshot))
-        if self._last is not None:
-            self._events.extend(events_between(self._last, snapshot))
-        self._last = replace(snapshot, events=tuple(self._events))
+        derived = () if self._last is None else events_between(self._last, snapshot)
+        self._recent.update(self._readings.get("history").value, derived)
+        self._last = replace(snapshot, events=self._recent.events)
         return self._last
 
     def _replication(self) -> Reading[Replication]:
@@ -310,6 +310,8 @@ class ClusterPoller:
 
     def _latest_row(self, row: LedgerRow) -> LedgerRow:
         reading: Reading[LedgerRow] = self._readings.get(("row", row.ledger_id))
-        if reading.value is None:
+        if reading.value is None or reading.value.stage < row.stage:
             return row
-        return reading.value if reading.error is None else replace(row, lac=reading.value.lac)
+        if reading.error is None or reading.value.stage > row.stage:
+            return reading.value
+        return replace(row, lac=reading.value.lac)

@@ -48,3 +48,4 @@ class PollerSettings:
     replication: bool = True  # read the state of autorecovery
     retries: bool = True  # poll a bookie again after it has failed
     streams_every_ms: int | None = None  # None disables reading the streams
+    history_every_ms: int | None = None  # None disables reading the history of events

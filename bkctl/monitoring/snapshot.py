@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from bkctl.errors import ConnectionFault
+from bkctl.formats.events import Event as Event
+from bkctl.formats.events import Severity as Severity
 from bkctl.formats.scrub import ScrubStatus
 from bkctl.runtime.connection_errors import strip_bookie_prefix
 
@@ -48,14 +50,6 @@ class Reading(Generic[T]):
         return None if self.read_ms is None else max(now_ms - self.read_ms, 0)
 
 
-class Severity(enum.StrEnum):
-    """The severity of a problem or an event."""
-
-    INFO = "info"
-    WARNING = "warning"
-    ERROR = "error"
-
-
 @dataclass(frozen=True, slots=True)
 class Problem:
     """One finding of the health checks.
@@ -75,17 +69,6 @@ class Problem:
     def is_muted(self, codes: Container[str]) -> bool:
         """Return whether muting `codes` hides this problem. METADATA_MIGRATED cannot be muted."""
         return self.code != "METADATA_MIGRATED" and (self.code in codes or self.cause in codes)
-
-
-@dataclass(frozen=True, slots=True)
-class Event:
-    """A change between two snapshots, such as a lost bookie or an ensemble change."""
-
-    time_ms: int
-    severity: Severity
-    kind: str
-    subject: str
-    text: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,6 +268,8 @@ class BookieStatistics:
         scrub: None if the bookie does not scrub its disks.
         other_certificates: those for other purposes than its own port, and the CA certificates in its chains.
         internal_client_fault: why a bookie with the same settings would reject this bookie's client.
+        recovery_adds_per_second: the adds of re-replication and ledger recovery. If it is known, the rates in
+            `add` exclude them.
     """
 
     source: str
@@ -308,6 +293,7 @@ class BookieStatistics:
     scrub: ScrubStatus | None = None
     other_certificates: tuple[Certificate, ...] = ()
     internal_client_fault: str = ""
+    recovery_adds_per_second: float | None = None
 
     @property
     def unsynced_age_ms(self) -> int:
@@ -449,6 +435,11 @@ class LedgerRow:
     lac: int | None = None
     entries_per_second: float | None = None
     former_bookies: tuple[str, ...] = ()  # those that are only in earlier ensembles
+
+    @property
+    def stage(self) -> tuple[bool, bool]:
+        """Orders the states as a ledger passes through them: open, in recovery, closed."""
+        return self.state == "CLOSED", self.state == "IN_RECOVERY"
 
 
 @dataclass(frozen=True, slots=True)

@@ -280,6 +280,9 @@ class Bookie:
                 self.lac_waiters.advanced(ledger.ledger_id, ledger.max_lac)
         records = cache.view[start : cache.used]
         statistics.adds.size_bytes += len(records)
+        if recovery:
+            statistics.recovery_adds += count
+            statistics.recovery_bytes += len(records)
         self.received_adds += count
         self._journal(descriptor, (records,), (peer, responses, received_ns, count), start=start)
         self._apply_backpressure(peer, descriptor)
@@ -319,6 +322,9 @@ class Bookie:
         assert stored, "the capacity was checked"
         self.raise_lac(descriptor, lac)
         self.statistics.adds.size_bytes += cache.used - start
+        if recovery:
+            self.statistics.recovery_adds += 1
+            self.statistics.recovery_bytes += cache.used - start
         self._journal(
             descriptor,
             (cache.view[start : cache.used],),

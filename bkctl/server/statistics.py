@@ -47,6 +47,8 @@ class BookieStatistics:
     reads: OperationStatistics = field(default_factory=OperationStatistics)
     fences: OperationStatistics = field(default_factory=OperationStatistics)
     checkpoint: Histogram = field(default_factory=Histogram)
+    recovery_adds: int = 0  # counted on receipt; `adds` includes them
+    recovery_bytes: int = 0
     failed_checkpoints: int = 0
     disk_reads: int = 0  # reads that went to the read pool
     coalescing: bool = False  # whether the add coalescer is active

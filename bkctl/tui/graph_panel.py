@@ -67,13 +67,15 @@ class GraphPanel(Panel):
         if all(point is None for point in series):
             yield Text(" no data", palette.muted)
             return
-        top = graphs.top_of(series)
+        top = graphs.top_of(graphs.without_spikes(series))
+        clipped = any(point is not None and point > top for point in series)
         scale = {height - 1: "0", 0: _scale_label(top)}
         if height >= 7:
             scale[height // 2] = _scale_label(top / 2)
         bright, dark = Color.parse(colour), Color.parse(palette.background)
         for row, cells in enumerate(graphs.area(series, columns, height, top, frame.graph_style)):
-            line = Text(f"{scale.get(row, ''):>{_SCALE_WIDTH - 1}} ", palette.muted)
+            mark = "+" if clipped and row == 0 else " "
+            line = Text(f"{scale.get(row, ''):>{_SCALE_WIDTH - 1}}{mark}", palette.muted)
             yield line.append(cells, bright.blend(dark, _FADE * row / max(height, 6)).hex)
 
 
@@ -86,6 +88,8 @@ def plot_traffic(panels: Iterable[GraphPanel], frame: Frame, subject: str) -> No
         if panel.series in rates:
             flow, colour = rates[panel.series]
             figures = [f"{numbers.count(now)}/s", f"{numbers.size(frame.latest(subject, flow))}/s"]
+            if panel.series == "adds" and (repairs := frame.latest(subject, "recovery_adds")):
+                figures.insert(1, f"+{numbers.count(repairs)}/s repair")
         else:
             colour = palette.latency
             figures = [f"{numbers.milliseconds(now)} ms", *(["worst bookie"] if subject == CLUSTER else [])]

@@ -15,6 +15,7 @@ _ASCII = " .:-=+*#%@"
 _STEPS_S = (5, 10, 30, 60, 120, 300, 600, 900, 1_800, 3_600, 7_200, 14_400)  # between two labels
 _TICK_WIDTH = 8  # characters from one label to the next, at least
 _TICKS_MAX = 6
+_SPIKE_FACTOR = 4
 _BRAILLE = 0x2800
 # Dots of a braille cell from the bottom up: left column, right column.
 _LEFT, _RIGHT = (0x40, 0x04, 0x02, 0x01), (0x80, 0x20, 0x10, 0x08)
@@ -31,6 +32,15 @@ def top_of(series: Series) -> float:
             if largest <= factor * step:
                 return factor * step
         step *= 10
+
+
+def without_spikes(series: Series) -> Series:
+    """Lower the points that would flatten the rest. The newest one may start a new level, so it is kept."""
+    points = [point for point in series if point]
+    if not points:
+        return series
+    usual = max(sorted(points)[len(points) * 9 // 10], points[-1])
+    return [2 * usual if point > _SPIKE_FACTOR * usual else point for point in points]
 
 
 def resample(times_ms: Series, series: Series, span_ms: int, slots: int, hold_ms: int) -> list[float | None]:

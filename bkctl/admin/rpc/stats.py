@@ -47,6 +47,8 @@ class _Counters:
     fences: OperationStatistics
     checkpoint: Histogram
     journals: list[JournalStatistics]
+    recovery_adds: int = 0
+    recovery_bytes: int = 0
 
 
 class CacheCounts(NamedTuple):
@@ -117,6 +119,8 @@ class StatsFeed:
             statistics.fences.copy(),
             statistics.checkpoint.copy(),
             [journal.statistics.copy() for journal in server.journals],
+            statistics.recovery_adds,
+            statistics.recovery_bytes,
         )
         interval_s = max(now.at_s - before.at_s, 1e-3)
         directories = server.storage.directories
@@ -127,6 +131,10 @@ class StatsFeed:
             interval_s=interval_s,
             mode=mode_message(server),
             adds=_operation(now.adds, before.adds, interval_s),
+            recovery_adds=pb.Operation(
+                per_s=(now.recovery_adds - before.recovery_adds) / interval_s,
+                bytes_per_s=(now.recovery_bytes - before.recovery_bytes) / interval_s,
+            ),
             reads=_operation(now.reads, before.reads, interval_s),
             fences=_operation(now.fences, before.fences, interval_s),
             journals=[

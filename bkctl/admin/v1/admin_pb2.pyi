@@ -220,7 +220,7 @@ class Latency(_message.Message):
     def __init__(self, count: _Optional[int] = ..., mean_ms: _Optional[float] = ..., p50_ms: _Optional[float] = ..., p95_ms: _Optional[float] = ..., p99_ms: _Optional[float] = ..., p999_ms: _Optional[float] = ..., max_ms: _Optional[float] = ...) -> None: ...
 
 class Stats(_message.Message):
-    __slots__ = ("uptime_s", "interval_s", "mode", "adds", "reads", "fences", "journals", "ledger_directories", "write_cache", "read_cache", "checkpoint", "checkpoints_failed_total", "gc", "directories", "connections", "paused_connections", "ledgers", "rss_bytes", "cpu_s", "integrity", "certificate_ends_ms", "certificate_due_ms", "certificate_fault", "integrity_failed_ledger", "scrub", "other_certificates", "internal_client_fault", "add_coalescing_active", "coalesced_adds_total")
+    __slots__ = ("uptime_s", "interval_s", "mode", "adds", "reads", "fences", "journals", "ledger_directories", "write_cache", "read_cache", "checkpoint", "checkpoints_failed_total", "gc", "directories", "connections", "paused_connections", "ledgers", "rss_bytes", "cpu_s", "integrity", "certificate_ends_ms", "certificate_due_ms", "certificate_fault", "integrity_failed_ledger", "scrub", "other_certificates", "internal_client_fault", "add_coalescing_active", "coalesced_adds_total", "recovery_adds")
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_S_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
@@ -250,6 +250,7 @@ class Stats(_message.Message):
     INTERNAL_CLIENT_FAULT_FIELD_NUMBER: _ClassVar[int]
     ADD_COALESCING_ACTIVE_FIELD_NUMBER: _ClassVar[int]
     COALESCED_ADDS_TOTAL_FIELD_NUMBER: _ClassVar[int]
+    RECOVERY_ADDS_FIELD_NUMBER: _ClassVar[int]
     uptime_s: float
     interval_s: float
     mode: Mode
@@ -279,7 +280,8 @@ class Stats(_message.Message):
     internal_client_fault: str
     add_coalescing_active: bool
     coalesced_adds_total: int
-    def __init__(self, uptime_s: _Optional[float] = ..., interval_s: _Optional[float] = ..., mode: _Optional[_Union[Mode, _Mapping]] = ..., adds: _Optional[_Union[Operation, _Mapping]] = ..., reads: _Optional[_Union[Operation, _Mapping]] = ..., fences: _Optional[_Union[Operation, _Mapping]] = ..., journals: _Optional[_Iterable[_Union[JournalStats, _Mapping]]] = ..., ledger_directories: _Optional[_Iterable[_Union[LedgerDirectoryStats, _Mapping]]] = ..., write_cache: _Optional[_Union[CacheStats, _Mapping]] = ..., read_cache: _Optional[_Union[CacheStats, _Mapping]] = ..., checkpoint: _Optional[_Union[Latency, _Mapping]] = ..., checkpoints_failed_total: _Optional[int] = ..., gc: _Optional[_Union[GcStatus, _Mapping]] = ..., directories: _Optional[_Iterable[_Union[Directory, _Mapping]]] = ..., connections: _Optional[int] = ..., paused_connections: _Optional[int] = ..., ledgers: _Optional[int] = ..., rss_bytes: _Optional[int] = ..., cpu_s: _Optional[float] = ..., integrity: _Optional[str] = ..., certificate_ends_ms: _Optional[int] = ..., certificate_due_ms: _Optional[int] = ..., certificate_fault: _Optional[str] = ..., integrity_failed_ledger: _Optional[int] = ..., scrub: _Optional[_Union[ScrubStatus, _Mapping]] = ..., other_certificates: _Optional[_Iterable[_Union[Certificate, _Mapping]]] = ..., internal_client_fault: _Optional[str] = ..., add_coalescing_active: _Optional[bool] = ..., coalesced_adds_total: _Optional[int] = ...) -> None: ...
+    recovery_adds: Operation
+    def __init__(self, uptime_s: _Optional[float] = ..., interval_s: _Optional[float] = ..., mode: _Optional[_Union[Mode, _Mapping]] = ..., adds: _Optional[_Union[Operation, _Mapping]] = ..., reads: _Optional[_Union[Operation, _Mapping]] = ..., fences: _Optional[_Union[Operation, _Mapping]] = ..., journals: _Optional[_Iterable[_Union[JournalStats, _Mapping]]] = ..., ledger_directories: _Optional[_Iterable[_Union[LedgerDirectoryStats, _Mapping]]] = ..., write_cache: _Optional[_Union[CacheStats, _Mapping]] = ..., read_cache: _Optional[_Union[CacheStats, _Mapping]] = ..., checkpoint: _Optional[_Union[Latency, _Mapping]] = ..., checkpoints_failed_total: _Optional[int] = ..., gc: _Optional[_Union[GcStatus, _Mapping]] = ..., directories: _Optional[_Iterable[_Union[Directory, _Mapping]]] = ..., connections: _Optional[int] = ..., paused_connections: _Optional[int] = ..., ledgers: _Optional[int] = ..., rss_bytes: _Optional[int] = ..., cpu_s: _Optional[float] = ..., integrity: _Optional[str] = ..., certificate_ends_ms: _Optional[int] = ..., certificate_due_ms: _Optional[int] = ..., certificate_fault: _Optional[str] = ..., integrity_failed_ledger: _Optional[int] = ..., scrub: _Optional[_Union[ScrubStatus, _Mapping]] = ..., other_certificates: _Optional[_Iterable[_Union[Certificate, _Mapping]]] = ..., internal_client_fault: _Optional[str] = ..., add_coalescing_active: _Optional[bool] = ..., coalesced_adds_total: _Optional[int] = ..., recovery_adds: _Optional[_Union[Operation, _Mapping]] = ...) -> None: ...
 
 class Certificate(_message.Message):
     __slots__ = ("name", "ends_ms", "due_ms", "fault")

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
 from bkctl.formats.availability import Availability
+from bkctl.formats.events import Event
 from bkctl.monitoring.snapshot import (
     BookieState,
     BookieStatistics,
@@ -45,6 +46,9 @@ class ClusterSource(Protocol):
     async def identity(self) -> ClusterIdentity: ...
 
     async def store_state(self) -> StoreState: ...
+
+    async def history(self) -> list[Event]:
+        """Return the stored events, oldest first."""
 
     async def members(self) -> list[Member]:
         """Return all bookies that are registered or have a cookie, sorted by id."""

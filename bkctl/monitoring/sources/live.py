@@ -14,8 +14,10 @@ from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookieHandleNotAvailableError, CorruptDataError, NotFoundError
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import Digester
+from bkctl.formats.events import Event
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP, BookieServiceInfo
 from bkctl.metadata.cluster import read_instance_id
+from bkctl.metadata.event_history import EventHistory
 from bkctl.metadata.flat_store import missing_parents
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.ledgers import LedgerResult
@@ -75,6 +77,7 @@ class LiveSource:
             read_timeout_ms=pool_ms,
             credentials=credentials,
         )
+        self._history = EventHistory(store.tree, store.root)
         self._obstacles = ObstacleFinder(store.ledgers)
         self._infos: dict[BookieId, BookieServiceInfo] = {}  # only of registered bookies
         self._admin: AdminStatistics | None = None
@@ -103,6 +106,9 @@ class LiveSource:
         return StoreState(
             migration.phase.value, migration.target, text, blockers, tuple(refusing), new_uri, tuple(gaps)
         )
+
+    async def history(self) -> list[Event]:
+        return await self._history.read()
 
     async def members(self) -> list[Member]:
         with_cookie = set(await self._store.cookies.list())

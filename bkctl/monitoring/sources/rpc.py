@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from bkctl.admin.rpc.client import connect
 from bkctl.admin.rpc.scrub_messages import decode_scrub_status
@@ -133,7 +133,10 @@ def statistics_of(stats: pb.Stats, *, version: str, rates: bool) -> BookieStatis
         source="admin",
         version=f"bkctl {version}" if version else None,
         uptime_ms=int(stats.uptime_s * 1000),
-        add=_operations(stats.adds, rates=rates),
+        add=_normal_adds(stats) if rates else Operations(),
+        recovery_adds_per_second=stats.recovery_adds.per_s
+        if rates and stats.HasField("recovery_adds")
+        else None,
         read=_operations(stats.reads, rates=rates),
         journal=JournalStatistics(
             queue_bytes=sum(journal.queued_bytes for journal in journals),
@@ -164,6 +167,14 @@ def statistics_of(stats: pb.Stats, *, version: str, rates: bool) -> BookieStatis
         ),
         internal_client_fault=stats.internal_client_fault,
         scrub=decode_scrub_status(stats.scrub) if stats.HasField("scrub") else None,
+    )
+
+
+def _normal_adds(stats: pb.Stats) -> Operations:
+    return replace(
+        _operations(stats.adds, rates=True),
+        per_second=max(stats.adds.per_s - stats.recovery_adds.per_s, 0.0),
+        bytes_per_second=max(stats.adds.bytes_per_s - stats.recovery_adds.bytes_per_s, 0.0),
     )
 
 

@@ -129,7 +129,9 @@ class Disks(View):
 def _usage(totals: list[int], width: int, palette: Palette) -> Iterable[Text]:
     """Render a histogram of the entry logs by their share of live bytes, in ten buckets."""
     if not any(totals):
-        yield Text("no bookie reports the usage of its entry logs", palette.muted)
+        yield Text(
+            "no data yet: garbage collection measures the closed entry logs of bkctl bookies", palette.muted
+        )
         return
     bucket_width = max(width // 10, 6)
     names, numbers_line, bars = Text(), Text(), Text()

@@ -1,4 +1,4 @@
-"""The screen that lists the events since `bkctl top` started."""
+"""The screen that lists the newest events."""
 
 from typing import Any, ClassVar
 

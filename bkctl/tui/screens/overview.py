@@ -9,6 +9,7 @@ from textual.containers import Container, Horizontal
 
 from bkctl.formats.long_names import natural_sort_key
 from bkctl.monitoring.busy_ledgers import by_rate
+from bkctl.monitoring.event_log import is_routine
 from bkctl.monitoring.history import CLUSTER
 from bkctl.monitoring.snapshot import Bookie, Event, LedgerRow, Problem, Severity, Snapshot
 from bkctl.tui import numbers
@@ -122,7 +123,9 @@ class Overview(View):
         known = counts is not None and counts.complete and not counts.open
         ledgers.empty = "no ledger is open" if known else frame.error_text(snapshot.counts) or "loading …"
         ledgers.show(_busiest(snapshot), palette)
-        self._part("events").show(snapshot.events[::-1], palette)
+        self._part("events").show(
+            [event for event in snapshot.events[::-1] if not is_routine(event)], palette
+        )
         self._fit_parts()
 
     def end_zoom(self) -> None:
@@ -245,7 +248,9 @@ def _event_text(event: Event) -> str:
     target = event_target(event)
     if target is not None and target[0] == "ledger":
         return f"ledger {event.subject} {event.kind.removeprefix('ledger_').replace('_', ' ')}: {event.text}"
-    if event.kind.endswith("_over"):
+    if event.kind.startswith("operation"):
+        return event.text
+    if event.kind.endswith("_over") and not event.host:
         return f"{event.subject} {event.kind.removesuffix('_over').upper()} {event.text}".lstrip()
     return f"{event.subject} {event.text}".lstrip()
 

@@ -159,6 +159,9 @@ class FakeSource:
         await self._called("store_state", None)
         return self.store
 
+    async def history(self):
+        return []
+
     async def streams(self) -> tuple[StreamRow, ...]:
         return ()
 

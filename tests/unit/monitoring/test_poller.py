@@ -10,9 +10,10 @@ import pytest
 
 from bkctl.errors import BadInputError, MetadataSerializationError, MetadataUnreachableError
 from bkctl.formats.availability import Availability
+from bkctl.monitoring.event_log import EVENTS_MAX
 from bkctl.monitoring.health_checks import find_unchecked
 from bkctl.monitoring.ledger_scan import ScanPosition
-from bkctl.monitoring.poller import EVENTS_MAX, ClusterPoller
+from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.settings import PollerSettings
 from bkctl.monitoring.snapshot import BookieState, LedgerQuery, Replication, Severity, Snapshot, Space
 from bkctl.monitoring.sources.api import Member

@@ -152,3 +152,8 @@ def test_the_ruler_marks_where_segments_begin() -> None:
     view = LedgerView(row, None, 3, {}, segments, (), 99, 2, 0)
     assert ribbon.ruler(view, 20) == "|0        |50       "
     assert len(ribbon.ruler(view, 3)) == 3
+
+
+def test_a_spike_does_not_set_the_scale_but_a_new_level_does():
+    assert graphs.top_of(graphs.without_spikes([100] * 30 + [9000, None, 100])) == 200
+    assert graphs.top_of(graphs.without_spikes([100] * 30 + [8000])) == 8000
