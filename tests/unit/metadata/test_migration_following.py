@@ -12,13 +12,17 @@ from bkctl.errors import (
     MetadataStoreError,
     MetadataVersionError,
 )
+from bkctl.formats.events import Event, Report, Severity
 from bkctl.formats.pulsar_migration import Holder
 from bkctl.formats.service_info import BookieServiceInfo
 from bkctl.metadata.api import ANY_VERSION, EventKind, SessionState, WatchEvent
+from bkctl.metadata.event_history import EventHistory, EventQueue
+from bkctl.metadata.event_observer import EventObserver
 from bkctl.metadata.migration_guard import StoreUse, guard_of, store_use
 from bkctl.metadata.migration_target import UNFINISHED_PATH
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.tasks import cancel
 from bkctl.streams import LogNamespace
 from bkctl.types import BookieId
 from tests.support.oxia_server import OxiaServer
@@ -309,3 +313,22 @@ async def test_other_uris_and_streams_do_not_follow(migration) -> None:
                     await store.migration.require_authoritative()
                 with pytest.raises(MetadataMigrationError, match=pulsar.new_uri):
                     await store.tree.set("/ledgers", b"", ANY_VERSION)
+
+
+async def test_the_history_of_events_continues_in_the_new_store(migration, monkeypatch) -> None:
+    monkeypatch.setattr("bkctl.metadata.event_observer.POLL_S", 0.05)
+    monkeypatch.setattr("bkctl.metadata.event_history._RETRY_S", 0.05)
+    async with migration as pulsar:
+        store = await start_bookie(pulsar)
+        history, queue = EventHistory(store.tree, store.root), EventQueue(store.tree, store.root)
+        await history.append([Report(Event(1, Severity.INFO, "before", "", ""))])
+        await pulsar.prepare()
+        pulsar.cluster.exits.push_async_callback(cancel, [asyncio.create_task(EventObserver(store).run())])
+        queue.put(Severity.INFO, "during", "", "")
+        await pulsar.copy()
+        await pulsar.enter("COMPLETED")
+        await followed(store)
+        async with asyncio.timeout(60):
+            while len(events := await history.read()) < 3:
+                await asyncio.sleep(0.05)
+        assert [each.kind for each in events] == ["before", "during", "bookie_rw"]
