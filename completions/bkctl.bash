@@ -20,7 +20,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' cluster info') options='--no-headers --query= -h --help' ;;
     ' health') options='--detail --format=nagios|prom --mute= --unmute= --no-ledgers --codes --explain= --no-headers --query= -w --watch --refresh= -h --help' ;;
     ' top') options='--once --refresh= --screen= --record=@files --replay=@files --web --port= --host= --allow-remote --no-headers -h --help' ;;
-    ' events') options='-f --follow --since= --replay=@files --refresh= --no-headers --query= -h --help' ;;
+    ' events') options='-f --follow --since= --replay=@files --ledgers --no-ledgers --refresh= --no-headers --query= -h --help' ;;
     ' bookie') verbs='start list show ok-to-stop why-readonly decommission files du expand layout probe ping maintenance recover id config readonly flush log-level init format' aliases='ls=list describe=show get=show info=show inspect=show' options='-h --help' ;;
     ' bookie start') options='-c=@files --conf=@files -p= --port= -j=@directories --journal=@directories -l=@directories --ledgers=@directories -i=@directories --index=@directories --bookie-id= --advertised-address= --set= --force-read-only --accept-empty --accept-missing --pid-file=@files --standalone -h --help' ;;
     ' bookie list') options='--rw --ro --lost --no-headers --query= -w --watch --refresh= -h --help' ;;

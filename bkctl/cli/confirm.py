@@ -21,6 +21,7 @@ from collections.abc import Iterable
 import click
 import typer
 
+from bkctl.cli.audit import note_change, note_unconfirmed
 from bkctl.cli.options import GlobalOptions, Output, global_options
 from bkctl.cli.traits import assert_declared
 from bkctl.errors import RefusedError
@@ -64,6 +65,7 @@ def require_changes_allowed() -> None:
     assert_declared("--read-only")
     if global_options().read_only:
         raise RefusedError("--read-only: nothing was changed")
+    note_change()
 
 
 def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
@@ -74,10 +76,10 @@ def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
     if options.yes:
         return
     if not _can_prompt(options):
-        raise RefusedError(f"not confirmed: this {plan}; add --yes to do it")
+        raise _unconfirmed(f"not confirmed: this {plan}; add --yes to do it")
     sys.stderr.write(f"This {plan}.\nContinue? [y/N] ")
     if _read_answer().lower() not in ("y", "yes"):
-        raise RefusedError("not confirmed; nothing was changed")
+        raise _unconfirmed("not confirmed; nothing was changed")
 
 
 def confirm_option(metavar: str, what: str) -> object:
@@ -97,11 +99,11 @@ def confirm_destruction(
     preview(plan, changes)
     if given is None:
         if not _can_prompt(global_options()):
-            raise RefusedError(f"not confirmed: this {plan}; add --confirm {expected} ({what}) to do it")
+            raise _unconfirmed(f"not confirmed: this {plan}; add --confirm {expected} ({what}) to do it")
         sys.stderr.write(f"This {plan}.\nType {what} to continue: ")
         given = _read_answer()
     if given != expected:
-        raise RefusedError(f"'{given}' is not {what}, {expected}; nothing was changed")
+        raise _unconfirmed(f"'{given}' is not {what}, {expected}; nothing was changed")
 
 
 def confirm_loss(plan: str, *, what: str, expected: str) -> None:
@@ -114,7 +116,12 @@ def confirm_loss(plan: str, *, what: str, expected: str) -> None:
     elif _can_prompt(options):
         confirm_destruction(plan, what=what, expected=expected, given=None)
     else:
-        raise RefusedError(f"not confirmed: this {plan}; add --yes to do it")
+        raise _unconfirmed(f"not confirmed: this {plan}; add --yes to do it")
+
+
+def _unconfirmed(message: str) -> RefusedError:
+    note_unconfirmed()
+    return RefusedError(message)
 
 
 def _can_prompt(options: GlobalOptions) -> bool:

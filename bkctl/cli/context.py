@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from bkctl.cli.audit import note_change, note_cluster
 from bkctl.cli.confirm import note
 from bkctl.cli.options import GlobalOptions, command_line, global_options
 from bkctl.cli.traits import assert_declared
@@ -112,6 +113,8 @@ def metadata_uri_to_change(*, stored: bool = True) -> str:
         from bkctl.metadata.drivers.sqlite_database import require_writable
 
         require_writable(Path(service_uri.parse(context.metadata_uri).path))
+    note_cluster(context.metadata_uri)
+    note_change()
     return context.metadata_uri
 
 
@@ -135,6 +138,7 @@ async def metadata_tree(
     from bkctl.cli.operation_events import show_notice
     from bkctl.operations.metadata.recording import new_undo_log_tree
 
+    note_cluster(uri)
     tree = new_undo_log_tree(
         uri, create=create, command=command_line(), rollback_hint=rollback_hint, progress=show_notice
     )

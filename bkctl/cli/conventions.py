@@ -2,13 +2,14 @@
 
 import functools
 from collections.abc import Callable
-from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import click
 from typer.core import TyperOption
 
+from bkctl.cli.audit import audited_command
+from bkctl.cli.event_loop import run
 from bkctl.cli.options import (
     NO_HEADERS,
     QUERY,
@@ -69,7 +70,9 @@ def _in_change_scope(callback: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(callback)
     def invoke(**arguments: Any) -> Any:
         dry_run = is_dry_run() or arguments.get("dry_run")  # `shell` commands have flags of their own
-        with nullcontext() if dry_run else change_scope(command_line()):
+        if dry_run:
+            return callback(**arguments)
+        with change_scope(command_line()), audited_command(run):
             return callback(**arguments)
 
     return invoke

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import typer
 
+from bkctl.cli.audit import announce_if_long
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, global_options
 from bkctl.runtime.log_format import configured_level, log_to
@@ -100,6 +101,7 @@ async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions) ->
         numbers.append(signal.SIGINT)
     for number in numbers:
         loop.add_signal_handler(number, on_signal, number)
+    announcing = loop.create_task(announce_if_long())
     try:
         with store_use_of(options):
             async with asyncio.timeout(options.timeout_s):
@@ -113,6 +115,8 @@ async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions) ->
         raise typer.Exit(ExitCode.TERMINATED) from None
     finally:
         loop.remove_signal_handler(signal.SIGINT)  # restores Ctrl-C between the commands of a REPL
+        announcing.cancel()
+        await asyncio.wait([announcing])  # it may have a session to close
 
 
 def _configure_logging(options: GlobalOptions) -> None:

@@ -25,6 +25,7 @@ def for_single_snapshot(budget_ms: int | None) -> dict[str, Any]:
         "timeout_ms": RESPONSE_MS if budget_ms is None else budget_ms // 6,
         "scan_ms_max": _SCAN_MS if budget_ms is None else budget_ms * 2 // 5,
         "lac_rows_max": 0,
+        "history_every_ms": 60_000,  # it shows how long a lost bookie has been down
     }
 
 

@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from bkctl.formats.events import Event, Severity
     from bkctl.formats.maintenance import Reservation
     from bkctl.formats.scrub import ScrubStatus, UnrepairedEntries
     from bkctl.inspection.replica_faults import BadRange
@@ -81,6 +82,7 @@ __all__ = [
     "DecommissionResult",
     "EntrySample",
     "EvacuationOutcome",
+    "Event",
     "ExportedLedger",
     "FragmentMove",
     "FullRestoreResult",
@@ -146,6 +148,7 @@ __all__ = [
     "ScrubStatus",
     "SelfTestCase",
     "SelfTestResult",
+    "Severity",
     "StopCheck",
     "StopReason",
     "UndoPlan",
@@ -164,7 +167,7 @@ _MODULES = (
     "metadata.backup_file", "metadata.changes", "metadata.verify", "metadata.diff", "metadata.format",
     "metadata.ledger_file", "metadata.migration", "metadata.nodes", "metadata.restore_plans",
     "metadata.steps", "metadata.undo_plans", "metadata.undo_records", "ledgers.delete", "ledgers.export",
-    "ledgers.impact", "ledgers.import_", "ledgers.scan",
+    "ledgers.impact", "ledgers.import_", "ledgers.scan", "audit",
     "status.autorecovery", "status.bookies", "status.gc", "status.health",
 )  # fmt: skip
 

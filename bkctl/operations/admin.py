@@ -14,6 +14,7 @@ from bkctl.operations.api.bookies import BookieOperations
 from bkctl.operations.api.checks import CheckOperations
 from bkctl.operations.api.cluster import ClusterOperations
 from bkctl.operations.api.directories import DirectoryOperations
+from bkctl.operations.api.events import EventOperations
 from bkctl.operations.api.ledgers import LedgerOperations
 from bkctl.operations.api.maintenance import MaintenanceOperations
 from bkctl.operations.api.replicas import ReplicaOperations
@@ -33,6 +34,7 @@ class BookKeeperAdmin(
     BookieOperations,
     MaintenanceOperations,
     DirectoryOperations,
+    EventOperations,
     LedgerOperations,
     BackupOperations,
     UndoOperations,
@@ -52,7 +54,7 @@ class BookKeeperAdmin(
         """Connect to a cluster.
 
         Each operation that changes or deletes metadata writes a record to the user's undo log first, as the
-        commands do. `undo` and `bkctl undo` can revert it.
+        commands do. `undo` and `bkctl undo` can revert it. Changes also appear in `list_events`.
 
         Args:
             metadata_uri: The metadata service URI of the cluster.
@@ -86,6 +88,7 @@ class BookKeeperAdmin(
             await store.close()
             raise
         admin._read_only = cluster.read_only
+        admin._audited = True
         return admin
 
     @classmethod
@@ -93,7 +96,7 @@ class BookKeeperAdmin(
         """Create an admin that uses the session, connections and settings of an existing client.
 
         The client's session bypasses the undo log, so only `delete_ledgers` is recorded. Use `connect` if
-        other operations must be reversible.
+        other operations must be reversible, or appear in the history of events.
 
         Args:
             client: An open client. Closing the admin closes it too.

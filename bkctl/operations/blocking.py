@@ -117,6 +117,8 @@ class BlockingBookKeeperAdmin(Closeable):
     take_directory_offline = _blocking(BookKeeperAdmin.take_directory_offline)
     bring_directory_online = _blocking(BookKeeperAdmin.bring_directory_online)
 
+    list_events = _blocking(BookKeeperAdmin.list_events)
+
     list_ledgers = _blocking(BookKeeperAdmin.list_ledgers)
     count_ledgers = _blocking(BookKeeperAdmin.count_ledgers)
     plan_ledger_deletion = _blocking(BookKeeperAdmin.plan_ledger_deletion)

@@ -3,7 +3,7 @@
 import select
 import sys
 from collections.abc import Iterable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,26 +13,29 @@ from bkctl.cli.app import single_command
 from bkctl.cli.arguments import parse_since
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
-from bkctl.cli.options import global_options
+from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
-from bkctl.errors import BadInputError
+from bkctl.errors import BadInputError, MetadataStoreError
 from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
+    from bkctl.metadata.event_history import EventHistory
+    from bkctl.monitoring.event_log import EventMerger
     from bkctl.monitoring.snapshot import Event, Snapshot
 
 app = single_command()
 
 _SINCE = "1h"  # the default
-_LEDGERS_S_MAX = 15.0  # the time limit for listing all ledgers and reading the newest
-_LEDGERS_MAX = 1_000  # ledgers to report and to watch: the open ones, then the newest
+_HISTORY_S = 1.0  # a slow store must not delay the report that it is unreachable
+_DETAILS = ("user", "host", "reason", "result")
 _COLUMNS = [
     Column("time"),
     Column("severity", text=lambda word: word.ljust(7), words=("info", "warning", "error")),
     Column("kind", text=lambda word: word.ljust(18)),
     Column("subject", text=lambda word: (word or "-").ljust(20)),
     Column("text"),
+    *(Column(name, wide=True) for name in _DETAILS),
 ]
 
 
@@ -58,20 +61,28 @@ def events(
             help="Read a recording of 'bkctl top --record' instead. This needs no cluster.",
         ),
     ] = None,
+    ledgers: Annotated[
+        bool | None,
+        typer.Option(
+            "--ledgers/--no-ledgers",
+            help="Show ledgers that are created, closed or deleted. Default: yes, except in an unfiltered"
+            " table on a terminal.",
+        ),
+    ] = None,
     refresh: Refresh = 2.0,
 ) -> None:
     """Show the events of a cluster: `bkctl events --follow`, `bkctl events --since 2d -o jsonl`.
 
     `bkctl events --replay last-night.jsonl`
 
-    Events cover bookies that join, leave, restart, become read-only or fill up; ledgers that are created,
-    closed, recovered, deleted or moved; the auditor; under-replication; and problems with disks, journals and
-    garbage collection. They are printed oldest first.
+    Events cover bookies that start, stop, crash, are lost or become read-only; disk faults; repairs;
+    and commands that change the cluster, with their user, host, reason and result. They are printed oldest
+    first. The metadata store keeps a bounded history of them. BKCTL_REASON gives any command a reason.
 
-    Past events are limited to what the metadata store still contains: registrations, under-replication
-    markers, locks, and the creation times of existing ledgers. New events are polled, so they may appear with
-    a delay. The command watches up to 1,000 ledgers: open ones first, then the newest.
+    --follow also reports the problems that 'health' finds, and watches up to 1,000 ledgers: open ones first,
+    then the newest. It polls, so events may appear with a delay.
     """
+    ledgers = not _is_for_reading() if ledgers is None else ledgers
     time_ms = now_ms()
     text = since or (None if follow else _SINCE)
     since_ms = None if text is None else parse_since(text, time_ms)
@@ -81,21 +92,32 @@ def events(
             raise BadInputError(
                 "--follow and --replay exclude each other" if follow else f"no recording at {replay}"
             )
-        _print_recorded(writer, replay, parse_since(since, time_ms) if since else 0)
+        _print_recorded(writer, replay, parse_since(since, time_ms) if since else 0, ledgers=ledgers)
         return
-    run(_print_events(writer, since_ms, follow=follow, refresh_s=refresh))
+    run(_print_events(writer, since_ms, follow=follow, refresh_s=refresh, ledgers=ledgers))
     writer.end()
 
 
-def _print_recorded(writer: RowWriter, path: Path, since_ms: int) -> None:
+def _is_for_reading() -> bool:
+    """Return whether the output is an unfiltered table on a terminal. Scripts get all rows by default."""
+    options = global_options()
+    is_table = options.output in (None, Output.TABLE, Output.WIDE) and options.query is None
+    return is_table and not options.filters and sys.stdout.isatty()
+
+
+def _print_recorded(writer: RowWriter, path: Path, since_ms: int, *, ledgers: bool) -> None:
+    from bkctl.monitoring.event_log import EventMerger
     from bkctl.monitoring.recording import Recording
 
-    recording = Recording(path)
+    recording, merger = Recording(path), EventMerger()
     try:
         before = recording.snapshot(0)
+        merger.skip(before.events)
         for index in range(1, len(recording)):
             after = recording.snapshot(index)
-            writer.write(_row(event) for event in _new(before, after) if event.time_ms >= since_ms)
+            new = merger.stored([each for each in after.events if each.host])
+            new += merger.derived(_new(before, after))
+            _write(writer, (event for event in new if event.time_ms >= since_ms), ledgers=ledgers)
             if writer.full:
                 break
             before = after
@@ -104,57 +126,64 @@ def _print_recorded(writer: RowWriter, path: Path, since_ms: int) -> None:
     writer.end()
 
 
-async def _print_events(writer: RowWriter, since_ms: int | None, *, follow: bool, refresh_s: float) -> None:
-    if since_ms is not None:
-        past = await _past(since_ms)
-        writer.write(map(_row, past))
-        if not past and not follow:
-            note("the metadata store has nothing since then")
-    if follow:
-        await _follow(writer, refresh_s)
-
-
-async def _past(since_ms: int) -> "list[Event]":
-    import asyncio
-
+async def _print_events(
+    writer: RowWriter, since_ms: int | None, *, follow: bool, refresh_s: float, ledgers: bool
+) -> None:
     from bkctl.cli.shared.snapshots import open_store
-    from bkctl.monitoring.past_events import ledger_creation_events, past_events
+    from bkctl.metadata.event_history import EventHistory
+    from bkctl.monitoring.event_log import EventMerger
+    from bkctl.monitoring.past_events import read_events, read_history
 
-    store = await open_store()
-    made: list[Event] = []
+    store, merger = await open_store(), EventMerger()
+    history = EventHistory(store.tree, store.root)
     try:
-        found = await past_events(store.tree, store.root, since_ms)
-        try:
-            async with asyncio.timeout(_LEDGERS_S_MAX):
-                made = await ledger_creation_events(store.ledgers, since_ms, _LEDGERS_MAX)
-        except TimeoutError:
-            note(f"without created ledgers: they could not be listed within {_LEDGERS_S_MAX:g} s")
+        if since_ms is None:
+            merger.skip(await read_history(history, note))
+        else:
+            past = await read_events(store, since_ms, note, ledgers=ledgers, merger=merger)
+            writer.write(map(_row, past))
+            if not past and not follow:
+                note("the metadata store has nothing since then")
+        if follow:
+            await _follow(writer, history, merger, refresh_s, ledgers=ledgers)
     finally:
         await store.close()
-    if len(made) == _LEDGERS_MAX:
-        note(f"only the {_LEDGERS_MAX:,} newest ledgers are reported")
-    return sorted(found + made, key=lambda event: event.time_ms)
 
 
-async def _follow(writer: RowWriter, refresh_s: float) -> None:
+async def _follow(
+    writer: RowWriter, history: "EventHistory", merger: "EventMerger", refresh_s: float, *, ledgers: bool
+) -> None:
+    import asyncio
+
+    from bkctl.monitoring.past_events import LEDGERS_MAX
     from bkctl.monitoring.snapshot import LedgerQuery
 
     writer.flush()
     before: Snapshot | None = None
     complete = False
-    async with aclosing(poll_snapshots(refresh_s, LedgerQuery(limit=_LEDGERS_MAX))) as snapshots:
+    async with aclosing(poll_snapshots(refresh_s, LedgerQuery(limit=LEDGERS_MAX))) as snapshots:
         async for snapshot in snapshots:
+            new = []
+            with suppress(MetadataStoreError, TimeoutError):  # the next reading has these events too
+                new += merger.stored(await asyncio.wait_for(history.read(), _HISTORY_S))
             if before is not None:
-                writer.write(map(_row, _new(before, snapshot)))
-                writer.flush()
+                new += merger.derived(_new(before, snapshot))
+            _write(writer, new, ledgers=ledgers)
+            writer.flush()
             if writer.full:
                 return
             _require_reader()
             before = snapshot
             if not complete and snapshot.membership.value is not None and snapshot.counts.value is not None:
                 complete = True
-                bookies, ledgers = snapshot.membership.value, snapshot.counts.value.ledgers
-                note(f"watching {bookies} bookies and {ledgers:,} ledgers; Ctrl-C ends it")
+                bookies, count = snapshot.membership.value, snapshot.counts.value.ledgers
+                note(f"watching {bookies} bookies and {count:,} ledgers; Ctrl-C ends it")
+
+
+def _write(writer: RowWriter, found: "Iterable[Event]", *, ledgers: bool) -> None:
+    from bkctl.monitoring.event_log import is_routine
+
+    writer.write(_row(event) for event in found if ledgers or not is_routine(event))
 
 
 def _new(before: "Snapshot", after: "Snapshot") -> "Iterable[Event]":
@@ -172,7 +201,7 @@ def _row(event: "Event") -> Row:
         "kind": event.kind,
         "subject": event.subject,
         "text": event.text,
-    }
+    } | {name: getattr(event, name) or None for name in _DETAILS}
 
 
 def _require_reader() -> None:

@@ -1,12 +1,12 @@
 """The state and the decorators that the methods of `BookKeeperAdmin` share."""
 
 import functools
+import inspect
 from collections.abc import Callable, Coroutine
-from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
 
 from bkctl.errors import RefusedError
-from bkctl.runtime.change_scope import change_scope
+from bkctl.runtime.change_scope import change_scope, current_change
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
@@ -36,6 +36,7 @@ class AdminBase:
         self._store = store
         self._settings = settings  # None: the configuration of this process
         self._created_client = client
+        self._audited = False  # whether its changes are added to the history of events
         self._read_only = False
 
     def _require_writable(self, changes: bool = True) -> None:
@@ -71,8 +72,13 @@ def changing(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Corouti
     async def run(*args: P.args, **kwargs: P.kwargs) -> T:
         if args and isinstance(args[0], AdminBase) and method.__name__ not in _ALLOWED_IF_READ_ONLY:
             args[0]._require_writable(not kwargs.get("dry_run"))
-        with nullcontext() if kwargs.get("dry_run") else change_scope(f"BookKeeperAdmin.{method.__name__}"):
+        if kwargs.get("dry_run") or current_change():
             return await method(*args, **kwargs)
+        from bkctl.operations.api.audited_call import audited
+
+        arguments = inspect.signature(method).bind(*args, **kwargs).arguments
+        with change_scope(f"BookKeeperAdmin.{method.__name__}"):
+            return await audited(method.__name__, arguments, method(*args, **kwargs))
 
     return run
 

@@ -23,6 +23,9 @@ class FakeStore:
     tree: MemoryTree = field(default_factory=MemoryTree)
     root: str = "/ledgers"
 
+    async def close(self) -> None:
+        await self.tree.close()
+
 
 @dataclass(slots=True)
 class FakeMonitoredCluster:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.cli.commands.debug import bundle
-from bkctl.cli.commands.debug.redaction import redact, secrets_in
+from bkctl.runtime.redaction import redact, secrets_in
 from tests.support.bookie_process import bookies
 from tests.unit.cli.conftest import Bkctl
 

@@ -19,6 +19,7 @@ from tests.unit.monitoring.fake_source import bookie_id, ledger
 from tests.unit.tui.recorded import record
 
 ONE, TWO = bookie_id(0), bookie_id(1)
+DETAILS = ("user", "host", "reason", "result")
 FOLLOW = ("events", "--follow", "--refresh", "0.5", "-o", "jsonl")
 
 
@@ -51,6 +52,7 @@ def test_the_creation_of_ledgers_is_reported_since_then(bkctl: Bkctl, uri: str) 
             "subject": str(ledger_id),
             "text": f"now {state}, on {ensemble}",
         }
+        | dict.fromkeys(DETAILS)
         for ledger_id, state in ((one, "OPEN"), (two, "CLOSED"))
     ]
     assert told(bkctl, "-u", uri, "--since", "2023-11-14T22:13:21Z") == []
@@ -91,7 +93,7 @@ def test_what_happens_is_reported_as_it_is_seen(bkctl: Bkctl, cluster: FakeMonit
         ]
     )
     assert [event["time"] for event in events] == sorted(event["time"] for event in events)
-    assert set(events[0]) == {"time", "severity", "kind", "subject", "text"}
+    assert set(events[0]) == {"time", "severity", "kind", "subject", "text", *DETAILS}
     assert result.err == "watching 3 bookies and 1 ledgers; Ctrl-C ends it\n"
     assert events[0]["time"] > iso_time(cluster.clock.now_ms - 60_000)
     assert cluster.source.closed

@@ -99,6 +99,7 @@ def start(local: Annotated[LocalBookie, OptionGroup("conf", "bookie_id", "settin
 
 
 async def _start(settings: "BookieSettings") -> None:
+    from bkctl.autorecovery.event_reporter import reporting
     from bkctl.autorecovery.http import AutorecoveryHttpService
     from bkctl.autorecovery.service import process_bookie_id, run_autorecovery
     from bkctl.server.sd_notify import notify_service_manager
@@ -111,7 +112,8 @@ async def _start(settings: "BookieSettings") -> None:
     async def tell(store: "MetadataStore") -> None:
         print(f"ready {name}", flush=True)
         notify_service_manager("READY=1")
-        await monitoring.serve(store)
+        async with reporting(store, monitoring.metrics.worker, name) as events:
+            await monitoring.serve(store, events)
 
     await run_autorecovery(settings, name, monitoring.metrics, tell)
 

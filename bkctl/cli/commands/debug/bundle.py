@@ -22,7 +22,6 @@ import typer
 
 from bkctl import __version__
 from bkctl.cli.arguments import parse_since
-from bkctl.cli.commands.debug.redaction import redact, secrets_in
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
@@ -31,6 +30,7 @@ from bkctl.cli.render import Column, emit
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BadInputError, BkctlError, ConflictError, NotFoundError
 from bkctl.runtime import text as user_text
+from bkctl.runtime.redaction import redact, secrets_in
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import now_ms
 from bkctl.security.credentials import subprocess_environment

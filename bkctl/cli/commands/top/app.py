@@ -30,9 +30,10 @@ if TYPE_CHECKING:
 
 app = single_command()
 
-SCREENS = ("overview", "bookies", "ledgers", "replication", "gc", "events")
+SCREENS = ("overview", "bookies", "ledgers", "replication", "gc", "streams", "events")
 _ONCE_INTERVAL_MS = 500  # between the two snapshots that rates are computed from
 _TIMEOUT_MS = 3_000
+_HISTORY_EVERY_MS = 2_000
 _STREAMS_EVERY_MS = 5_000
 _BUSIEST_MAX = 16
 _SERVER_CHECK_S = 2.0
@@ -130,6 +131,7 @@ async def _collector(refresh_ms: int, timeout_ms: int = _TIMEOUT_MS) -> "Cluster
         refresh_ms=refresh_ms,
         timeout_ms=timeout_ms,
         streams_every_ms=_STREAMS_EVERY_MS,
+        history_every_ms=_HISTORY_EVERY_MS,
         busiest_max=_BUSIEST_MAX,
     )
 

@@ -1,0 +1,105 @@
+"""Commands and library calls in the history of events."""
+
+import asyncio
+import json
+import socket
+from unittest.mock import AsyncMock
+
+import pytest
+
+from bkctl.errors import MetadataAccessError, MetadataUnreachableError
+from bkctl.metadata.event_history import EventHistory
+from bkctl.operations import BlockingBookKeeperAdmin, audit
+from bkctl.types import MetadataState
+from tests.unit.cli.metadata_fixtures import create_ledgers
+
+
+@pytest.fixture
+def operations(bkctl, uri, monkeypatch):
+    monkeypatch.setenv("BKCTL_METADATA_URI", uri)
+    monkeypatch.setenv("SUDO_USER", "alice")
+    monkeypatch.setattr(audit, "_WRITE_S", 60)
+    monkeypatch.setattr(audit, "ANNOUNCE_AFTER_S", 60)
+    return lambda: json.loads(bkctl("events", "--filter", "kind=operation", "-o", "json").out)["items"]
+
+
+def test_a_command_is_recorded_with_user_host_reason_and_result(bkctl, operations, monkeypatch):
+    monkeypatch.setenv("BKCTL_REASON", "[red]\x1b[2J password=hunter2")
+    assert bkctl("rack", "set", "/r1", "b1:3181", "--yes").code == 0
+    [row] = operations()
+    assert (row["subject"], row["user"], row["host"]) == ("rack set", "alice", socket.gethostname())
+    assert (row["reason"], row["result"]) == ("[red]\x1b[2J password=(hidden)", "succeeded")
+    table = bkctl("events").out
+    assert ("rack set /r1 b1:3181" in table, "\x1b" in table, "hunter2" in table) == (True, False, False)
+
+
+def test_a_failure_is_recorded_without_free_text(bkctl, operations):
+    assert bkctl("ledger", "create", "--meta", "a=hunter2").code
+    [row] = operations()
+    assert (row["result"], "--meta (hidden)" in row["text"]) == ("failed", True)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("command", "x"), ("password", "x"), ("target", "oxia://h/x"), ("settings", ["a=x"]), ("data", b"x")],
+)
+def test_possible_secrets_are_hidden(name, value):
+    assert audit.describe_value(name, value) == "(hidden)"
+
+
+def test_reads_dry_runs_and_unconfirmed_commands_are_not_recorded(bkctl, operations):
+    for line in (
+        "autorecovery delay",
+        "autorecovery off --dry-run",
+        "autorecovery off --read-only",
+        "cluster nuke",
+    ):
+        bkctl(*line.split())
+    assert operations() == []
+
+
+def test_a_failure_to_record_does_not_fail_the_command(bkctl, operations, monkeypatch):
+    monkeypatch.setattr(EventHistory, "append", AsyncMock(side_effect=MetadataAccessError("denied")))
+    assert bkctl("autorecovery", "off").code == 0
+    assert operations() == []
+
+
+def test_an_unreachable_store_is_not_tried_again():
+    append = AsyncMock()
+    asyncio.run(audit.OperationRecord(append, "x", "x").fail(MetadataUnreachableError("no")))
+    append.assert_not_called()
+
+
+def test_backups_omit_the_history_and_nothing_reverts_it(bkctl, uri, operations, tmp_path):
+    [ledger_id] = create_ledgers(uri, [MetadataState.CLOSED])
+    assert bkctl("autorecovery", "off").code == 0
+    file = tmp_path / "backup.jsonl"
+    with BlockingBookKeeperAdmin(uri) as admin:
+        admin.backup_metadata(file)
+        admin.delete_ledgers(admin.plan_ledger_deletion([ledger_id]))
+        assert [each.subject.kind for each in admin.diff_metadata(file).differences] == ["ledger"]
+        admin.undo(admin.plan_undo(admin.last_undo_record().name))
+        listed = [each.text for each in admin.list_events() if each.kind == "operation"]
+    assert listed == [row["text"] for row in operations()]
+    assert bkctl("shell", "metaformat", "-n", "-f").code == 0
+    assert [row["subject"] for row in operations()] == [
+        "autorecovery off",
+        "BookKeeperAdmin.delete_ledgers",
+        "BookKeeperAdmin.undo",
+        "shell metaformat",
+    ]
+    other = f"sqlite://{tmp_path}/other.db"
+    BlockingBookKeeperAdmin.restore(BlockingBookKeeperAdmin.plan_restore(other, file))
+    with BlockingBookKeeperAdmin(other) as admin:
+        assert [each.subject for each in admin.list_events() if each.result] == ["BookKeeperAdmin.restore"]
+
+
+def test_only_a_table_on_a_terminal_hides_routine_events(bkctl, uri, monkeypatch):
+    def shows(*words):
+        return "ledger_created" in bkctl("events", "-u", uri, "--since", "2023-01-01", *words).out
+
+    create_ledgers(uri, [MetadataState.OPEN])
+    assert (shows(), shows("--no-ledgers")) == (True, False)
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "200")
+    assert (shows(), shows("--ledgers"), shows("-o", "json")) == (False, True, True)
