@@ -65,7 +65,7 @@ class RecentEvents:
 
     def update(self, history: Sequence[Event] | None, derived: Iterable[Event]) -> None:
         """Add a reading of the history, if there is one, and the events since the last snapshot."""
-        new = []
+        new: list[Event] = []
         if history is not None and self._history is None:
             self._merger.skip(history)  # they precede the first snapshot, so none will be derived
             new += history

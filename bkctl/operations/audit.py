@@ -73,6 +73,7 @@ class OperationRecord:
         self._started_ms = now_ms()
         self.announced = False
         self._unavailable = False
+        self._unwritten: list[Report] = []  # the end of the operation can cancel the write of its start
 
     async def announce(self) -> None:
         """Record the start of a long operation, so that it leaves a trace even if its process is killed."""
@@ -103,9 +104,11 @@ class OperationRecord:
         text = f"{user}@{socket.gethostname()} ran '{self._call}' - {outcome}"
         text += f"; reason: {self._reason}" if self._reason else ""
         event = Event(time_ms, severity, kind, self._name, text, user, reason=self._reason, result=result)
+        self._unwritten.append(Report(event))
         try:
             async with asyncio.timeout(_WRITE_S):
-                await self._append([Report(event)])
+                await self._append(self._unwritten)
+            self._unwritten = []
         except NoClusterError:
             pass  # the operation deletes the cluster, or has not restored it yet
         except Exception as error:

@@ -70,6 +70,14 @@ def test_an_unreachable_store_is_not_tried_again():
     append.assert_not_called()
 
 
+async def test_a_start_that_was_not_written_is_written_with_the_result():
+    append = AsyncMock(side_effect=[MetadataUnreachableError("no"), None])
+    record = audit.OperationRecord(append, "x", "x")
+    await record.announce()
+    await record.finish("succeeded")
+    assert [each.event.kind for each in append.call_args.args[0]] == ["operation_started", "operation"]
+
+
 def test_backups_omit_the_history_and_nothing_reverts_it(bkctl, uri, operations, tmp_path):
     [ledger_id] = create_ledgers(uri, [MetadataState.CLOSED])
     assert bkctl("autorecovery", "off").code == 0
