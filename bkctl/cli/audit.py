@@ -16,10 +16,11 @@ from bkctl.cli.exit_codes import ExitCode
 if TYPE_CHECKING:
     from bkctl.operations.audit import OperationRecord
 
-# Checks write only scratch ledgers. A new cluster has the same nodes as one from Apache BookKeeper.
+# Checks write only scratch ledgers. A new cluster has the same nodes as one from Apache BookKeeper,
+# and a deletion must not create nodes again.
 _UNRECORDED = (
     "bookie probe", "bookie ping", "cluster self-test", "shell simpletest", "shell bookiesanity",
-    "cluster init", "shell initnewcluster",
+    "cluster init", "shell initnewcluster", "cluster nuke", "shell nukeexistingcluster",
 )  # fmt: skip
 _RESULTS: dict[int, str] = {
     ExitCode.DONE: "succeeded",

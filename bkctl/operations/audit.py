@@ -110,7 +110,7 @@ class OperationRecord:
                 await self._append(self._unwritten)
             self._unwritten = []
         except NoClusterError:
-            pass  # the operation deletes the cluster, or has not restored it yet
+            pass  # a format or a restore has not finished
         except Exception as error:
             self._unavailable = True
             level = logging.WARNING if result == "succeeded" else logging.INFO

@@ -43,7 +43,7 @@ def test_incidents_and_operations_are_recorded_once_and_in_order(bkctl, uri, tmp
         expect(two.name, "bookie_", "started", "lost", "crashed", "started", "stopped", "started")
 
         restart = bkctl.start(
-            "cluster", "rolling-restart", "--exec", "env A=hunter2 B={bookie} sleep 600", "--yes", "-u", uri
+            "cluster", "rolling-restart", "--exec", "true hunter2 {bookie}", "--yes", "-u", uri
         )
         expect("cluster rolling-restart", "operation", "_started")
         interrupted(restart)

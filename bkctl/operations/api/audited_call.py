@@ -19,13 +19,13 @@ T = TypeVar("T")
 
 _PLAN_TARGETS = ("bookie_id", "bookies", "ledger_id", "ledger_ids")
 _FAILURES = ("error", "errors", "failed", "blocked", "unfinished", "remaining")  # attributes of results
-_BACKUPS = ("backup_metadata", "rotate_backups")  # they change only files
+_UNRECORDED = ("backup_metadata", "rotate_backups", "nuke")  # they change only files, or delete the history
 
 
 async def audited(name: str, arguments: Mapping[str, Any], call: Awaitable[T]) -> T:
     """Await `call`, which is the method `name` with these arguments, and record it."""
-    only_reads = name in _BACKUPS or (name == "check_replication" and not arguments.get("clear_markers"))
-    if only_reads or (append := _destination(arguments)) is None:
+    skipped = name in _UNRECORDED or (name == "check_replication" and not arguments.get("clear_markers"))
+    if skipped or (append := _destination(arguments)) is None:
         return await call
     label, reason = f"BookKeeperAdmin.{name}", str(arguments.get("reason") or "")
     record = OperationRecord(append, label, f"{label}({', '.join(_words(arguments))})", reason)

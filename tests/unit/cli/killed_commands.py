@@ -2,6 +2,7 @@
 
 `python -m tests.unit.cli.killed_commands` loads all commands once, and forks a process for each command line.
 A step is a change of the metadata store, or of a file below the directory that is watched.
+Writes to the history of events are no steps, because their number depends on how long a command takes.
 """
 
 import gc
@@ -81,7 +82,7 @@ class _Steps:
                 found = connection.execute(
                     "SELECT kind, path FROM change WHERE seq > ?", (newest,)
                 ).fetchall()
-                if found:
+                if found and not any("/timeline/events" in path for _, path in found):
                     self.count(" ".join(word for change in found for word in change))  # not committed yet
 
         Database.write = counted  # type: ignore[method-assign]

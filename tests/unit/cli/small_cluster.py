@@ -136,7 +136,8 @@ class SmallCluster(ScriptedCluster):
     def _stored(self) -> dict[str, tuple[bytes, int]]:
         with closing(sqlite3.connect(self.work / "metadata.db")) as store:
             rows = store.execute("SELECT path, data, version FROM node WHERE owner = 0").fetchall()
-        return {path: (data, version) for path, data, version in rows}
+        # The history of events grows with every command, and no undo reverts it.
+        return {path: (data, version) for path, data, version in rows if "/timeline/events" not in path}
 
     def runs(self) -> list[str]:
         """What `undo list` has, the newest last."""

@@ -52,7 +52,7 @@ def test_reads_dry_runs_and_unconfirmed_commands_are_not_recorded(bkctl, operati
         "autorecovery delay",
         "autorecovery off --dry-run",
         "autorecovery off --read-only",
-        "cluster nuke",
+        "metadata format",
     ):
         bkctl(*line.split())
     assert operations() == []

@@ -5,6 +5,7 @@ import json
 import stat
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -89,6 +90,8 @@ def test_a_restore_that_was_killed_continues(
         return made
 
     monkeypatch.setattr(SqliteTree, "create", dying)
+    # The history is written after the restore has finished.
+    monkeypatch.setattr("bkctl.metadata.event_history.EventHistory.append", AsyncMock())
     restore = ["metadata", "restore", str(backup), "--yes", "-u", f"sqlite://{tmp_path}/new.db"]
     found = []
     for _ in range(50):
