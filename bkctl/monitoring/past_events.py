@@ -49,7 +49,7 @@ async def read_events(
 ) -> list[Event]:
     """Return the events since `since_ms`, oldest first. Raises MetadataStoreError.
 
-    `ledgers` includes the routine events of ledgers. `warn` is told what is missing from the result. `merger`
+    `ledgers` includes the routine events of ledgers. `warn` reports what is missing from the result. `merger`
     learns the stored events, so that it does not report them again.
     """
     history = await read_history(EventHistory(store.tree, store.root), warn)
