@@ -131,7 +131,7 @@ async def _serve(
     from bkctl.metadata.event_history import EventQueue
     from bkctl.server.event_reporter import EventReporter
     from bkctl.server.lifecycle import BookieServer, stop_timeout_s
-    from bkctl.server.sd_notify import notify_service_manager
+    from bkctl.server.sd_notify import notify_ready, notify_service_manager
     from bkctl.storage.fs import NativeFs
 
     stopping = _stop_on_signals()
@@ -164,7 +164,7 @@ async def _serve(
         await asyncio.wait(waited | {announcing}, return_when=asyncio.FIRST_COMPLETED)
         if announcing.done():
             announcing.result()
-        notify_service_manager("READY=1")
+        notify_ready()
         autorecovery_task = _start_autorecovery(settings, server.bookie_id, recovery) if recovery else None
         await asyncio.wait(waited, return_when=asyncio.FIRST_COMPLETED)
         failure = server.failed.result() if server.failed.done() else None

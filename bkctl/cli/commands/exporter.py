@@ -60,13 +60,13 @@ async def _serve(uri: str, host: str, port: int, refresh_s: float) -> None:
     import asyncio
 
     from bkctl.admin.http.server import HttpServer
-    from bkctl.server.sd_notify import notify_service_manager
+    from bkctl.server.sd_notify import notify_ready
 
     latest = _LatestSnapshot(uri)
     server = HttpServer(latest.text, None)
     port = await server.open(host, port, "--listen")
     print(f"ready http://{host}:{port}/metrics", flush=True)
-    notify_service_manager("READY=1")
+    notify_ready()
     try:
         while True:
             try:

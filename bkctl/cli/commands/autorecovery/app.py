@@ -102,7 +102,7 @@ async def _start(settings: "BookieSettings") -> None:
     from bkctl.autorecovery.event_reporter import reporting
     from bkctl.autorecovery.http import AutorecoveryHttpService
     from bkctl.autorecovery.service import process_bookie_id, run_autorecovery
-    from bkctl.server.sd_notify import notify_service_manager
+    from bkctl.server.sd_notify import notify_ready
 
     if not (global_options().quiet or global_options().verbose):
         logging.getLogger("bkctl").setLevel(configured_level(logging.INFO))
@@ -111,7 +111,7 @@ async def _start(settings: "BookieSettings") -> None:
 
     async def tell(store: "MetadataStore") -> None:
         print(f"ready {name}", flush=True)
-        notify_service_manager("READY=1")
+        notify_ready()
         async with reporting(store, monitoring.metrics.worker, name) as events:
             await monitoring.serve(store, events)
 
