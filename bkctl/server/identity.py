@@ -24,6 +24,7 @@ from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.connection_errors import reason
 from bkctl.server.advertised_address import detect_host, ip_of, listening_ip
+from bkctl.server.mounts import require_mounted
 from bkctl.storage.fs import Fs, write_file
 from bkctl.storage.storage_class import CHANGING_NAME
 from bkctl.storage.unchecked import UNCHECKED
@@ -154,9 +155,12 @@ class DirectoryLocks:
 def lock_directories(settings: BookieSettings) -> Iterator[DirectoryLocks]:
     """Lock the journal and ledger directories for this process.
 
-    Raises BookieStartError if another process holds a lock, or if `current_directories` fails.
+    Raises BookieStartError if another process holds a lock, or if a directory is unmounted or unusable.
     """
     _reject_quotes(settings)
+    require_mounted(
+        [*settings.journal_directories, *settings.ledger_directories, *settings.index_directories]
+    )
     currents = current_directories([*settings.journal_directories, *settings.ledger_directories])
     check_separate_disks(settings)
     with contextlib.closing(DirectoryLocks()) as locks:

@@ -31,6 +31,7 @@ from bkctl.server.integrity.preboot_check import (
     put_in_limbo,
     read_all_ledgers,
 )
+from bkctl.server.mounts import require_mounted
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_record import read_copy
 from bkctl.storage.directory_storage import DirectoryStorage
@@ -57,10 +58,11 @@ def check_replacement(
 
     Raises:
         RefusedError: A path is missing, is on another mount than before, or has unexpected content.
-        BookieStartError: A path has the cookie of another bookie.
+        BookieStartError: A path has the cookie of another bookie, or lacks an expected mount.
         OSError: A path cannot be read.
     """
     paths = paths_of(settings, number)
+    require_mounted(paths)
     for path in paths:
         if not os.path.isdir(path):
             raise RefusedError(f"{path} is not a usable directory: mount the disk, and create it")

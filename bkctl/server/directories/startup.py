@@ -25,6 +25,7 @@ from bkctl.server.directories.probe import (
 from bkctl.server.directories.threads import TICK_S, DirectoryThreads
 from bkctl.server.directories.verdict import Observation, Verdict, judge
 from bkctl.server.identity import CookieValidation, is_bare, is_stamped
+from bkctl.server.mounts import describe_unmounted
 from bkctl.storage.directory_label import read_label
 from bkctl.storage.directory_record import load_record, read_copy
 from bkctl.storage.fs import Fs
@@ -194,8 +195,12 @@ def _observe(
 ) -> Observation:
     current, number = Path(path, "current"), positions.get(Role.LEDGER, positions.get(Role.INDEX))
     separable = number if number is not None and is_separable(settings, number) else None
-    if (error := probe(fs, path)) is not None:
-        missing = isinstance(error, FileNotFoundError)
+    error = probe(fs, path)
+    missing = isinstance(error, FileNotFoundError)
+    # Resolving the path has no timeout, so it needs a disk that has just responded.
+    if (error is None or missing) and (unmounted := describe_unmounted(path)):
+        return Observation(path, positions, separable, unmounted)
+    if error is not None:
         return Observation(path, positions, separable, describe(path, error), empty=missing)
     label, empty = None, False
     with suppress(OSError):  # `confirm_plan` reports it
