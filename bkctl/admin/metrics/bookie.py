@@ -39,11 +39,12 @@ class BookieMetrics:
     def text(self) -> str:
         """Return all metrics.
 
-        A bookie that is not serving reports only its status and the process metrics.
+        A bookie that is not serving reports only its id, its status and the process metrics.
         """
         out = MetricsText()
         server = self._server
         write_process(out, server.started_s)
+        out.gauge("bkctl_bookie_info", 1, {"bookie_id": server.bookie_id})
         if not server.serving:
             out.gauge("bookie_SERVER_STATUS", -1)
             return out.text()

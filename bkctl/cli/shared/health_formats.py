@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.admin.metrics.exposition import MetricsText
 from bkctl.monitoring.health_checks import DISK_ERROR_RATIO, DISK_WARNING_RATIO
+from bkctl.monitoring.planned import is_planned
 from bkctl.monitoring.snapshot import Problem, Snapshot
 from bkctl.monitoring.under_replication import under_replicated
 from bkctl.runtime.text import count_of
@@ -73,9 +74,11 @@ def prometheus_text(report: "HealthReport") -> str:
     for severity in ("error", "warning", "info"):
         out.gauge("bkctl_health_problems", by_severity[severity], {"severity": severity})
     for problems, muted in ((report.problems, "false"), (report.muted, "true")):
-        labels_seen = dict.fromkeys((p.code, p.severity.value, p.subject) for p in problems)
-        for code, severity, subject in list(labels_seen)[:_PROM_PROBLEMS_MAX]:
+        labels_seen = {(p.code, p.severity.value, p.subject): p for p in problems}
+        for (code, severity, subject), problem in list(labels_seen.items())[:_PROM_PROBLEMS_MAX]:
             labels = {"code": code, "severity": severity, "subject": subject, "muted": muted}
+            if report.snapshot is not None and is_planned(problem, report.snapshot):
+                labels["planned"] = "true"
             out.gauge("bkctl_health_problem", 1, labels)
     if report.snapshot is not None:
         _write_snapshot(out, report.snapshot)
@@ -91,6 +94,8 @@ def _write_snapshot(out: MetricsText, snapshot: Snapshot) -> None:
         labels = {"bookie_id": bookie.bookie_id}
         is_up = bookie.condition in ("rw", "ro")
         out.gauge("bkctl_health_bookie_up", int(is_up), labels)
+        until_ms = 0 if bookie.maintenance is None else bookie.maintenance.until_ms
+        out.gauge("bkctl_health_bookie_maintenance_end_timestamp_seconds", until_ms / 1000, labels)
         if is_up and bookie.space.value is not None:
             out.gauge("bkctl_health_bookie_disk_total_bytes", bookie.space.value.total_bytes, labels)
             out.gauge("bkctl_health_bookie_disk_free_bytes", bookie.space.value.free_bytes, labels)
