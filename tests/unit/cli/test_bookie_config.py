@@ -157,3 +157,9 @@ def test_a_port_conflict_needs_confirmation_and_fails_lint(bkctl: Bkctl, conf: P
     assert bkctl("bookie", "config", "set", "bkctl.adminPort=3181", "-c", str(conf)).code == 4
     run(bkctl, 0, "set", "bkctl.adminPort=3181", "-c", str(conf), "--yes")
     assert [row["subject"] for row in run(bkctl, 10, "lint", "-c", str(conf))] == ["bkctl.adminPort"]
+
+
+def test_set_names_the_user_who_can_replace_the_file(bkctl, conf, monkeypatch):
+    monkeypatch.setattr("os.access", lambda path, *_, **__: path != conf.parent)  # the tests may run as root
+    refused = bkctl("bookie", "config", "set", "gcWaitTime=800000", "-c", str(conf))
+    assert (refused.code, "as its owner, or as root" in refused.err) == (2, True)

@@ -225,6 +225,11 @@ def set_(
 
 def _replace(file: Path, new: bytes, conf: Path, plan: str, dangers: Sequence[str]) -> None:
     """Replace `file` if a bookie can read the result and the user agrees; otherwise leave it unchanged."""
+    if not os.access(file.parent, os.W_OK):
+        raise BadInputError(
+            f"cannot replace {conf}, because {file.parent} is not writable: run the command as its owner,"
+            " or as root"
+        )
 
     def check(name: Path) -> None:
         try:
