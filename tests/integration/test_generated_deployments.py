@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
+from bkctl.__main__ import main
 from tests.support.command_line import CommandLine
 
 pytestmark = pytest.mark.long  # so that `make test` does not need these tools
@@ -41,13 +42,23 @@ def made(tmp_path: Path) -> Path:
 
 
 def test_systemd_accepts_the_units(made: Path) -> None:
-    assert judged("systemd-analyze", "verify", "./bookie.service", "./autorecovery.service", cwd=made) == ""
+    assert (
+        judged(
+            "systemd-analyze",
+            "verify",
+            "./bookie.service",
+            "./autorecovery.service",
+            "./exporter.service",
+            cwd=made,
+        )
+        == ""
+    )
 
 
 def test_systemd_accepts_unusual_paths(tmp_path: Path) -> None:
     directory = tmp_path / "100% of $a 'b'"
     directory.mkdir()
-    (directory / "c").write_text('journalDirectories=j/../j 1\nledgerDirectories=/usr/local/l"%n\n')
+    (directory / "c").write_text('journalDirectories=j/../j 1\nledgerDirectories=/usr/local/l"%n,/.d/a-1 é\n')
     judged(
         sys.executable, "-m", "bkctl", "generate", "systemd", "-c", "c", "--to", str(tmp_path), cwd=directory
     )
@@ -70,7 +81,7 @@ def test_kubernetes_knows_each_field(made: Path) -> None:
         cwd=made,
         PYTHONPATH=str(SCHEMAS),
     )
-    assert (told.count(" passed for resource "), "did not validate" in told) == (7, False)
+    assert (told.count(" passed for resource "), "did not validate" in told) == (11, False)
 
 
 def test_prometheus_understands_the_dashboard(made: Path) -> None:
@@ -183,3 +194,68 @@ def played(series: dict[str, str], raised: dict[str, list[Any]], after: str) -> 
             {"eval_time": after, "alertname": name, "exp_alerts": alerts} for name, alerts in raised.items()
         ],
     }
+
+
+OTHER = 'instance="b2:8000",job="bookkeeper"'
+UP, INFO = f"up{{{OTHER}}}", f'bkctl_bookie_info{{bookie_id="b2:3181",{OTHER}}}'
+END = 'bkctl_health_bookie_maintenance_end_timestamp_seconds{bookie_id="b2:3181",job="exporter"}'
+LOST = 'bkctl_health_problem{code="BOOKIE_LOST",muted="false",'
+DOWN = {UP: "1x5 0x200", INFO: "1x5 stale"}
+PLANNED = DOWN | {END: "7200x200"}
+FAILED_DISK = {f'bkctl_directory_{state}{{path="/d",{OTHER}}}': "0x5 1x60" for state in ("failed", "offline")}
+INCIDENTS = {  # the series beside those of a healthy bookie, the evaluation time, and all alerts that fire
+    "maintenance": (
+        PLANNED | {f'{LOST}severity="{each}",planned="true"}}': "_x6 1x200" for each in ("warning", "error")},
+        "100m",
+        [],
+    ),
+    "maintenance of a deleted pod": (PLANNED | {UP: "1x5 stale"}, "100m", []),
+    "maintenance of an Apache bookie": (
+        {f'up{{bookie_id="b2:3181",{OTHER}}}': "0x60", END: "7200x60"},
+        "30m",
+        [],
+    ),
+    "maintenance of the exporter's host": (DOWN | {END: "7200x5 stale"}, "12m", []),
+    "long start and read-only mode in maintenance": (
+        PLANNED | {UP: "1x200", INFO: "1x200", f"bookie_SERVER_STATUS{{{OTHER}}}": "-1x40 0x60"},
+        "100m",
+        [],
+    ),
+    "expired maintenance": (PLANNED, "125m", ["BookieDown"]),
+    "ended maintenance": (DOWN | {END: "7200x10 0x60"}, "15m", ["BookieDown"]),
+    "crash beside a maintenance": (PLANNED | {f"up{{{BOOKIE}}}": "1x5 0x60"}, "10m", ["BookieDown"]),
+    "lost pod beside a maintenance": (PLANNED | {f"up{{{BOOKIE}}}": "1x5 stale"}, "20m", ["BookieMissing"]),
+    "crash and restart": ({UP: "1x5 0 0 1x60", f'{LOST}severity="error"}}': "_x6 1 1 stale"}, "30m", []),
+    "crash": (
+        DOWN | {END: "0x60", f'{LOST}severity="error"}}': "_x6 1x60"},
+        "15m",
+        ["BookieDown", "BookKeeperProblem"],
+    ),
+    "failed disk": (FAILED_DISK, "10m", ["BookieDirectoryOffline"]),
+    "failed disk in maintenance": (
+        FAILED_DISK | {INFO: "1x60", END: "7200x60"},
+        "10m",
+        ["BookieDirectoryOffline"],
+    ),
+    "failed last disk": (
+        {f'bkctl_directory_failed{{path="/d",{OTHER}}}': "1x60"},
+        "10m",
+        ["BookieDirectoryFailed"],
+    ),
+}
+
+
+@pytest.mark.parametrize("incident", INCIDENTS)
+def test_an_incident_fires_exactly_its_alerts(tmp_path, incident):
+    series, after, alerts = INCIDENTS[incident]
+    assert main(["generate", "alerts", "--to", str(tmp_path)]) == 0
+    fired = {
+        "expr": 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[1d]))',
+        "eval_time": after,
+        "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts],
+    }
+    case = played(HEALTHY | series, {}, after) | {"promql_expr_test": [fired]}
+    (tmp_path / "cases.yml").write_text(
+        yaml.safe_dump({"rule_files": ["bookkeeper.rules.yml"], "tests": [case]})
+    )
+    assert "SUCCESS" in judged("promtool", "test", "rules", "cases.yml", cwd=tmp_path)

@@ -53,7 +53,7 @@ def test_units_run_existing_commands_and_do_not_restart_after_a_bad_configuratio
     bookie = unit(bkctl("generate", "systemd", "-c", str(conf)).out)
     recovery = unit(bkctl("generate", "systemd", "autorecovery.service", "-c", str(conf)).out)
     assert int(recovery["CPUWeight"]) < 100
-    assert bookie["RequiresMountsFor"] == f'{tmp_path}/j "{tmp_path}/l 1" {tmp_path}/l2'
+    assert bookie["RequiresMountsFor"] == f"{tmp_path}/j"
     assert bookie["ExecStart"].endswith(f'bookie start -c "{tmp_path}/100%% $$HOME.conf"')
     require_command(bookie["ExecStart"].split()[1:])
     require_command(recovery["ExecStart"].split()[1:])
@@ -96,7 +96,7 @@ def outside_homes(monkeypatch: pytest.MonkeyPatch) -> None:
     "line",
     [
         "journalDirectories={}",
-        "ledgerDirectories=/l,{}",
+        "ledgerDirectories={}",
         "indexDirectories={}",
         "metadataServiceUri=sqlite://{}/db",
     ],
@@ -161,9 +161,65 @@ def test_a_path_cannot_add_a_line_to_a_unit(bkctl: Bkctl, tmp_path: Path) -> Non
     assert (refused.code, refused.out) == (2, "")
 
 
+def test_a_unit_only_wants_the_disks_that_can_go_offline(bkctl, tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        "bkctl.cli.commands.generate.unit_paths.mounted_points", lambda: {"/", "/d/a-1", "/x"}
+    )
+    (conf := tmp_path / "conf").write_text(
+        "journalDirectories=/j\nledgerDirectories=/j,/d/a-1/l\nindexDirectories=/i,/k"
+    )
+    bookie = unit(bkctl("generate", "systemd", "-c", str(conf)).out)
+    wanted = r"network-online.target d.mount d-a\x2d1.mount d-a\x2d1-l.mount k.mount"
+    assert (bookie["RequiresMountsFor"], bookie["Wants"], bookie["After"]) == ("/j /i", wanted, wanted)
+    assert "BKCTL_MOUNT_POINTS=auto,/d/a-1" in bookie["Environment"].split()
+
+
+def test_a_unit_runs_the_link_that_an_upgrade_switches(bkctl, tmp_path, monkeypatch):
+    monkeypatch.setattr("bkctl.cli.commands.generate.app._LINK", link := tmp_path / "bkctl")
+    link.symlink_to(unit(bkctl("generate", "systemd").out)["ExecStart"].split()[0])
+    assert unit(bkctl("generate", "systemd").out)["ExecStart"].split()[0] == str(link)
+
+
+def test_the_recovery_delay_covers_a_restart_unless_another_is_configured(bkctl, tmp_path):
+    (conf := tmp_path / "conf").write_text("autoRecoveryDaemonEnabled=true\n")
+    units = [("systemd", f"{name}.service", "-c", str(conf)) for name in ("bookie", "autorecovery")]
+    others = [("k8s",), ("compose",), ("image", "pulsar/conf/bookkeeper.conf")]
+    texts = [bkctl("generate", *words).out for words in units + others]
+    outage_s = sum(int(unit(texts[0])[key]) for key in ("WatchdogSec", "TimeoutAbortSec", "RestartSec"))
+    for text in (*texts, (Path(__file__).parents[3] / "examples/bk_server.conf").read_text()):
+        assert int(re.search(r"lostBookieRecoveryDelay=(\d+)", text)[1]) > 2 * outage_s
+    conf.write_text("autoRecoveryDaemonEnabled=true\nlostBookieRecoveryDelay=0\n")
+    assert not any("RecoveryDelay" in bkctl("generate", *words).out for words in units)
+
+
+def manifest(bkctl, *options):
+    documents = yaml.safe_load_all(bkctl("generate", "k8s", *options).out)
+    return {(each["kind"], each["metadata"]["name"]): each for each in documents}
+
+
+@pytest.mark.parametrize(
+    ("size", "quantity"),
+    [("100GB", "100Gi"), ("1.5TiB", "1536Gi"), ("500m", "500Mi"), ("1.5G", "1.5G"), ("1e12", "1e12")],
+)
+def test_a_volume_size_becomes_a_quantity(bkctl, size, quantity):
+    claims = manifest(bkctl, "--storage", size)["StatefulSet", "bookkeeper-bookie"]["spec"][
+        "volumeClaimTemplates"
+    ]
+    assert claims[1]["spec"]["resources"]["requests"] == {"storage": quantity}
+
+
+@pytest.mark.parametrize("size", ["", "0", "0Gi", "-1Gi", "large", "1Gi}"])
+def test_an_invalid_volume_size_is_rejected(bkctl, size):
+    refused = bkctl("generate", "k8s", f"--storage={size}")
+    assert (refused.code, refused.out) == (2, "")
+
+
 def test_a_manifest_can_be_applied_again_and_has_an_exporter(bkctl: Bkctl) -> None:
-    documents = {each["metadata"]["name"]: each for each in yaml.safe_load_all(bkctl("generate", "k8s").out)}
-    assert documents["bookkeeper-init"]["spec"]["ttlSecondsAfterFinished"] <= 60
+    documents, other = manifest(bkctl), manifest(bkctl, "--image", "bkctl:2")
+    assert documents == manifest(bkctl)
+    ((kind, name),) = documents.keys() - other.keys()
+    assert (kind, documents[kind, name]["spec"]["ttlSecondsAfterFinished"]) == ("Job", 30)
+    assert documents["Secret", "bookkeeper-admin"].keys() == {"apiVersion", "kind", "metadata"}
     pods = [each["spec"]["template"] for each in documents.values() if "template" in each.get("spec", {})]
     containers = {each["name"]: each for pod in pods for each in pod["spec"]["containers"]}
     assert containers.keys() == {"init", "bookie", "autorecovery", "exporter"}
@@ -213,20 +269,20 @@ def test_compose_has_a_volume_and_a_lasting_name_for_each_bookie(bkctl: Bkctl) -
         bookie = made["services"][name]
         assert (bookie["hostname"], bookie["volumes"], name in made["volumes"]) == (
             name,
-            [f"{name}:/data"],
+            [f"{name}:/data", "admin:/etc/bookkeeper-admin:ro"],
             True,
         )
         assert bookie["command"][-2:] == ["--advertised-address", name]
         require_command(bookie["command"])
         require_command(bookie["healthcheck"]["test"][2:])
     assert "bookie-3" not in made["services"]
-    assert made["services"]["bkctl"]["volumes"] == ["bkctl-home:/data"]
+    assert made["services"]["bkctl"]["volumes"][0] == "bkctl-home:/data"
 
 
 def test_the_image_is_built_from_all_that_bkctl_is_built_from(bkctl: Bkctl) -> None:
     recipe = bkctl("generate", "compose", "Dockerfile").out
     copied = [name for line in re.findall(r"(?m)^COPY ([^-].*) \S+$", recipe) for name in line.split()]
-    assert sorted(copied) == sorted(SOURCES)
+    assert sorted(copied) == sorted([*SOURCES, "requirements.lock"])
 
 
 def test_words_that_would_change_the_meaning_of_a_file_are_refused(bkctl: Bkctl) -> None:
@@ -253,7 +309,7 @@ def test_different_content_is_replaced_only_after_confirmation(bkctl: Bkctl, tmp
 
 def served(monkeypatch: pytest.MonkeyPatch, bkctl: Bkctl) -> dict[str, set[str]]:
     """The labels of each metric that bookies and `bkctl health` serve."""
-    found: dict[str, set[str]] = {"up": set()}
+    found: dict[str, set[str]] = {"up": set(), "bkctl_health_problem": {"planned"}}  # see test_exporter.py
     for line in METRICS.read_text().splitlines():
         name, kind, labels = line.split()
         known = set(labels.split(",")) - {"-"}

@@ -1,6 +1,6 @@
 """`bkctl generate`: generates deployment and monitoring files."""
 
-import json
+import os
 import shutil
 import sys
 import sysconfig
@@ -11,6 +11,7 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.generate.files import (
+    RECOVERY_DELAY,
     File,
     To,
     build_stage,
@@ -30,6 +31,7 @@ app.commands_of("bkctl.cli.commands.generate.monitoring", "grafana", "alerts")
 app.commands_of("bkctl.cli.commands.generate.image", "image")
 
 _CONF = Path("/etc/bookkeeper/bk_server.conf")
+_LINK = Path("/usr/local/bin/bkctl")
 _ZOOKEEPER = "zk+hierarchical://zookeeper:2181/ledgers"
 
 Bookies = Annotated[int, typer.Option("-n", "--bookies", min=1, max=99, help="The number of bookies.")]
@@ -52,19 +54,19 @@ def systemd(
     ] = None,
     to: To = None,
 ) -> None:
-    """Generate systemd units for a bookie and for autorecovery.
+    """Generate systemd units for a bookie, autorecovery and the exporter.
 
     `bkctl generate systemd -c /etc/bookkeeper/bk_server.conf`
     `bkctl generate systemd --to /etc/systemd/system`
     `bkctl generate systemd -c shared.conf --data /data/1 --data /data/2 --to .`
 
-    The files are bookie.service and autorecovery.service. The services restart after a failure, unless the
-    exit code indicates an invalid configuration.
+    The files are bookie.service, autorecovery.service and, if the configuration names a cluster,
+    exporter.service. The services restart after a failure or a hang, unless the configuration is invalid.
 
     With --data, each bookie of this host gets bookie-PORT.service and bookie-PORT.conf, with consecutive
     ports. The .conf files include the file of -c, and belong in its directory.
 
-    The units are tailored to the paths in the configuration, so generate them again when those change.
+    The units are tailored to the configuration and the mounts, so generate them again when those change.
     Relative paths are resolved in the current directory.
     """
     if journals and not data:
@@ -77,6 +79,12 @@ def systemd(
     conf = (conf or _CONF).absolute()
     programs, user = (program, Path(sys.executable), conf), require_plain_text(user, "the user")
     bookie, autorecovery = paths_of(settings, programs)
+    delay = (
+        ""
+        if settings is None or "lostBookieRecoveryDelay" in settings.origins
+        else f" --set {RECOVERY_DELAY}"
+    )
+    options = delay if settings is not None and settings.autorecovery else ""
     made, bookies = {}, []
     if data:
         from bkctl.cli.commands.generate.host import hosted_bookies
@@ -84,25 +92,38 @@ def systemd(
         for each in hosted_bookies(conf, data, journals or ()):
             bookies.append(paths_of(each.settings, programs)[0])
             unit = f"{each.conf.stem}.service"
-            made[unit] = _bookie_unit(unit, program, each.conf, user, bookies[-1])
+            made[unit] = _bookie_unit(unit, program, each.conf, options, user, bookies[-1])
             made[each.conf.name] = each.text
     else:
         bookies.append(bookie)
-        made["bookie.service"] = _bookie_unit("bookie.service", program, conf, user, bookie)
+        made["bookie.service"] = _bookie_unit("bookie.service", program, conf, options, user, bookie)
     made["autorecovery.service"] = template(
         "unit.service",
         name="autorecovery.service",
         description="BookKeeper autorecovery",
         shares="\n# Bookies on this machine come first.\nCPUWeight=20\nIOWeight=20\n",
-        command=f"{quote_word(program)} autorecovery start -c {quote_argument(conf)}",
+        command=f"{quote_word(program)} autorecovery start -c {quote_argument(conf)}{delay}",
         final_codes="2",
         user=user,
         **autorecovery.unit_lines(),
     )
+    if settings is not None and settings.metadata_uri:
+        made["exporter.service"] = template(
+            "unit.service",
+            name="exporter.service",
+            description="BookKeeper health exporter",
+            shares="",
+            command=f"{quote_word(program)} exporter",
+            final_codes="2",
+            user=user,
+            **autorecovery.unit_lines(
+                f"BKCTL_METADATA_URI={settings.metadata_uri}", f"BKCTL_CLIENT_CONF={conf}"
+            ),
+        )
     output_files(made, name, to)
     if data and to is not None and to.resolve() != conf.parent.resolve():
         note(f"install the .conf files in {conf.parent}, where the units expect them")
-    for paths in [autorecovery] if name == "autorecovery.service" else bookies:
+    for paths in [autorecovery] if name in ("autorecovery.service", "exporter.service") else bookies:
         _warn_of_paths(paths)
 
 
@@ -123,6 +144,7 @@ def compose(name: File = None, bookies: Bookies = 3, image: Image = "bkctl", to:
             count=str(bookies),
             image=require_plain_text(image, "the image"),
             uri=_ZOOKEEPER,
+            delay=RECOVERY_DELAY,
             bookies="".join(template("bookie.compose.yaml", name=each) for each in names),
             volumes="\n".join(f"  {each}:" for each in names),
         ),
@@ -139,7 +161,7 @@ def k8s(
     storage: Annotated[
         str,
         typer.Option(
-            "--storage", metavar="QUANTITY", help="The size of each ledger volume, in Kubernetes notation."
+            "--storage", metavar="QUANTITY", help="The size of each ledger volume, such as 500Gi or 2TB."
         ),
     ] = "100Gi",
     to: To = None,
@@ -151,38 +173,34 @@ def k8s(
     The file is bookkeeper.yaml. Each bookie keeps its id and volumes when its pod is replaced. A pod
     terminates when `bkctl bookie ok-to-stop` succeeds, or after 10 minutes. Nodes are drained one at a time.
     """
+    from bkctl.cli.commands.generate.manifest import render_manifest
     from bkctl.formats import service_uri
 
     uri = global_options().metadata_uri or _ZOOKEEPER
     if service_uri.parse(uri).driver not in (service_uri.Driver.ZOOKEEPER, service_uri.Driver.OXIA):
         raise BadInputError(f"pods on several machines cannot share {uri}; name ZooKeeper or Oxia with -u")
-    made = template(
-        "bookkeeper.yaml",
-        count=str(bookies),
-        image=require_plain_text(image, "the image"),
-        uri=json.dumps(uri),
-        storage=require_plain_text(storage, "the size"),
-    )
-    output_files({"bookkeeper.yaml": made}, None, to)
+    output_files({"bookkeeper.yaml": render_manifest(bookies, image, uri, storage)}, None, to)
 
 
-def _bookie_unit(name: str, program: Path, conf: Path, user: str, paths: ServicePaths) -> str:
+def _bookie_unit(name: str, program: Path, conf: Path, options: str, user: str, paths: ServicePaths) -> str:
     return template(
         "unit.service",
         name=name,
         description="BookKeeper bookie",
         shares="",
-        command=f"{quote_word(program)} bookie start -c {quote_argument(conf)}",
+        command=f"{quote_word(program)} bookie start -c {quote_argument(conf)}{options}",
         final_codes=f"{BookieExitCode.CONFIGURATION:d}",
         user=user,
-        **paths.unit_lines(),
+        **paths.unit_lines(paths.mounts_variable),
     )
 
 
 def _program() -> Path:
-    """Return the path of the installed bkctl executable."""
+    """Return the path of the installed bkctl executable, or of its link, which an upgrade switches."""
     installed = Path(sysconfig.get_path("scripts"), "bkctl")
-    return installed if installed.exists() else Path(shutil.which("bkctl") or "/usr/local/bin/bkctl")
+    if os.path.realpath(_LINK) == os.path.realpath(installed):
+        return _LINK
+    return installed if installed.exists() else Path(shutil.which("bkctl") or _LINK)
 
 
 def _warn_of_paths(paths: ServicePaths) -> None:

@@ -12,6 +12,9 @@ from bkctl.cli.confirm import confirm_change, note, preview
 from bkctl.cli.render import Column, emit
 from bkctl.errors import BadInputError
 
+# Covers the detection of a hang, the restart, systemd's 90 s for a missing disk, and the journal replay.
+RECOVERY_DELAY = "lostBookieRecoveryDelay=300"
+
 _COLUMNS = [Column("file"), Column("state")]
 
 File = Annotated[

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from bkctl import __version__
-from bkctl.cli.commands.generate.files import File, To, build_stage, output_files, template
+from bkctl.cli.commands.generate.files import RECOVERY_DELAY, File, To, build_stage, output_files, template
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 
@@ -46,5 +46,8 @@ def image(
         "pulsar/conf/bkenv.sh": template("image/env.sh", variable="BOOKIE_EXTRA_OPTS"),
         "pulsar/conf/pulsar_env.sh": template("image/env.sh", variable="PULSAR_EXTRA_OPTS"),
     }
-    made |= {f"pulsar/{path}": template(f"image/{path.partition('/')[2]}.in") for path in _COPIED}
+    made |= {
+        f"pulsar/{path}": template(f"image/{path.partition('/')[2]}.in", delay=RECOVERY_DELAY)
+        for path in _COPIED
+    }
     output_files(made, name, to)

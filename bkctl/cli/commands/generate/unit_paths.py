@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import BadInputError
+from bkctl.server.mounts import AUTO, VARIABLE, mount_unit, mounted_points, possible_mount_points
 
 if TYPE_CHECKING:
     from bkctl.config.bookie import BookieSettings
@@ -21,14 +22,19 @@ _HOMES = tuple(map(Path, ("/home", "/root", "/run/user")))  # hidden by ProtectH
 _SYSTEM = tuple(map(Path, ("/usr", "/boot", "/efi", "/etc")))  # read-only with ProtectSystem=full
 _TEMPORARY = tuple(map(Path, ("/tmp", "/var/tmp", "/dev", "/run", "/var/run")))
 _FILE_SETTINGS = ("_file", "_store", "_path", "_conf", "_script", "_token", "_tokens")
+_UNIT_NAME_MAX = 255
 _LINKS_MAX = 40  # as the kernel
 
 
 class ServicePaths(NamedTuple):
-    """The directories that a service writes and the files that it reads. They may be relative."""
+    """The directories that a service writes and the files that it reads. They may be relative.
+
+    `optional` lists those of the written directories without which a bookie can run.
+    """
 
     written: Sequence[Path]
     read: Sequence[Path]
+    optional: Sequence[Path] = ()
 
     @property
     def needs_working_directory(self) -> bool:
@@ -39,10 +45,21 @@ class ServicePaths(NamedTuple):
         """The written directories that the system empties at boot or by age."""
         return [path for path in self.written if _passes_through([path], _TEMPORARY)]
 
-    def unit_lines(self) -> dict[str, str]:
+    @property
+    def mounts_variable(self) -> str:
+        """The assignment that makes a bookie expect the declared mounts, and those that exist now."""
+        points = {each for path in self.written for each in possible_mount_points(path)} & mounted_points()
+        return f"{VARIABLE}={','.join([AUTO, *sorted(points)])}"
+
+    def unit_lines(self, *variables: str) -> dict[str, str]:
         """Return the values for the template. Raises BadInputError if a unit cannot contain a path."""
+        required = [path for path in self.written if path not in self.optional]
+        # WantsMountsFor= needs systemd 256. A wanted unit that does not exist has no effect.
+        units = dict.fromkeys(
+            mount_unit(each) for path in self.optional for each in possible_mount_points(path)
+        )
         mounts = dict.fromkeys(
-            each for path in self.written for each in (os.path.abspath(path), os.path.realpath(path))
+            each for path in required for each in (os.path.abspath(path), os.path.realpath(path))
         )
         sandbox = {
             "ProtectSystem=full\n": not _passes_through(self.written, _SYSTEM),
@@ -51,6 +68,8 @@ class ServicePaths(NamedTuple):
         return {
             # If a disk is not mounted, an empty directory would be in its place.
             "mounts": f"RequiresMountsFor={' '.join(map(quote_word, mounts))}\n" if mounts else "",
+            "wanted": "".join(f" {unit}" for unit in units if len(unit) <= _UNIT_NAME_MAX),
+            "environment": "".join(f" {quote_word(each)}" for each in variables),
             "directory": f"WorkingDirectory={_escaped(Path.cwd())}\n" if self.needs_working_directory else "",
             "sandbox": "".join(line for line, is_possible in sandbox.items() if is_possible),
         }
@@ -63,6 +82,7 @@ def paths_of(
     if settings is None:
         return ServicePaths((), programs), ServicePaths((), programs)
     from bkctl.formats import service_uri
+    from bkctl.server.directories import probe
 
     store = []
     if settings.metadata_uri and (database := service_uri.parse(settings.metadata_uri).path):
@@ -70,7 +90,11 @@ def paths_of(
         store = list(dict.fromkeys([Path(database).parent, Path(os.path.realpath(database)).parent]))
     names = [*settings.journal_directories, *settings.ledger_directories, *settings.index_directories]
     read = [*programs, *_named_files(settings)]
-    return ServicePaths([*map(Path, dict.fromkeys(names)), *store], read), ServicePaths(store, read)
+    separable = [n for n in range(len(settings.ledger_directories)) if probe.is_separable(settings, n)]
+    optional = [
+        path for n in separable for path in map(Path, probe.paths_of(settings, n)) if path not in store
+    ]
+    return ServicePaths([*map(Path, dict.fromkeys(names)), *store], read, optional), ServicePaths(store, read)
 
 
 def _named_files(settings: "BookieSettings") -> Iterator[Path]:

@@ -21,34 +21,52 @@ data:
     journalDirectories=/data/journal
     ledgerDirectories=/data/ledgers
     ledgerStorageClass=org.apache.bookkeeper.bookie.storage.ldb.DbLedgerStorage
-    # Other pods can reach only metrics and probes. See docs/admin/security.md to grant operators access.
+    # Only metrics and probes are served without the token of the Secret bookkeeper-admin.
     httpServerEnabled=true
     httpServerPort=8080
+    bkctl.adminHost=0.0.0.0
+    bkctl.adminPort=4181
     bkctl.refuseStrangers=true
+  client.conf: |
+    bkctl.adminToken=/etc/bookkeeper-admin/token
 ---
-apiVersion: batch/v1
-kind: Job
+# The Job stores a random token here if there is none, so that this file contains no secret. Pods wait for it.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: bookkeeper-admin
+  labels: {app.kubernetes.io/name: bookkeeper}
+---
+apiVersion: v1
+kind: ServiceAccount
 metadata:
   name: bookkeeper-init
   labels: {app.kubernetes.io/name: bookkeeper, app.kubernetes.io/component: init}
-spec:
-  backoffLimit: 100
-  # A Job's template cannot be changed, so the Job must be gone before this file is applied with a new image.
-  ttlSecondsAfterFinished: 30
-  template:
-    spec:
-      restartPolicy: OnFailure
-      automountServiceAccountToken: false
-      securityContext: {runAsNonRoot: true, runAsUser: 10000, seccompProfile: {type: RuntimeDefault}}
-      containers:
-        - name: init
-          image: @{image}
-          imagePullPolicy: IfNotPresent
-          args: [cluster, init]
-          env:
-            - name: BKCTL_METADATA_URI
-              valueFrom: {configMapKeyRef: {name: bookkeeper, key: metadata-uri}}
-          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: bookkeeper-init
+  labels: {app.kubernetes.io/name: bookkeeper, app.kubernetes.io/component: init}
+rules:
+  - {apiGroups: [""], resources: [secrets], resourceNames: [bookkeeper-admin], verbs: [get, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: bookkeeper-init
+  labels: {app.kubernetes.io/name: bookkeeper, app.kubernetes.io/component: init}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: bookkeeper-init}
+subjects:
+  - {kind: ServiceAccount, name: bookkeeper-init}
+---
+# A Job cannot be changed, so its name depends on its content. Rename it if you edit it while it exists.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: bookkeeper-init-@{job_digest}
+  labels: {app.kubernetes.io/name: bookkeeper, app.kubernetes.io/component: init}
+@{job}
 ---
 # DNS names for the bookies. They also resolve during start-up, when other bookies may need the bookie.
 apiVersion: v1
@@ -62,6 +80,7 @@ spec:
   selector: {app.kubernetes.io/name: bookkeeper, app.kubernetes.io/component: bookie}
   ports:
     - {name: bookie, port: 3181}
+    - {name: admin, port: 4181}
     - {name: http, port: 8080}
 ---
 # A node drain may evict only one bookie at a time.
@@ -116,7 +135,7 @@ spec:
         - name: bookie
           image: @{image}
           imagePullPolicy: IfNotPresent
-          args: [bookie, start, -c, /etc/bookkeeper/bk_server.conf]
+          args: [bookie, start, -c, /etc/bookkeeper/bk_server.conf, --set, bkctl.adminTokens=/etc/bookkeeper-admin/tokens]
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -124,8 +143,10 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: BKCTL_METADATA_URI
               valueFrom: {configMapKeyRef: {name: bookkeeper, key: metadata-uri}}
+            - {name: BKCTL_CLIENT_CONF, value: /etc/bookkeeper/client.conf}
           ports:
             - {name: bookie, containerPort: 3181}
+            - {name: admin, containerPort: 4181}
             - {name: http, containerPort: 8080}
           # The bookie responds to these during journal replay, but is ready only afterwards.
           livenessProbe:
@@ -134,6 +155,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 12
+            terminationGracePeriodSeconds: 30  # a hung bookie must be back within the recovery delay
           readinessProbe:
             httpGet: {path: /api/v1/bookie/is_ready, port: http}
             periodSeconds: 5
@@ -160,11 +182,17 @@ spec:
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: configuration, mountPath: /etc/bookkeeper, readOnly: true}
+            - {name: admin, mountPath: /etc/bookkeeper-admin, readOnly: true}
             - {name: journal, mountPath: /data/journal}
             - {name: ledgers, mountPath: /data/ledgers}
       volumes:
         - name: configuration
           configMap: {name: bookkeeper}
+        - name: admin
+          secret:
+            secretName: bookkeeper-admin
+            defaultMode: 288  # 0440
+            items: [{key: token, path: token}, {key: tokens, path: tokens}]
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   volumeClaimTemplates:
     - metadata: {name: journal}
@@ -195,7 +223,8 @@ spec:
         - name: autorecovery
           image: @{image}
           imagePullPolicy: IfNotPresent
-          args: [autorecovery, start]
+          # The delay covers the restart of a pod. In an existing cluster, use `bkctl autorecovery delay`.
+          args: [autorecovery, start, --set, @{delay}]
           env:
             - name: BKCTL_METADATA_URI
               valueFrom: {configMapKeyRef: {name: bookkeeper, key: metadata-uri}}
@@ -220,7 +249,7 @@ spec:
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "8082"}
     spec:
       automountServiceAccountToken: false
-      securityContext: {runAsNonRoot: true, runAsUser: 10000, seccompProfile: {type: RuntimeDefault}}
+      securityContext: {runAsNonRoot: true, runAsUser: 10000, fsGroup: 10000, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: exporter
           image: @{image}
@@ -229,9 +258,21 @@ spec:
           env:
             - name: BKCTL_METADATA_URI
               valueFrom: {configMapKeyRef: {name: bookkeeper, key: metadata-uri}}
+            - {name: BKCTL_CLIENT_CONF, value: /etc/bookkeeper/client.conf}
           ports:
             - {name: metrics, containerPort: 8082}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
             limits: {memory: 1Gi}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          volumeMounts:
+            - {name: configuration, mountPath: /etc/bookkeeper, readOnly: true}
+            - {name: admin, mountPath: /etc/bookkeeper-admin, readOnly: true}
+      volumes:
+        - name: configuration
+          configMap: {name: bookkeeper}
+        - name: admin
+          secret:
+            secretName: bookkeeper-admin
+            defaultMode: 288  # 0440
+            items: [{key: token, path: token}]

@@ -18,8 +18,11 @@ x-bkctl: &bkctl
 
 x-bookie: &bookie
   <<: *bkctl
+  environment: &admin
+    <<: *environment
+    BKCTL_CLIENT_CONF: /etc/bookkeeper-admin/client.conf
   depends_on:
-    cluster: {condition: service_completed_successfully}
+    token: {condition: service_completed_successfully}
   restart: on-failure
   stop_grace_period: 5m
   ulimits:
@@ -50,10 +53,25 @@ services:
     depends_on:
       zookeeper: {condition: service_healthy}
 
+  token:  # creates the token of the bookies' admin services once
+    <<: *bkctl
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        cd /etc/bookkeeper-admin
+        umask 077
+        test -s token || python -c 'import secrets; print(secrets.token_hex(32))' > token
+        test -s tokens || sed 's/^/admin: /' token > tokens
+        test -s client.conf || echo bkctl.adminToken=/etc/bookkeeper-admin/token > client.conf
+    volumes: ["admin:/etc/bookkeeper-admin"]
+    depends_on:
+      cluster: {condition: service_completed_successfully}
+
 @{bookies}
   autorecovery:
     <<: *bkctl
-    command: [autorecovery, start]
+    command: [autorecovery, start, --set, @{delay}]
     depends_on:
       cluster: {condition: service_completed_successfully}
     restart: on-failure
@@ -61,10 +79,14 @@ services:
   bkctl:  # for commands: docker compose run --rm bkctl ledger list
     <<: *bkctl
     profiles: [commands]
-    volumes: ["bkctl-home:/data"]  # keeps the records of `bkctl undo` when the container is removed
+    environment: *admin
+    volumes:
+      - bkctl-home:/data  # keeps the records of `bkctl undo` when the container is removed
+      - admin:/etc/bookkeeper-admin:ro
 
 volumes:
   zookeeper-data:
   zookeeper-log:
   bkctl-home:
+  admin:
 @{volumes}
