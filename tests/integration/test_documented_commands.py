@@ -82,21 +82,9 @@ NOT_RUN = {  # commands that are not run, with the reason
     "sudo umount /data/3": _NEEDS_DISKS,
     "bkctl disk online b1:3181 /data/3/ledgers": _NEEDS_DISKS,
     "source .venv/bin/activate": "changes the shell in which it is typed",
-    "sudo apt install zookeeperd": _INSTALLS,
-    "echo 1 | sudo tee /var/lib/zookeeper/myid": _INSTALLS,
-    "sudo apt install python3-venv": _INSTALLS,
     "sudo apt install gcc libkrb5-dev python3-dev": _INSTALLS,
     "pip install '.[kerberos]'": _INSTALLS,
-    "sudo python3 -m venv /opt/bkctl": _INSTALLS,
-    "sudo /opt/bkctl/bin/pip install .": _INSTALLS,
-    "sudo /opt/bkctl/bin/pip install --upgrade .": _INSTALLS,
-    "sudo ln -s /opt/bkctl/bin/bkctl /usr/local/bin/bkctl": _INSTALLS,
-    "sudo adduser --system --group --home /var/lib/bookkeeper bookkeeper": _INSTALLS,
-    "sudo install -D -m 644 examples/bk_server.conf /etc/bookkeeper/bk_server.conf": _INSTALLS,
-    "sudo bkctl generate systemd bookie.service --to /etc/systemd/system": _INSTALLS,
     "sudo bkctl generate systemd autorecovery.service --to /etc/systemd/system": _INSTALLS,
-    "sudo systemctl enable --now bookie": "needs systemd",
-    "journalctl -u bookie": "needs systemd",
     "bkctl autorecovery start -c /etc/bookkeeper/bk_server.conf": "runs until SIGTERM;"
     " tests/integration/test_autorecovery.py starts it",
     "bkctl bookie start": "runs until SIGTERM; tests/integration/test_standalone.py starts it",
@@ -200,6 +188,7 @@ class Machines:
             "/tmp/cluster": f"{self.directory}/cluster",
             "/etc/bookkeeper": str(self.directory),
             "sudo -u bookkeeper ": "",
+            "sudo bkctl ": "bkctl ",
         }
         for name, own in names.items():
             text = text.replace(name, own)
@@ -293,6 +282,8 @@ def test_it_works_as_written(machines: Machines, step: Step) -> None:
     if step.command in INSTEAD:
         INSTEAD[step.command](machines)
         return
+    if step.page.name == "deployment.md":  # its own context needs certificates; see tests/deployment
+        assert main(["context", "use", "machines"]) == 0
     text = machines.here(step.text)
     if text.startswith("make "):  # only check that the target exists
         text = f"make -n -C {ROOT} {text.removeprefix('make ')}"
