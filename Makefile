@@ -138,6 +138,22 @@ torture: $(READY) zookeeper ## inject real faults into real processes, about 25 
 	BKCTL_CRASH_ROUNDS=$(or $(BKCTL_CRASH_ROUNDS),50) BKCTL_ROUND_TRIP_ENTRIES=1000000 \
 	  $(BIN)/python -m pytest -q -s tests/integration/test_crashes.py tests/integration/test_round_trip.py
 
+.PHONY: deploy-systemd deploy-images deploy-k8s
+install-missing = @for tool in $(1); do command -v $$tool >/dev/null || missing="$$missing $$tool"; done; \
+  test -z "$$missing" || tests/install-debian.sh $$missing
+
+deploy-systemd: $(READY) iproute2 ## follow docs/admin/deployment.md under systemd, and inject faults; needs root
+	$(call install-missing,mmdebstrap)
+	$(BIN)/python -m tests.deployment systemd
+
+deploy-images: $(READY) iproute2 ## build both generated images, and run a bookie from each; needs root
+	$(call install-missing,mmdebstrap buildah)
+	$(BIN)/python -m tests.deployment images
+
+deploy-k8s: $(READY) iproute2 ## apply the generated manifest to a real API server; needs root and micromamba
+	$(call install-missing,curl openssl)
+	$(BIN)/python -m tests.deployment k8s
+
 setup: $(READY)
 
 $(READY): pyproject.toml requirements.lock

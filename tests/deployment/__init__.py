@@ -1,0 +1,1 @@
+"""Runs the generated deployments under systemd, as images, and against a Kubernetes API server."""
