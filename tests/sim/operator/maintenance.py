@@ -205,7 +205,7 @@ class MaintenanceSimulation(Simulation):
             await _finished(process)
         if server is None or process.over:
             raise BookieHandleNotAvailableError(f"{bookie_id} does not respond")
-        return directories._decode(directory_message(server, number))
+        return directories.decode_directory(directory_message(server, number))
 
     async def _take_offline(self, bookie: SimBookie, number: int) -> None:
         for ledger in self.oracle.ledgers.values():
