@@ -3,7 +3,6 @@
 import enum
 import logging
 import os
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -16,27 +15,25 @@ from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_chan
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.option_groups import OptionGroup
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.shared.status_rows import status_row
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
+from bkctl.operations.metadata import autorecovery as control
 from bkctl.runtime.log_format import configured_level
-from bkctl.runtime.timestamps import iso_time, now_ms
+from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
     from bkctl.config.bookie import BookieSettings
-    from bkctl.formats.underreplication import Check
     from bkctl.metadata.store import MetadataStore
-    from bkctl.metadata.underreplication import Underreplication
 
 app = CommandGroup("Re-replicate ledgers, and inspect under-replicated ones.")
 
 _NICENESS = 10  # with less, re-replication doubles the add latency of a busy machine
 DELAY_S_MAX = 999_999_999  # that the metadata store's format takes
-# An age at which upstream's checks are due. Source: upstream BookieShell.ForceAuditorChecksCmd.
-LONG_AGO_MS = 21 * 86_400_000
 
 _NO_AUDITOR = (
     "no auditor is elected; run bkctl autorecovery start, or bookies with autoRecoveryDaemonEnabled=true"
@@ -140,8 +137,7 @@ def off() -> None:
     Workers finish the ledgers that they have started. This applies to the whole cluster, including Apache
     AutoRecovery. For the planned stop of a bookie, use `bookie maintenance start`, which expires by itself.
     """
-    rows = run(_switch(metadata_uri_to_change(), on=False))
-    emit("AutoRecovery", rows, _STATUS_COLUMNS)
+    emit("AutoRecovery", run(_switch(metadata_uri_to_change(), on=False)), _STATUS_COLUMNS)
     note("nothing is re-replicated until you run: bkctl autorecovery on")
 
 
@@ -176,7 +172,7 @@ def _emit_status(rows: list[Row]) -> None:
 async def _switch(uri: str, *, on: bool) -> list[Row]:
     async with metadata_store(uri) as store:
         preview("enables autorecovery" if on else "disables autorecovery, so that nothing is re-replicated")
-        await store.underreplication.set_enabled(on=on)
+        await control.switch_autorecovery(store, on=on)
     return await _status(uri, scan=on)
 
 
@@ -194,19 +190,14 @@ def auditor() -> None:
 
     Exit code 3: there is no auditor.
     """
-    row = run(read_auditor(metadata_uri()))
+    row = run_on_store(metadata_uri(), read_auditor)
     if row is None:
         raise NotFoundError(_NO_AUDITOR)
     emit("Auditor", [row], _AUDITOR_COLUMNS)
 
 
-async def read_auditor(uri: str) -> Row | None:
-    async with metadata_store(uri) as store:
-        return await _auditor(store.underreplication)
-
-
-async def _auditor(marks: "Underreplication") -> Row | None:
-    found = await marks.auditor()
+async def read_auditor(store: "MetadataStore") -> Row | None:
+    found = await store.underreplication.auditor()
     return None if found is None else {"auditor": found[0], "auditor_since": iso_time(found[1])}
 
 
@@ -239,36 +230,25 @@ def audit(
     uri = metadata_uri_to_change()
     if checks:
         preview(f"makes these checks due now: {', '.join(check.value for check in checks)}")
-        run(reset_checks(uri, [Check[check.name] for check in checks], now_ms() - LONG_AGO_MS))
-        (row,) = run(_status(uri, scan=False))
-        emit("AutoRecovery", [row], _CHECK_COLUMNS)
+        run_on_store(uri, lambda store: control.make_checks_due(store, [Check[c.name] for c in checks]))
+        emit("AutoRecovery", run(_status(uri, scan=False)), _CHECK_COLUMNS)
         note("takes effect within a minute; an Apache auditor must be restarted")
     else:
-        row = run(_ask(uri))
+        row = run_on_store(uri, _ask)
+        preview(f"makes {row['auditor']} audit all ledgers")
         emit("Auditor", [row], _AUDITOR_COLUMNS)
         note(f"{row['auditor']} is auditing all ledgers; to see the result: bkctl autorecovery list")
 
 
-async def _ask(uri: str) -> Row:
+async def _ask(store: "MetadataStore") -> Row:
     from bkctl.metadata.underreplication import AuditObstacle
 
-    async with metadata_store(uri) as store:
-        marks = store.underreplication
-        obstacle = await marks.audit_obstacle()
-        if obstacle is AuditObstacle.DISABLED:
-            raise RefusedError("autorecovery is off, so no audit runs; enable it: bkctl autorecovery on")
-        if obstacle or (found := await _auditor(marks)) is None:
-            raise RefusedError(_NO_AUDITOR)
-        preview(f"makes {found['auditor']} audit all ledgers")
-        await marks.trigger_audit()
-        return found
-
-
-async def reset_checks(uri: str, checks: "Sequence[Check]", time_ms: int) -> None:
-    """Record `time_ms` as the time at which the checks last completed."""
-    async with metadata_store(uri) as store:
-        for check in checks:
-            await store.underreplication.set_last_check(check, time_ms)
+    obstacle = await control.request_audit(store, dry_run=is_dry_run())
+    if obstacle is AuditObstacle.DISABLED:
+        raise RefusedError("autorecovery is off, so no audit runs; enable it: bkctl autorecovery on")
+    if obstacle or (found := await read_auditor(store)) is None:
+        raise RefusedError(_NO_AUDITOR)
+    return found
 
 
 @app.command("delay")
@@ -293,7 +273,11 @@ def delay(
     configuration files.
     """
     uri = metadata_uri() if seconds is None else metadata_uri_to_change()
-    before, now = run(_delay(uri, seconds))
+    before = now = read_delay(uri)
+    if seconds is not None and seconds != before:  # writing an unchanged value would trigger an audit
+        preview(f"sets the lost-bookie recovery delay to {seconds} s")
+        run_on_store(uri, lambda store: control.set_recovery_delay(store, seconds))
+        now = seconds
     emit("LostBookieDelay", [{"lost_bookie_delay_s": now}], [Column("lost_bookie_delay_s")])
     if now is None:
         note("not set yet: the first auditor takes it from its configuration")
@@ -301,18 +285,8 @@ def delay(
         note(f"it was {before}; set that again: bkctl autorecovery delay {before}")
 
 
-async def _delay(uri: str, seconds: int | None) -> tuple[int | None, int | None]:
-    """Return the previous and the current delay.
-
-    An unchanged value is not written, because that would trigger an audit.
-    """
-    async with metadata_store(uri) as store:
-        before = await store.underreplication.lost_bookie_delay_s()
-        if seconds is None or seconds == before:
-            return before, before
-        preview(f"sets the lost-bookie recovery delay to {seconds} s")
-        await store.underreplication.set_lost_bookie_delay(seconds)
-        return before, seconds
+def read_delay(uri: str) -> int | None:
+    return run_on_store(uri, lambda store: store.underreplication.lost_bookie_delay_s())
 
 
 app.command("list")(list_marked)

@@ -26,9 +26,10 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
+from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError, NoSuchLedgerOnMetadataServerError, NotFoundError, RefusedError
-from bkctl.runtime.timestamps import now_ms
+from bkctl.operations.metadata import autorecovery as control
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
@@ -51,21 +52,13 @@ def autorecovery(
     uri = cluster_uri_to_change() if enable or disable else cluster_uri()
     if uses_bkctl_output():
         (new.on if enable else new.off if disable else new.status)()
+    elif not (enable or disable):
+        disabled = run_on_store(uri, lambda store: store.underreplication.disabled_stat())
+        print_lines([f"Autorecovery is {'enabled' if disabled is None else 'disabled'}."])
+    elif run_on_store(uri, lambda store: control.switch_autorecovery(store, on=enable)):
+        print_lines([f"{'Enabling' if enable else 'Disabling'} autorecovery"])
     else:
-        message = run(_switched(uri, enable if enable or disable else None))
-        print_lines([message], "WARN" if "already" in message else "INFO")
-
-
-async def _switched(uri: str, wanted: bool | None) -> str:
-    async with metadata_store(uri) as store:
-        disabled = await store.underreplication.disabled_stat()
-        is_on, is_paused = disabled is None, disabled is not None and bool(disabled.owner)
-        if wanted is None:
-            return f"Autorecovery is {'enabled' if is_on else 'disabled'}."
-        if wanted is is_on and not is_paused:  # the pause of a rolling restart ends by itself
-            return f"Autorecovery already {'enabled' if is_on else 'disabled'}. Doing nothing"
-        await store.underreplication.set_enabled(on=wanted)
-        return f"{'Enabling' if wanted else 'Disabling'} autorecovery"
+        print_lines([f"Autorecovery already {'enabled' if enable else 'disabled'}. Doing nothing"], "WARN")
 
 
 def whoisauditor() -> None:
@@ -77,7 +70,7 @@ def whoisauditor() -> None:
     if uses_bkctl_output():
         new.auditor()
         return
-    found = run(new.read_auditor(uri))
+    found = run_on_store(uri, new.read_auditor)
     if found is None:
         raise NotFoundError("No auditor elected")
     print_lines([f"Auditor: {found['auditor']}"])
@@ -93,17 +86,9 @@ def triggeraudit() -> None:
     if uses_bkctl_output():
         new.audit()
         return
-    delay_s = run(_asked(uri))
-    print_lines([f"Resetting LostBookieRecoveryDelay value: {delay_s}, to kickstart audit task"])
-
-
-async def _asked(uri: str) -> int | None:
-    async with metadata_store(uri) as store:
-        marks = store.underreplication
-        if obstacle := await marks.audit_obstacle():
-            raise RefusedError(obstacle.value)
-        await marks.trigger_audit()
-        return await marks.lost_bookie_delay_s()
+    if obstacle := run_on_store(uri, control.request_audit):
+        raise RefusedError(obstacle.value)
+    print_lines([f"Resetting LostBookieRecoveryDelay value: {new.read_delay(uri)}, to kickstart audit task"])
 
 
 @Traits(changes=True)
@@ -132,8 +117,7 @@ def forceauditchecks(
     if uses_bkctl_output():
         new.audit([new.CheckName[check.name] for check in chosen])
         return
-    time_ms = now_ms() - new.LONG_AGO_MS
-    run(new.reset_checks(uri, chosen, time_ms))
+    time_ms = run_on_store(uri, lambda store: control.make_checks_due(store, chosen))
     names = {
         Check.ALL_LEDGERS: "CheckAllLedgersCTime",
         Check.PLACEMENT: "PlacementPolicyCheckCTime",
@@ -167,21 +151,13 @@ def lostbookierecoverydelay(
     uri = cluster_uri() if wanted is None else cluster_uri_to_change()
     if uses_bkctl_output():
         new.delay(wanted)
-        return
-    message = run(_delay(uri, wanted))
-    what = "LostBookieRecoveryDelay" if wanted is None else "Successfully set LostBookieRecoveryDelay"
-    print_lines([f"{what} value in ZK: {message}"])
-
-
-async def _delay(uri: str, wanted: int | None) -> int:
-    async with metadata_store(uri) as store:
-        if wanted is not None:
-            await store.underreplication.set_lost_bookie_delay(wanted)
-            return wanted
-        found = await store.underreplication.lost_bookie_delay_s()
-        if found is None:
-            raise NotFoundError("the cluster has no LostBookieRecoveryDelay yet; the first auditor sets it")
-        return found
+    elif wanted is not None:
+        run_on_store(uri, lambda store: control.set_recovery_delay(store, wanted))
+        print_lines([f"Successfully set LostBookieRecoveryDelay value in ZK: {wanted}"])
+    elif (found := new.read_delay(uri)) is not None:
+        print_lines([f"LostBookieRecoveryDelay value in ZK: {found}"])
+    else:
+        raise NotFoundError("the cluster has no LostBookieRecoveryDelay yet; the first auditor sets it")
 
 
 def listunderreplicated(
