@@ -1,7 +1,7 @@
 """Runs a method of `BookKeeperAdmin`, or a function of `bkctl.operations`, for a command."""
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from bkctl.cli.context import metadata_store, open_admin
 from bkctl.cli.event_loop import run
@@ -27,11 +27,11 @@ def run_admin(
     return run(in_session(), busy=busy)
 
 
-def run_on_store(uri: str, operation: "Callable[[MetadataStore], Awaitable[T]]") -> T:
-    """Run an operation that has no public method in a metadata session of its own."""
+def run_on_store(uri: str, operation: "Callable[[MetadataStore], Awaitable[T]]", **options: Any) -> T:
+    """Run an operation that has no public method in its own session, with `metadata_store`'s options."""
 
     async def in_session() -> T:
-        async with metadata_store(uri) as store:
+        async with metadata_store(uri, **options) as store:
             return await operation(store)
 
     return run(in_session())

@@ -18,8 +18,6 @@ from bkctl.operations.bookies.common import parse_bookie_list, require_registere
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
-    from bkctl.admin.http.client import HttpAdminClient
-    from bkctl.admin.rpc.client import AdminClient
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations import BookKeeperAdmin
 
@@ -29,8 +27,6 @@ Bookies = Annotated[
 AllBookies = Annotated[bool, typer.Option("--all", help="All registered bookies.")]
 
 RowCall = Callable[["BookKeeperAdmin", "BookieId"], Awaitable[dict[str, Any]]]
-BookieCall = Callable[["AdminClient"], Awaitable[dict[str, Any]]]
-JavaBookieCall = Callable[["HttpAdminClient"], Awaitable[dict[str, Any]]]
 
 
 @dataclass(slots=True)
@@ -46,27 +42,6 @@ class BookieResponses:
             raise typer.Exit(ExitCode.PARTIAL)
 
 
-async def query_bookies(
-    uri: str,
-    bookies: Sequence[str] | None,
-    conf: Path | None,
-    ask: BookieCall,
-    ask_java: JavaBookieCall,
-    *,
-    everyone: bool,
-    change: str = "",
-) -> BookieResponses:
-    """Query bookies through bkctl's admin service or the Java HTTP API; see `_collect_rows`."""
-    return await _collect_rows(
-        uri,
-        bookies,
-        conf,
-        lambda store, bookie_id: control.call_bookie(store, bookie_id, ask, ask_java),
-        everyone=everyone,
-        change=change,
-    )
-
-
 def for_each_bookie(
     uri: str,
     bookies: Sequence[str] | None,
@@ -76,16 +51,16 @@ def for_each_bookie(
     everyone: bool,
     change: str = "",
 ) -> BookieResponses:
-    """Call a method of the admin for each bookie; see `_collect_rows`."""
+    """Call a method of the admin for each bookie; see `collect_rows`."""
     from bkctl.operations import BookKeeperAdmin
 
     async def call_admin(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
         return await call(BookKeeperAdmin.from_store(store), bookie_id)
 
-    return run(_collect_rows(uri, bookies, conf, call_admin, everyone=everyone, change=change))
+    return run(collect_rows(uri, bookies, conf, call_admin, everyone=everyone, change=change))
 
 
-async def _collect_rows(
+async def collect_rows(
     uri: str,
     bookies: Sequence[str] | None,
     conf: Path | None,

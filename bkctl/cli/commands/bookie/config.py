@@ -6,6 +6,7 @@ import os
 import shutil
 from collections.abc import Iterator, Sequence
 from dataclasses import fields
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -18,7 +19,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.shared.admin_calls import query_bookies
+from bkctl.cli.shared.admin_calls import collect_rows
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.config import file as config_file
@@ -27,6 +28,7 @@ from bkctl.config.bookie import SECRETS, BookieSettings, load_bookie_settings, s
 from bkctl.doctor.check import CheckState
 from bkctl.errors import BadInputError, BkctlError, NotFoundError
 from bkctl.formats import properties
+from bkctl.operations.bookies.control import call_bookie
 from bkctl.runtime import text as user_text
 from bkctl.runtime.files import replace_file
 
@@ -318,6 +320,6 @@ def _settings_of(bookie: str) -> Stated:
     async def ask_java(java: "HttpAdminClient") -> dict[str, Any]:
         return {key: (value, "configuration") for key, value in (await java.settings()).items()}
 
-    answers = run(query_bookies(metadata_uri(), [bookie], None, ask, ask_java, everyone=False))
-    (row,) = answers.rows
+    call = partial(call_bookie, call_grpc=ask, call_http=ask_java)
+    (row,) = run(collect_rows(metadata_uri(), [bookie], None, call, everyone=False)).rows
     return {key: said for key, said in row.items() if key != "bookie_id"}

@@ -1,5 +1,6 @@
 """`bkctl gc status|run|pause|resume`: control the garbage collection of running bookies."""
 
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -10,24 +11,20 @@ from bkctl.cli.event_loop import run as run_coroutine
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, emit
-from bkctl.cli.shared.admin_calls import AllBookies, Bookies, for_each_bookie, query_bookies
+from bkctl.cli.shared.admin_calls import AllBookies, Bookies, collect_rows, for_each_bookie
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.shared.status_rows import status_row
 from bkctl.cli.traits import Traits
-from bkctl.operations.status.gc import decode_status, read_http_status
+from bkctl.operations.bookies import gc
 from bkctl.runtime.text import format_bytes
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
-    from bkctl.admin.http.client import HttpAdminClient
-    from bkctl.admin.rpc.client import AdminClient
-    from bkctl.admin.v1 import admin_pb2 as pb
-    from bkctl.operations import BookKeeperAdmin
+    from bkctl.metadata.store import MetadataStore
+    from bkctl.operations import BookKeeperAdmin, GcStatus
 
 Minor = Annotated[bool, typer.Option("--minor", help="Apply to minor compactions.")]
 Major = Annotated[bool, typer.Option("--major", help="Apply to major compactions.")]
-
-_POLL_S = 0.3
-_BUSY = "another garbage collection is running; use --wait to compact after it"
 
 _COLUMNS = [
     Column("bookie_id"),
@@ -101,27 +98,16 @@ def run(
     The exit code is 9 if a requested compaction is skipped in whole or in part. Only --wait can report a lack
     of space.
     """
-    compacts = minor or major or force
 
-    async def ask(admin: "AdminClient") -> dict[str, Any]:
-        while True:
-            before = (await admin.gc_status()).runs_total
-            started = await admin.trigger_gc(minor=minor, major=major, force=force)
-            state = await _wait_for_run(admin, before) if wait else await admin.gc_status()
-            if started or not (wait and compacts):
-                break
-        skipped = (state.skipped or None) if started else _BUSY
-        return {"started": started} | _gc_row(state) | {"skipped": skipped if compacts else None}
-
-    async def ask_java(java: "HttpAdminClient") -> dict[str, Any]:
-        await java.trigger_gc(minor=minor or force, major=major or force)
-        return {"started": True} | await _java_status(java)
+    async def call(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
+        with progress("garbage collection", None) if wait else nullcontext() as show:
+            on_wait: gc.OnWait | None = (lambda state: show(0, _progress_text(state))) if show else None
+            started, state = await gc.run_gc(store, bookie_id, on_wait, minor=minor, major=major, force=force)
+        return {"started": started} | status_row(state)
 
     uri = metadata_uri_to_change(stored=False)
-    change = f"starts garbage collection{' with compaction' * compacts} on"
-    answers = run_coroutine(
-        query_bookies(uri, bookies, conf, ask, ask_java, everyone=all_bookies, change=change)
-    )
+    change = f"starts garbage collection{' with compaction' * (minor or major or force)} on"
+    answers = run_coroutine(collect_rows(uri, bookies, conf, call, everyone=all_bookies, change=change))
     emit("GcRunList", answers.rows, _RUN_COLUMNS)
     if not wait:
         note("to follow it: bkctl gc status")
@@ -175,45 +161,22 @@ def _change(
     both = not minor and not major
     kinds = {"minor": minor or both, "major": major or both}
 
-    async def ask(admin: "AdminClient") -> dict[str, Any]:
-        return _gc_row(await (admin.pause_gc if paused else admin.resume_gc)(**kinds))
-
-    async def ask_java(java: "HttpAdminClient") -> dict[str, Any]:
-        await (java.pause_gc if paused else java.resume_gc)(**kinds)
-        return await _java_status(java)
+    async def call(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
+        return status_row(await gc.set_paused(store, bookie_id, paused, **kinds))
 
     uri = metadata_uri_to_change(stored=False)
     chosen = " and ".join(kind for kind, wanted in kinds.items() if wanted)
     change = f"{'pauses' if paused else 'resumes'} {chosen} compaction on"
-    answers = run_coroutine(
-        query_bookies(uri, bookies, conf, ask, ask_java, everyone=all_bookies, change=change)
-    )
+    answers = run_coroutine(collect_rows(uri, bookies, conf, call, everyone=all_bookies, change=change))
     emit("GcStatusList", answers.rows, _COLUMNS)
     if paused:
         note("compactions are paused until 'bkctl gc resume', or until the bookie restarts")
     answers.finish()
 
 
-async def _wait_for_run(admin: "AdminClient", runs_before: int) -> "pb.GcStatus":
-    """Wait until the bookie has completed more than `runs_before` runs and is idle, and return its status."""
-    import asyncio
-
-    with progress("garbage collection", None) as show:
-        while True:
-            state = await admin.gc_status()
-            if state.runs_total > runs_before and state.phase == "idle":
-                return state
-            show(0, f"{state.phase}, {format_bytes(state.reclaimed_bytes_total)} reclaimed")
-            await asyncio.sleep(_POLL_S)
+def _progress_text(state: "GcStatus") -> str:
+    return f"{state.phase}, {format_bytes(state.reclaimed_bytes or 0)} reclaimed"
 
 
 async def _status(admin: "BookKeeperAdmin", bookie_id: str) -> dict[str, Any]:
     return status_row(await admin.gc_status(bookie_id))
-
-
-def _gc_row(state: "pb.GcStatus") -> dict[str, Any]:
-    return status_row(decode_status(state))
-
-
-async def _java_status(java: "HttpAdminClient") -> dict[str, Any]:
-    return status_row(await read_http_status(java))

@@ -1,18 +1,20 @@
 """`bkctl gc accept-store|release`: recover after the metadata store was rolled back to an older state."""
 
 from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 from bkctl.cli.confirm import confirm_change, confirm_destruction, confirm_option, note
-from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, emit
-from bkctl.cli.shared.admin_calls import AllBookies, Bookies, query_bookies
+from bkctl.cli.run_admin import run_on_store
+from bkctl.cli.shared.admin_calls import AllBookies, Bookies, collect_rows
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
+from bkctl.operations.bookies import control, gc
 from bkctl.runtime.text import count_of
-from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
@@ -57,28 +59,17 @@ def accept_store(
     until `bkctl gc release`. After `bkctl metadata restore` this command is not needed.
     """
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
-    refusing, next_ledger_id = run(_accept(uri, apply=False))
+    refusing, next_ledger_id = run_on_store(uri, partial(gc.accept_older_store, dry_run=True))
     if not is_dry_run():
         confirm_change(
             f"accepts {uri} although it is older than its bookies' data ({len(refusing)} refused it):"
             " newer ledgers stay unreadable, and newer metadata of the other ledgers is lost"
         )
-        _, next_ledger_id = run(_accept(uri, apply=True))
+        _, next_ledger_id = run_on_store(uri, gc.accept_older_store, recorded=False)
     row = {"refusing_bookies": refusing, "accepted": not is_dry_run(), "next_ledger_id": next_ledger_id}
     emit("GcAcceptedStore", [row], _ACCEPT_COLUMNS)
     if not is_dry_run():
         note("start the bookies; 'bkctl gc release --all --dry-run' then lists the ledgers that they retain")
-
-
-async def _accept(uri: str, *, apply: bool) -> tuple[list[BookieId], int]:
-    from bkctl.metadata.generations import Generations
-
-    async with metadata_store(uri, recorded=False) as store:
-        generations = Generations(store.tree, store.root, store.layout.manager)
-        refusing = await generations.refusing_bookies()
-        if apply:
-            await generations.accept_older_store()
-        return refusing, await generations.next_ledger_id()
 
 
 @Traits(changes=True, prompts=True, dry_run="Only list the retained ledgers.")
@@ -98,7 +89,8 @@ def release(
     Releasing them cannot be undone.
     """
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change(stored=False)
-    answers = run(query_bookies(uri, bookies, conf, _retained, _java_retained, everyone=all_bookies))
+    call = partial(control.call_bookie, call_grpc=_retained, call_http=_java_retained)
+    answers = run(collect_rows(uri, bookies, conf, call, everyone=all_bookies))
     retaining = [row for row in answers.rows if row.get("retained")]
     if retaining and not is_dry_run():
         count = sum(row["retained"] for row in retaining)
@@ -111,7 +103,7 @@ def release(
             given=confirmed,
         )
         for row in retaining:
-            run(_release(uri, row["bookie_id"], row["retained"]))
+            run_on_store(uri, partial(gc.release_ledgers, bookie_id=row["bookie_id"], count=row["retained"]))
     rows = [{**row, "released": not is_dry_run() and bool(row.get("retained"))} for row in answers.rows]
     emit("GcRetainedList", rows, _RELEASE_COLUMNS)
     answers.finish()
@@ -124,10 +116,3 @@ async def _retained(admin: "AdminClient") -> dict[str, Any]:
 
 async def _java_retained(_java: "HttpAdminClient") -> dict[str, Any]:
     return {"retained": 0, "ledger_ids": []}
-
-
-async def _release(uri: str, bookie_id: BookieId, count: int) -> None:
-    from bkctl.admin.rpc.client import connect
-
-    async with metadata_store(uri) as store, await connect(store.registration, bookie_id) as admin:
-        await admin.release_ledgers(count)

@@ -1,0 +1,76 @@
+"""Controls the garbage collection of running bookies, also after a rollback of the metadata store."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from bkctl.operations.bookies.control import call_bookie, call_own_bookie
+from bkctl.operations.status.gc import GcStatus, decode_status, read_http_status
+from bkctl.types import BookieId
+
+if TYPE_CHECKING:
+    from bkctl.admin.http.client import HttpAdminClient
+    from bkctl.admin.rpc.client import AdminClient
+    from bkctl.metadata.store import MetadataStore
+
+OnWait = Callable[[GcStatus], None]
+
+_POLL_S = 0.3
+_BUSY = "another garbage collection is running; use --wait to compact after it"
+
+
+async def run_gc(
+    store: "MetadataStore", bookie_id: BookieId, wait: OnWait | None, *, minor: bool, major: bool, force: bool
+) -> tuple[bool, GcStatus]:
+    """Return whether a collection has started, and the status. `wait` receives each status until it ends."""
+    import asyncio
+
+    compacts = minor or major or force
+
+    async def call_grpc(admin: "AdminClient") -> tuple[bool, GcStatus]:
+        while True:
+            before = (await admin.gc_status()).runs_total
+            started = await admin.trigger_gc(minor=minor, major=major, force=force)
+            state = await admin.gc_status()
+            while wait and (state.runs_total <= before or state.phase != "idle"):
+                wait(decode_status(state))
+                await asyncio.sleep(_POLL_S)
+                state = await admin.gc_status()
+            if started or not (wait and compacts):
+                skipped = (state.skipped or None) if started else _BUSY
+                return started, replace(decode_status(state), skipped=skipped if compacts else None)
+
+    async def call_http(http: "HttpAdminClient") -> tuple[bool, GcStatus]:
+        await http.trigger_gc(minor=minor or force, major=major or force)
+        return True, await read_http_status(http)
+
+    return await call_bookie(store, bookie_id, call_grpc, call_http)
+
+
+async def set_paused(store: "MetadataStore", bookie_id: BookieId, paused: bool, **kinds: bool) -> GcStatus:
+    """Pause or resume the `minor` and `major` compactions."""
+
+    async def call_grpc(admin: "AdminClient") -> GcStatus:
+        return decode_status(await (admin.pause_gc if paused else admin.resume_gc)(**kinds))
+
+    async def call_http(http: "HttpAdminClient") -> GcStatus:
+        await (http.pause_gc if paused else http.resume_gc)(**kinds)
+        return await read_http_status(http)
+
+    return await call_bookie(store, bookie_id, call_grpc, call_http)
+
+
+async def release_ledgers(store: "MetadataStore", bookie_id: BookieId, count: int) -> None:
+    """Delete a bookie's retained ledgers, if their number is still `count`."""
+    await call_own_bookie(store, bookie_id, lambda admin: admin.release_ledgers(count))
+
+
+async def accept_older_store(store: "MetadataStore", *, dry_run: bool = False) -> tuple[list[BookieId], int]:
+    """Accept a rolled-back store. Return the bookies that have refused it, and the next ledger id."""
+    from bkctl.metadata.generations import Generations
+
+    generations = Generations(store.tree, store.root, store.layout.manager)
+    refusing = await generations.refusing_bookies()
+    if not dry_run:
+        await generations.accept_older_store()
+    return refusing, await generations.next_ledger_id()
