@@ -24,6 +24,7 @@ from bkctl.config.file import ALIASES, ConfigValues
 from bkctl.config.likely_mistakes import store_warnings, value_warnings
 from bkctl.config.security import SecuritySettings, remove_unsupported_provider
 from bkctl.errors import BadInputError
+from bkctl.formats.cookie import Cookie, make_cookie
 from bkctl.formats.service_uri import DEFAULT_ROOT, from_zk_servers
 from bkctl.types import Address
 
@@ -354,6 +355,16 @@ def directories_by_key(settings: BookieSettings) -> dict[str, tuple[str, ...]]:
         "ledgerDirectories": settings.ledger_directories,
         "indexDirectories": settings.index_directories,
     }
+
+
+def all_directories(settings: BookieSettings) -> list[str]:
+    """Return the journal, ledger and index directories, each once."""
+    return list(dict.fromkeys(name for names in directories_by_key(settings).values() for name in names))
+
+
+def configured_cookie(settings: BookieSettings, bookie_id: str, instance_id: str | None) -> Cookie:
+    journals, ledgers, indexes = directories_by_key(settings).values()
+    return make_cookie(bookie_id, journals, ledgers, instance_id, indexes)
 
 
 def load_bookie_settings(

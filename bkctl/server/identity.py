@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bkctl.config.bookie import BookieSettings
+from bkctl.config.bookie import BookieSettings, configured_cookie
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, CorruptDataError
 from bkctl.formats import bookie_id as bookie_id_format
 from bkctl.formats import cookie as cookie_format
@@ -235,13 +235,7 @@ async def check_cookies(
     Raises:
         BookieStartError: A cookie or directory does not match.
     """
-    master = cookie_format.make_cookie(
-        bookie_id,
-        settings.journal_directories,
-        settings.ledger_directories,
-        await read_instance_id(store.tree, store.root),
-        settings.index_directories,
-    )
+    master = configured_cookie(settings, bookie_id, await read_instance_id(store.tree, store.root))
     stored = await store.cookies.read(bookie_id)
     if stored is not None:
         _verify(master, stored.value, f"the cookie of {bookie_id} in the metadata store")

@@ -204,7 +204,8 @@ async def _registered(uri: str, facts: "NetworkFacts") -> "NetworkFacts":
 
 
 def _cookie(settings: "BookieSettings", asked: _CachedResults) -> list[Check]:
-    from bkctl.cli.shared.cookie_lookup import configured_cookie, fetch_cookie
+    from bkctl.cli.shared.cookie_lookup import fetch_cookie
+    from bkctl.config.bookie import configured_cookie
     from bkctl.doctor.cookies import check_cookies
     from bkctl.doctor.ledger_storage import check_states
     from bkctl.offline.cookies import compare_cookies, version_source

@@ -8,21 +8,7 @@ from bkctl.errors import CorruptDataError, MetadataStoreError
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
-    from bkctl.config.bookie import BookieSettings
-    from bkctl.formats.cookie import Cookie
     from bkctl.offline.cookies import CookieSource
-
-
-def configured_cookie(settings: "BookieSettings", identity: str, instance_id: str | None) -> "Cookie":
-    from bkctl.formats.cookie import make_cookie
-
-    return make_cookie(
-        identity,
-        settings.journal_directories,
-        settings.ledger_directories,
-        instance_id,
-        settings.index_directories,
-    )
 
 
 async def fetch_cookie(uri: str, text: str) -> "tuple[CookieSource | None, str | None]":

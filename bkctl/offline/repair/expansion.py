@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
-from bkctl.config.bookie import BookieSettings
+from bkctl.config.bookie import BookieSettings, all_directories, configured_cookie
 from bkctl.errors import ConflictError, CorruptDataError, NotFoundError, RefusedError
 from bkctl.formats import cookie as cookie_format
 from bkctl.formats.cookie import Cookie, split_directories
@@ -58,16 +58,10 @@ def plan(settings: BookieSettings, stored: Cookie, instance_id: str | None) -> E
         ConflictError: A cookie or a directory is not as expected, so nothing may be changed.
         NotFoundError, CorruptDataError, OSError: A cookie cannot be read.
     """
-    new = cookie_format.make_cookie(
-        stored.bookie_id,
-        settings.journal_directories,
-        settings.ledger_directories,
-        instance_id,
-        settings.index_directories,
-    )
+    new = configured_cookie(settings, stored.bookie_id, instance_id)
     _check_grown(new, stored, "the cookie in the metadata store")
     known = _known(stored)
-    configured = _directories(settings)
+    configured = all_directories(settings)
     old, stamped = stored, []
     for name in configured:
         current = Path(name, CURRENT)
@@ -118,9 +112,8 @@ def apply(expansion: Expansion, settings: BookieSettings, stamp: str) -> list[Pa
     After a crash, `plan` finds the remaining work. Raises OSError.
     """
     fs, data, backups = OsFs(), cookie_format.encode(expansion.new), []
-    names = list(_directories(settings))
     known = _known(expansion.old)
-    for name in sorted(names, key=lambda name: name in known):
+    for name in sorted(all_directories(settings), key=lambda name: name in known):
         current = Path(name, CURRENT)
         if current in expansion.stamped:
             continue
@@ -147,17 +140,11 @@ def index_directories(cookie: Cookie) -> list[str]:
     return split_directories(cookie.effective_index_dirs)
 
 
-def _directories(settings: BookieSettings) -> dict[str, None]:
-    return dict.fromkeys(
-        (*settings.journal_directories, *settings.ledger_directories, *settings.index_directories)
-    )
-
-
 def _known(cookie: Cookie) -> set[str]:
     return {*cookie.journal_dirs.split(","), *ledger_directories(cookie), *index_directories(cookie)}
 
 
-def _added(configured: Sequence[str] | dict[str, None], known: set[str]) -> tuple[str, ...]:
+def _added(configured: Sequence[str], known: set[str]) -> tuple[str, ...]:
     return tuple(name for name in configured if name not in known)
 
 

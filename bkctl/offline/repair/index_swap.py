@@ -31,8 +31,9 @@ _RENAME_EXCHANGE = 2
 _CANNOT_EXCHANGE = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP)
 
 
-def timestamp(now: datetime) -> str:
-    """Format a time as upstream does in file names. `now` must have a time zone."""
+def timestamp() -> str:
+    """Format the current time as upstream does in file names."""
+    now = datetime.now().astimezone()
     return f"{now:%Y-%m-%dT%H:%M:%S}.{now.microsecond // 1000:03d}{now:%z}"
 
 

@@ -5,13 +5,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from bkctl.cli.commands.bookie import expand
 from bkctl.cli.commands.shell import decommission
+from bkctl.config.bookie import BookieSettings
 from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.formats.underreplication import ledger_path
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import registered_bookies
+from bkctl.operations.bookies.expand import plan_expansion
 
 BOOKIE = "127.0.0.1:1"
 
@@ -37,8 +38,7 @@ def _with_store(uri, work):
 def changing(request, uri, monkeypatch):
     """Return the URI of a cluster whose bookie changes its mode after the first listing."""
     _with_store(uri, lambda store: store.tree.create(f"{store.root}/cookies/{BOOKIE}", parents=True))
-    for module in (expand, decommission):
-        monkeypatch.setattr(module, "metadata_store", _open_store)
+    monkeypatch.setattr(decommission, "metadata_store", _open_store)
     modes = iter(request.param)
     for mode in request.param:
 
@@ -57,7 +57,7 @@ def test_cookie_delete_sees_a_bookie_that_changes_its_mode(bkctl, changing):
 
 def test_expand_sees_a_bookie_that_changes_its_mode(changing):
     with pytest.raises(RefusedError, match="is registered and running"):
-        asyncio.run(expand._stored(changing, BOOKIE))
+        _with_store(changing, lambda store: plan_expansion(store, BOOKIE, BookieSettings()))
 
 
 def test_the_decommission_prompt_sees_a_bookie_that_changes_its_mode(changing):

@@ -13,7 +13,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import BookieOptions
-from bkctl.cli.shared.cookie_lookup import configured_cookie, fetch_cookie
+from bkctl.cli.shared.cookie_lookup import fetch_cookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.types import Versioned
@@ -136,6 +136,7 @@ def diff(
     start, and the output suggests a fix; 7: a cookie cannot be read; 6: the metadata store is unreachable,
     and everything else matches.
     """
+    from bkctl.config.bookie import all_directories, configured_cookie
     from bkctl.offline.cookies import compare_cookies, version_source
 
     if local.conf is None and not (local.journals and local.ledgers):
@@ -143,10 +144,7 @@ def diff(
     loaded = local.load(without_metadata=True)
     identity = _identity(loaded, bookie if local.conf is None and local.port is None else None)
     stored, instance_id = run(fetch_cookie(loaded.metadata_uri, bookie or identity))
-    names = dict.fromkeys(
-        [*loaded.journal_directories, *loaded.ledger_directories, *loaded.index_directories]
-    )
-    directories = {name: version_source(name) for name in names}
+    directories = {name: version_source(name) for name in all_directories(loaded)}
     found = compare_cookies(configured_cookie(loaded, identity, instance_id), stored, directories)
     emit("CookieComparison", map(_diff_row, found), _DIFF_COLUMNS)
     for field in found:

@@ -92,7 +92,7 @@ def generate(
 
     The command accepts the configuration options of `bookie start`.
     """
-    from bkctl.cli.shared.cookie_lookup import configured_cookie
+    from bkctl.config.bookie import configured_cookie
     from bkctl.operations.bookies.control import resolve_own_bookie_id
 
     loaded = local.load(without_metadata=instance_id is not None)

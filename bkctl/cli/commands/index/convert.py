@@ -1,6 +1,5 @@
 """`bkctl index convert`: converts a bookie's index to the format of another ledger storage."""
 
-from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -116,7 +115,7 @@ def _convert(directories: "BookieDirectories", to: str, page_bytes: int) -> list
         backups = convert_storage(
             directories,
             planned,
-            timestamp(datetime.now().astimezone()),
+            timestamp(),
             OsFs(),
             lambda count: counted(count, count),
             page_bytes=page_bytes,

@@ -1,7 +1,6 @@
 """`bkctl index rebuild`: rebuilds a bookie's indexes from its entry logs and journals."""
 
 from collections.abc import Callable
-from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -277,7 +276,7 @@ def _rebuilt(
     from bkctl.offline.repair.index_volume import admit_if_new
     from bkctl.offline.repair.preconditions import exclusive_access
 
-    stamp = timestamp(datetime.now().astimezone())
+    stamp = timestamp()
     rows: list[Row] = []
 
     def work() -> None:

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from contextlib import nullcontext
-from datetime import datetime
 from pathlib import Path
 from typing import Annotated
 
@@ -95,7 +94,7 @@ def run_files_rebuild(
                 directories,
                 found,
                 None if password is None else master_key(password),
-                timestamp(datetime.now().astimezone()),
+                timestamp(),
                 OsFs(),
                 page_size(local.conf),
             )

@@ -1,6 +1,5 @@
 """`bkctl journal replay`: performs or previews the journal replay of a bookie's next start."""
 
-from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -96,7 +95,7 @@ def replay(
                 " them, and it fences all ledgers here, which stops their writers"
             )
         confirm_change(plan)
-        stamp = timestamp(datetime.now().astimezone())
+        stamp = timestamp()
         settings = _storage_settings(directories)
         with counting_progress("replaying", "records", records) as counted:
             try:
