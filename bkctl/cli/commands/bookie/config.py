@@ -2,9 +2,7 @@
 
 import contextlib
 import difflib
-import os
-import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
@@ -28,9 +26,9 @@ from bkctl.config.bookie import SECRETS, BookieSettings, load_bookie_settings, s
 from bkctl.doctor.check import CheckState
 from bkctl.errors import BadInputError, BkctlError, NotFoundError
 from bkctl.formats import properties
+from bkctl.operations.bookies.configuration import replace_configuration
 from bkctl.operations.bookies.control import call_bookie
 from bkctl.runtime import text as user_text
-from bkctl.runtime.files import replace_file
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
@@ -195,13 +193,12 @@ def set_(
     if conf is None:
         raise BadInputError("which configuration? give -c FILE")
     require_changes_allowed()
-    file = conf.resolve()
     wanted = dict(_pair(text) for text in pairs)
     said = config_file.read(conf)
     before: Stated = {}
     with contextlib.suppress(BadInputError):  # this command may correct it
         before = _settings_in(conf, warn=False)
-    data = file.read_bytes()
+    data = conf.read_bytes()
     text = user_text.decode(data)
     for key, value in wanted.items():
         places = [
@@ -215,7 +212,14 @@ def set_(
     except UnicodeEncodeError as error:
         raise BadInputError(f"{conf} is in Latin-1, which has no {error.object[error.start]!r}") from error
     plan = f"sets {', '.join(wanted)} in {conf}" if new != data else f"leaves {conf} as it is"
-    _replace(file, new, conf, plan, list(_dangers(wanted, before)) if new != data else [])
+
+    def confirm(findings: list[str]) -> None:
+        found = [*(_dangers(wanted, before) if new != data else ()), *findings]
+        preview("; ".join([plan, *found]))
+        if found:
+            confirm_change(f"sets {'; '.join(found)}")
+
+    replace_configuration(conf, new, confirm)
     after = _settings_in(conf)
     rows = [
         {"key": key, "before": before.get(key, ("", ""))[0], "value": after.get(key, (wanted[key], ""))[0]}
@@ -225,52 +229,11 @@ def set_(
     note("a running bookie applies this at its next start")
 
 
-def _replace(file: Path, new: bytes, conf: Path, plan: str, dangers: Sequence[str]) -> None:
-    """Replace `file` if a bookie can read the result and the user agrees; otherwise leave it unchanged."""
-    if not os.access(file.parent, os.W_OK):
-        raise BadInputError(
-            f"cannot replace {conf}, because {file.parent} is not writable: run the command as its owner,"
-            " or as root"
-        )
-
-    def check(name: Path) -> None:
-        try:
-            settings = load_bookie_settings(name, {})
-        except BadInputError as error:
-            reason = str(error).replace(str(name), str(conf))
-            raise BadInputError(f"{conf} stays as it is: {reason}") from error
-        found = [*dangers, *_new_findings(file, settings)]
-        preview("; ".join([plan, *found]))
-        if found:
-            confirm_change(f"sets {'; '.join(found)}")
-        shutil.copystat(file, name)
-        owner = file.stat()
-        try:
-            os.chown(name, owner.st_uid, owner.st_gid)
-        except PermissionError as error:
-            raise BadInputError(
-                f"{conf} belongs to another user: run the command as that user, or as root"
-            ) from error
-
-    replace_file(file, new, check=check)
-
-
 def _dangers(wanted: dict[str, str], before: Stated) -> Iterator[str]:
     for key, value in wanted.items():
         old, where = before.get(key, ("", _DEFAULT))
         if key in _IDENTITY and where != _DEFAULT and old != value:
             yield f"{key}, which is part of a bookie's identity: one that has data may not start with {value}"
-
-
-def _new_findings(file: Path, settings: BookieSettings) -> Iterator[str]:
-    """Return the dangerous settings that the file did not have before."""
-    from bkctl.doctor.configuration import check_configuration
-    from bkctl.doctor.configuration_file import check_file
-
-    known = {each.subject for each in check_file(file)}
-    for each in check_configuration(settings):
-        if each.name in ("danger", "threshold", "conflict") and each.subject not in known:
-            yield f"{each.subject}: {each.detail}"
 
 
 def _pair(text: str) -> tuple[str, str]:
