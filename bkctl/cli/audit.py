@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.quantities import Quantity
 
 if TYPE_CHECKING:
     from bkctl.operations.audit import OperationRecord
@@ -134,5 +135,7 @@ def _words(context: click.Context) -> Iterator[str]:
         value = context.params[name]
         if isinstance(parameter, click.Option):
             yield max((parameter.secondary_opts if value is False else None) or parameter.opts, key=len)
-        if not isinstance(value, bool):
+        if isinstance(parameter.type, Quantity) and isinstance(value, int | float):
+            yield parameter.type.spell(value)
+        elif not isinstance(value, bool):
             yield describe_value(name, value)

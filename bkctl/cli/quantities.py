@@ -119,6 +119,16 @@ class Quantity(click.ParamType):  # type: ignore[type-arg] # not generic before 
             self.fail(f"'{value}' is more than the maximum, {self._shown(self._maximum)}", param, ctx)
         return number
 
+    def spell(self, value: float) -> str:
+        """Format a parsed value as a user would write it, such as `1h30m`."""
+        if self.name != "duration":
+            return str(value).removesuffix(".0")
+        left_ms, text = round(value * _UNIT_MS[self._unit.strip()]), ""
+        for unit in ("d", "h", "m", "s", "ms"):
+            count, left_ms = divmod(left_ms, _UNIT_MS[unit])
+            text += f"{count}{unit}" if count else ""
+        return text or "0s"
+
     def _shown(self, bound: float) -> str:
         return f"{bound:,.9f}".rstrip("0").removesuffix(".") + self._unit
 

@@ -33,6 +33,21 @@ def test_a_command_is_recorded_with_user_host_reason_and_result(bkctl, operation
     assert ("rack set /r1 b1:3181" in table, "\x1b" in table, "hunter2" in table) == (True, False, False)
 
 
+@pytest.mark.parametrize(
+    ("line", "recorded"),
+    [
+        ("bookie maintenance start b1:3181 --for 20m", "--for 20m"),
+        ("bookie maintenance start b1:3181 --for 90.5", "--for 1m30s500ms"),
+        ("autorecovery delay 5400", "delay 1h30m"),
+        ("autorecovery delay 0", "delay 0s"),
+    ],
+)
+def test_durations_are_recorded_with_units(bkctl, operations, line, recorded):
+    bkctl(*line.split())
+    [row] = operations()
+    assert f"{recorded}'" in row["text"]
+
+
 def test_a_failure_is_recorded_without_free_text(bkctl, operations):
     assert bkctl("ledger", "create", "--meta", "a=hunter2").code
     [row] = operations()
