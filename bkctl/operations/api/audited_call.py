@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Iterator, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
+from bkctl.client.factory import client_settings
 from bkctl.metadata.event_history import EventHistory
 from bkctl.operations.audit import (
     ANNOUNCE_AFTER_S,
@@ -18,6 +19,7 @@ from bkctl.runtime.tasks import cancel
 T = TypeVar("T")
 
 _PLAN_TARGETS = ("bookie_id", "bookies", "ledger_id", "ledger_ids")
+_OMITTED = ("self", "plan", "reason", "metadata_uri", "settings")
 _FAILURES = ("error", "errors", "failed", "blocked", "unfinished", "remaining")  # attributes of results
 _UNRECORDED = ("backup_metadata", "rotate_backups", "nuke")  # they change only files, or delete the history
 
@@ -56,6 +58,9 @@ async def _announce_later(record: OperationRecord) -> None:
 def _destination(arguments: Mapping[str, Any]) -> Append | None:
     if (admin := arguments.get("self")) is not None:
         return EventHistory(admin._store.tree, admin._store.root).append if admin._audited else None
+    if uri := arguments.get("metadata_uri"):
+        options = arguments.get("settings", {})  # parsed later, so that the method reports an invalid one
+        return lambda reports: append_in_new_session(uri, client_settings(**options), reports)
     plan: Any = arguments.get("plan")
     if hasattr(plan, "metadata_uri"):
         return partial(append_in_new_session, plan.metadata_uri, plan._settings)
@@ -65,5 +70,5 @@ def _destination(arguments: Mapping[str, Any]) -> Append | None:
 def _words(arguments: Mapping[str, Any]) -> Iterator[str]:
     targets = {name: getattr(arguments.get("plan"), name, None) for name in _PLAN_TARGETS}
     for name, value in {**targets, **arguments}.items():
-        if name not in ("self", "plan", "reason") and value is not None and not callable(value):
+        if name not in _OMITTED and value is not None and not callable(value):
             yield f"{name}={describe_value(name, value)}"

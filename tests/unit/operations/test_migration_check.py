@@ -4,8 +4,9 @@ import pytest
 
 from bkctl.errors import BadInputError, MetadataMigrationError, RefusedError
 from bkctl.metadata.api import ANY_VERSION
+from bkctl.metadata.event_history import EventHistory
 from bkctl.metadata.migration_target import UNFINISHED_PATH
-from bkctl.operations import BookKeeperAdmin
+from bkctl.operations import BookKeeperAdmin, audit
 from tests.support.pulsar_migration import PARTICIPANTS, Coordinator, migration, new_ledger, oxia, pulsar_uri
 
 __all__ = ["migration", "oxia", "pulsar_uri"]  # fixtures
@@ -138,3 +139,20 @@ async def test_a_copy_is_confirmed_only_by_the_flag_or_the_operator(migration, t
             assert (await BookKeeperAdmin.repair_migration(pulsar.new_uri, assume_completed=True)).confirmed
         assert not pulsar.has(UNFINISHED_PATH)
         await pulsar.cluster.open(pulsar.new_uri)
+
+
+@pytest.mark.parametrize("when", ["before", "after", "through Oxia"])
+async def test_a_repair_is_recorded_in_the_store_that_is_in_use(migration, monkeypatch, when) -> None:
+    monkeypatch.setattr(audit, "_WRITE_S", 60)
+    async with migration as pulsar:
+        uri = pulsar.new_uri if when == "through Oxia" else pulsar.cluster.uri
+        if when != "before":
+            await pulsar.migrate()
+        for dry_run in (True, False):
+            await BookKeeperAdmin.repair_migration(
+                uri, pulsar.url if when == "before" else "", dry_run=dry_run
+            )
+        store = await pulsar.cluster.open(uri if when == "before" else pulsar.new_uri)
+        [event] = [each for each in await EventHistory(store.tree, store.root).read() if each.result]
+        assert (event.subject, event.result) == ("BookKeeperAdmin.repair_migration", "succeeded")
+        assert "://" not in event.text
