@@ -108,6 +108,8 @@ class Bookie:
         self.fence_check = fence_check
         self.lac_waiters = LacWaiters()
         self.received_adds = 0  # by `process_adds`
+        self._single_adds = 0  # by `add_entry`
+        self._stalled_adds = 0  # of both, by `reject_stalled`
         self.read_only = False
         self.high_priority_writes = True  # accept recovery adds while read-only
         # Ledgers about to be garbage-collected. Listing a ledger's entries removes it; see server.gc.ledgers.
@@ -321,6 +323,7 @@ class Bookie:
         stored = cache.put(ledger_id, entry_id, entry)
         assert stored, "the capacity was checked"
         self.raise_lac(descriptor, lac)
+        self._single_adds += 1
         self.statistics.adds.size_bytes += cache.used - start
         if recovery:
             self.statistics.recovery_adds += 1
@@ -392,6 +395,13 @@ class Bookie:
             if logs is not None:
                 placed = logs.after_meta_record(len(key_record), placed)
         self._journal_of(descriptor.ledger_id).append(parts, token, deferred=deferred, placed=placed)
+
+    @property
+    def adds_in_progress(self) -> int:
+        """The number of accepted adds that wait for a journal."""
+        return (
+            self.received_adds + self._single_adds - self._stalled_adds - self.statistics.adds.latency.count
+        )
 
     @property
     def adds_overlap(self) -> bool:
@@ -508,7 +518,10 @@ class Bookie:
         """
         for token in tokens:
             if isinstance(token, tuple):
-                peer, response, _received_ns, _count = token
+                peer, response, _received_ns, count = token
+                self._stalled_adds += count
+                self.statistics.adds.failed += count
+                self.statistics.adds.errors += count
                 peer.send(rejected_responses(response, ResultCode.EREADONLY))
             else:  # a fence, explicit LAC or replica: wait until all earlier records are synced
                 self._journals[number].append((), token)

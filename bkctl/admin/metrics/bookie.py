@@ -73,6 +73,7 @@ class BookieMetrics:
         out.counter("bookie_WRITE_BYTES", statistics.adds.size_bytes)
         out.counter("bookie_READ_BYTES", statistics.reads.size_bytes)
         out.gauge("bookkeeper_server_ADD_ENTRY_BLOCKED", self._server.bookie.blocked_writers)
+        out.gauge("bookkeeper_server_ADD_ENTRY_IN_PROGRESS", self._server.bookie.adds_in_progress)
         out.gauge("bookkeeper_server_READ_ENTRY_BLOCKED", self._server.reads.blocked_peers)
         out.gauge("bookkeeper_server_READ_ENTRY_IN_PROGRESS", self._server.listener.waiting_reads)
         out.counter("bkctl_add_errors", statistics.adds.errors)

@@ -160,6 +160,8 @@ async def test_adds_that_a_full_journal_disk_cannot_take_are_refused_and_reads_a
         await eventually_async(lambda: not server.bookie.read_only and not server.state_publisher.reasons)
         assert (await wire.ask(add(7, 2))).rc == 0
         assert await registered(server) == (["bookie-1"], [])
+        adds = server.statistics.adds
+        assert (adds.failed, adds.errors, server.bookie.adds_in_progress) == (3, 3, 0)
     async with running_bookie(tmp_path, metadata=metadata) as server:
         wire = await Wire.to(server)
         for n in (0, 2):

@@ -9,10 +9,11 @@ import pytest
 
 from bkctl.admin.metrics.bookie import BookieMetrics
 from bkctl.formats import request_v2 as v2
+from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.server.requests import plain_reads, reads
 from bkctl.storage.fs import OsFs
 from tests.support.documented_metrics import MANUAL, listed_under, matching
-from tests.support.embedded_bookie import OWN_DISK, Wire, add, fence, read, running_bookie
+from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
 from tests.unit.server.scrub.cluster import running_pair
 
@@ -91,6 +92,23 @@ async def test_writers_that_wait_for_a_hung_journal_are_visible(tmp_path):
             wire.send(add(7, 1).encode())
             await eventually_async(lambda: value(server, "bookkeeper_server_ADD_ENTRY_BLOCKED") == 1)
         await eventually_async(lambda: value(server, "bookkeeper_server_ADD_ENTRY_BLOCKED") == 0)
+
+
+@pytest.mark.usefixtures("runner")
+async def test_adds_are_in_progress_until_their_response(tmp_path):
+    async with running_bookie(tmp_path, **OWN_DISK) as server:
+        name = "bookkeeper_server_ADD_ENTRY_IN_PROGRESS"
+        v2_wire, v3_wire = await Wire.to(server), await Wire.to(server)
+        with blocked(server.journals[0], "_write"):
+            v2_wire.send(b"".join(add(7, entry_id).encode() for entry_id in range(3)))
+            fields = {"ledgerId": 8, "entryId": 0, "masterKey": KEY, "body": entry(8, 0)}
+            v3_wire.send(v3_wire.v3_frame(pb.ADD_ENTRY, writeFlags=1, **fields))
+            await eventually_async(lambda: value(server, name) == 4)
+        for wire in (v2_wire, v2_wire, v2_wire, v3_wire):
+            await wire.frame()
+        for request in (*(add(7, entry_id) for entry_id in range(3, 20)), fence(7), add(7, 20)):
+            await v2_wire.ask(request)
+        assert value(server, name) == 0
 
 
 async def test_fencing_and_recovery_are_failures_but_not_errors(tmp_path):
