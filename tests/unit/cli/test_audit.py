@@ -8,10 +8,13 @@ from unittest.mock import AsyncMock
 import pytest
 
 from bkctl.errors import MetadataAccessError, MetadataUnreachableError
+from bkctl.formats.cookie import make_cookie
+from bkctl.formats.events import Event, Report, Severity
 from bkctl.metadata.event_history import EventHistory
 from bkctl.operations import BlockingBookKeeperAdmin, audit
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import MetadataState
-from tests.unit.cli.metadata_fixtures import create_ledgers
+from tests.unit.cli.metadata_fixtures import create_ledgers, in_store
 
 
 @pytest.fixture
@@ -126,3 +129,27 @@ def test_only_a_table_on_a_terminal_hides_routine_events(bkctl, uri, monkeypatch
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "200")
     assert (shows(), shows("--ledgers"), shows("-o", "json")) == (False, True, True)
+
+
+@pytest.mark.parametrize(
+    ("last_kind", "text"),
+    [
+        ("bookie_lost", "has been down for 72 h"),
+        ("bookie_stopped", "has been down for 72 h"),
+        ("bookie_rw", "is down"),
+    ],
+)
+def test_health_takes_the_duration_of_an_outage_from_the_history(bkctl, uri, last_kind, text):
+    async def record(store):
+        await store.cookies.create("b1", make_cookie("b1", ["/j"], ["/l"], None))
+        for days, kind, subject in (
+            (9, "bookie_lost", "b1"),
+            (8, "bookie_rw", "b1"),
+            (3, last_kind, "b1"),
+            (1, "bookie_lost", "b2"),
+        ):
+            event = Event(now_ms() - days * 86_400_000, Severity.INFO, kind, subject, "")
+            await EventHistory(store.tree, store.root).append([Report(event)])
+
+    in_store(uri, record)
+    assert text in bkctl("health", "-u", uri, "-o", "json").out

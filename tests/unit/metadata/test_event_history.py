@@ -7,8 +7,11 @@ from unittest.mock import patch
 
 import pytest
 
+from bkctl.autorecovery.event_reporter import report_replication
+from bkctl.autorecovery.statistics import WorkerStatistics
 from bkctl.errors import MetadataAccessError, MetadataMigratingError, MetadataUnreachableError, NoClusterError
 from bkctl.formats.events import Event, Report, Severity, Topic, Transition
+from bkctl.formats.maintenance import OPERATION_PREFIX, Reservation
 from bkctl.metadata.cluster import nuke_cluster
 from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.metadata.event_history import EventHistory, EventQueue
@@ -82,6 +85,45 @@ async def test_an_announced_stop_is_no_loss(store, history):
     await store.tree.create(REGISTRATION)
     assert await kinds(history) == ["bookie_rw", "bookie_rw"]
     await cancel([observer])
+
+
+@with_store
+async def test_maintenance_starts_is_extended_ends_and_expires(store, history):
+    far_ms, seen = 10**13, set()
+
+    async def news(until_ms=None, token="token"):
+        wanted = [Reservation("b1", len(seen), until_ms, "alice@host", "new disk", token)] if until_ms else []
+        await store.maintenance.update(lambda _active, _now_ms: wanted)
+        await asyncio.sleep(60)
+        found = set(await history.read()) - seen
+        seen.update(found)
+        return [(each.kind, each.reason) for each in found]
+
+    observer = asyncio.create_task(EventObserver(store).run())
+    assert await news(far_ms, OPERATION_PREFIX) == []
+    assert await news(far_ms) == [("maintenance_started", "new disk")]
+    assert await news(far_ms + 60_000) == [("maintenance_extended", "new disk")]
+    assert await news() == [("maintenance_ended", "")]
+    assert await news(far_ms) == [("maintenance_started", "new disk")]
+    with patch("bkctl.metadata.event_observer.now_ms", lambda: far_ms):
+        assert await news() == [("maintenance_expired", "")]
+    await cancel([observer])
+
+
+@with_store
+async def test_a_worker_reports_its_entries_when_it_pauses_and_every_five_minutes(store, history):
+    statistics = WorkerStatistics()
+    reporter = asyncio.create_task(report_replication(statistics, "w1", EventQueue(store.tree, store.root)))
+    assert await kinds(history) == []
+    for seconds, reports in ((10, 1), (400, 3)):
+        for _ in range(seconds):
+            statistics.written_entries += 1
+            await asyncio.sleep(1)
+        assert await kinds(history) == ["ledgers_replicated"] * reports
+    first, *others = await history.read()
+    assert (first.subject, first.text) == ("w1", "re-replicated 10 entries")
+    assert sum(int(each.text.split()[1]) for each in others) == 400
+    await cancel([reporter])
 
 
 @with_store
