@@ -8,11 +8,11 @@
 #ifdef __linux__
 
 #include <errno.h>
-#include <linux/futex.h>
 #include <pthread.h>
 #include <sys/syscall.h>
 #include <time.h>
 
+enum { FUTEX_WAIT_PRIVATE = 128, FUTEX_WAKE_PRIVATE = 129 }; /* as in linux/futex.h, which musl does not include */
 enum { PARTS_MAX = 1000, FILLER_BYTES_MAX = 4096 + 128, COMMIT_BYTES = 36, NS_IN_S = 1000000000 };
 
 /* One journal append, with the buffers of its parts. */

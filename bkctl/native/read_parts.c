@@ -7,6 +7,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #ifndef RWF_NOWAIT
@@ -42,7 +43,9 @@ static void read_part(Part *part)
 static int read_resident(Part *part)
 {
     struct iovec to = {part->to, (size_t)part->size};
-    ssize_t count = preadv2(part->fd, &to, 1, part->offset, RWF_NOWAIT);
+    /* Older C libraries have no wrapper. A 64-bit kernel takes the whole offset from the first of its two words. */
+    ssize_t count = syscall(SYS_preadv2, (long)part->fd, &to, 1L, (long)part->offset, (long)(part->offset >> 32),
+                            (long)RWF_NOWAIT);
     part->count = count > 0 ? count : 0;
     return count == part->size;
 }

@@ -2,19 +2,30 @@
 
 #include "loops.h"
 
-#include <pthread.h>
 #include <stdlib.h>
 
 #if defined(__x86_64__) && defined(__GNUC__)
 #include <nmmintrin.h>
 #define CRC32C_TARGET __attribute__((target("sse4.2")))
-#define HAS_CRC32C_INSTRUCTION __builtin_cpu_supports("sse4.2")
+#define HAS_CRC32C_INSTRUCTION (__builtin_cpu_init(), __builtin_cpu_supports("sse4.2"))
 #define CRC32C_WORD(crc, word) (uint32_t) _mm_crc32_u64(crc, word)
 #elif defined(__ARM_FEATURE_CRC32) && defined(__AARCH64EL__)
 #include <arm_acle.h>
 #define CRC32C_TARGET
 #define HAS_CRC32C_INSTRUCTION 1
 #define CRC32C_WORD(crc, word) __crc32cd(crc, word)
+#elif defined(__AARCH64EL__) && defined(__linux__) /* the instruction is optional in ARMv8.0 */
+#include <sys/auxv.h>
+#define CRC32C_TARGET
+#define HAS_CRC32C_INSTRUCTION (getauxval(AT_HWCAP) & HWCAP_CRC32)
+#define CRC32C_WORD(crc, word) crc32cx(crc, word)
+
+/* This is assembly, because GCC and Clang disagree on how to enable the intrinsic for one function. */
+static inline uint32_t crc32cx(uint32_t crc, uint64_t word)
+{
+    __asm__ volatile(".arch_extension crc\n\tcrc32cx %w0, %w0, %x1" : "+r"(crc) : "r"(word));
+    return crc;
+}
 #endif
 
 enum { SIZE_BYTES = 4, IDS_BYTES = 16, HEADER_BYTES = 32, CRC32C_BYTES = 4, CRC32_BYTES = 8 };
@@ -27,7 +38,9 @@ typedef struct {
 } Row;
 
 static Table crc32_table, crc32c_table;
-static pthread_once_t tables_filled = PTHREAD_ONCE_INIT;
+#ifdef CRC32C_WORD
+static int use_instruction;
+#endif
 
 static void fill_table(Table table, uint32_t polynomial)
 {
@@ -40,10 +53,14 @@ static void fill_table(Table table, uint32_t polynomial)
     }
 }
 
-static void fill_tables(void)
+/* This runs when the library is loaded. Linking to pthread_once instead would require glibc 2.34. */
+__attribute__((constructor)) static void initialize_crc(void)
 {
     fill_table(crc32_table, 0xEDB88320);
     fill_table(crc32c_table, 0x82F63B78);
+#ifdef CRC32C_WORD
+    use_instruction = HAS_CRC32C_INSTRUCTION != 0;
+#endif
 }
 
 /* Advance a CRC register, eight bytes at a time. */
@@ -71,13 +88,13 @@ CRC32C_TARGET static uint32_t by_instruction(uint32_t crc, const unsigned char *
 static uint32_t advance_crc32c(uint32_t crc, const unsigned char *at, Py_ssize_t size)
 {
 #ifdef CRC32C_WORD
-    if (HAS_CRC32C_INSTRUCTION)
+    if (use_instruction)
         return by_instruction(crc, at, size);
 #endif
     return by_table(crc32c_table, crc, at, size);
 }
 
-static int matches_crc(const unsigned char *entry, Py_ssize_t size)
+int entry_matches_crc(const unsigned char *entry, Py_ssize_t size)
 {
     if (size < HEADER_BYTES + CRC32C_BYTES)
         return 0;
@@ -90,12 +107,6 @@ static int matches_crc(const unsigned char *entry, Py_ssize_t size)
     }
     uint32_t header = advance_crc32c(UINT32_MAX, entry, HEADER_BYTES);
     return (uint32_t)~advance_crc32c(header, digest + CRC32C_BYTES, size - CRC32C_BYTES) == read_u32(digest);
-}
-
-int entry_matches_crc(const unsigned char *entry, Py_ssize_t size)
-{
-    pthread_once(&tables_filled, fill_tables);
-    return matches_crc(entry, size);
 }
 
 PyObject *has_crc(PyObject *module, PyObject *entry)
@@ -130,10 +141,9 @@ PyObject *without_crc(PyObject *module, PyObject *entries)
             goto done;
         size_bytes += (size_t)each[n].size;
     }
-    pthread_once(&tables_filled, fill_tables);
     PyThreadState *released = release_gil_for(size_bytes);
     for (Py_ssize_t n = 0; n < count; n++)
-        each[n].matches = matches_crc((const unsigned char *)each[n].data, each[n].size);
+        each[n].matches = entry_matches_crc((const unsigned char *)each[n].data, each[n].size);
     regain_gil(released);
     result = PyList_New(0);
     for (Py_ssize_t n = 0; result && n < count; n++) {
@@ -162,7 +172,7 @@ static Py_ssize_t scan(const unsigned char *data, Py_ssize_t end, long long afte
                    && read_i64(entry + 16) <= entry_id && read_i64(entry + 24) >= 0) {
             if (next > end)
                 break;
-            int flags = (matches_crc(entry, (Py_ssize_t)size) ? HAS_CRC : 0) | (*in_gap ? AFTER_GAP : 0);
+            int flags = (entry_matches_crc(entry, (Py_ssize_t)size) ? HAS_CRC : 0) | (*in_gap ? AFTER_GAP : 0);
             rows[count++] = (Row){at + SIZE_BYTES, size, ledger_id, entry_id, flags};
             *in_gap = 0;
             at = next;
@@ -190,7 +200,6 @@ PyObject *scan_records(PyObject *module, PyObject *arguments)
         PyErr_NoMemory();
     } else {
         Py_ssize_t count;
-        pthread_once(&tables_filled, fill_tables);
         PyThreadState *released = release_gil_for((size_t)data.len);
         count = scan(data.buf, data.len, after, &position, &in_gap, rows);
         regain_gil(released);

@@ -5,9 +5,10 @@
 #ifdef __linux__
 
 #include <errno.h>
-#include <linux/sockios.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
+
+#define SIOCOUTQ TIOCOUTQ /* as in linux/sockios.h, which musl does not include */
 
 /* With at most this many bytes in flight, the kernel has buffer space for the whole response. */
 enum { SENT_MAX = 16384 };
