@@ -1,3 +1,3 @@
-"""bkctl: a BookKeeper in one binary."""
+"""An implementation of Apache BookKeeper: bookie, client library and administration tool."""
 
-__version__ = "0.1.0"
+__version__ = "0.4.0"

@@ -9,12 +9,14 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from bkctl import native
 from bkctl.client.config_check import log_warnings, own_client_warning, with_usable_client_key
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.security import client_conf_of
 from bkctl.config.temporary import TEMPORARY_RISK, temporary_directories
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, CorruptDataError, MetadataStoreError
 from bkctl.runtime.background_log import BackgroundLog
+from bkctl.runtime.build import build_id
 from bkctl.runtime.log_format import configured_level, log_to, message_line
 from bkctl.runtime.python_gc import freeze_long_lived_objects
 from bkctl.runtime.tasks import cancel
@@ -84,6 +86,7 @@ def run_bookie(
         return _fail_startup(
             sys.stderr.write, "; ".join(settings.startup_errors), BookieExitCode.CONFIGURATION
         )
+    build_id()  # before an upgrade can replace the files
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     exits, exit_code = _Exit(), int(BookieExitCode.BOOKIE)
     try:
@@ -112,6 +115,16 @@ def _run_loop(
             return _fail_startup(exits.log.write, str(error), BookieExitCode.METADATA)
         except (CorruptDataError, OSError) as error:
             return _fail_startup(exits.log.write, str(error), BookieExitCode.BOOKIE)
+
+
+def _log_fallback() -> None:
+    if reason := native.fallback_reason:
+        log.log(
+            logging.INFO if reason == native.DISABLED else logging.WARNING,
+            "this bookie is slower without the C extension: %s; see 'bkctl health --explain %s'",
+            reason,
+            "BOOKIE_NOT_COMPILED",
+        )
 
 
 def _fail_startup(write: Callable[[str], object], reason: str, exit_code: int) -> int:
@@ -213,6 +226,7 @@ def _report_events(
 def _announce(server: "BookieServer", queued: BackgroundLog, on_ready: Callable[[], None] | None) -> None:
     """Print the `ready` line after the log of the startup. Blocks."""
     _warn_temporary_directories(server.usable_settings)
+    _log_fallback()
     queued.drain(_LOG_WAIT_S)
     if on_ready is not None:
         on_ready()

@@ -80,6 +80,7 @@ def find_problems(snapshot: Snapshot) -> tuple[Problem, ...]:
     for bookie in snapshot.bookies:
         found += _check_bookie(bookie, snapshot)
         found += _check_maintenance(bookie, snapshot.taken_ms)
+        found += _check_extension(bookie)
         found += _check_security(bookie, snapshot.taken_ms)
         found += _check_directory_states(bookie, snapshot.replication.value)
     found += _check_slow_disks(snapshot.bookies)
@@ -519,6 +520,13 @@ def _check_ledgers(snapshot: Snapshot) -> Iterator[Problem]:
         text = f"{ledgers_have} several replicas of some entries on one host"
         severity = Severity.WARNING if hosts_of(snapshot.bookies).declared else Severity.INFO
         yield Problem("REPLICAS_SHARE_HOST", severity, "", text)
+
+
+def _check_extension(bookie: Bookie) -> Iterator[Problem]:
+    statistics = bookie.current_statistics
+    if statistics is not None and statistics.fallback_reason:
+        text = f"is slower without the C extension: {statistics.fallback_reason}"
+        yield Problem("BOOKIE_NOT_COMPILED", Severity.INFO, bookie.bookie_id, text)
 
 
 def _check_versions(snapshot: Snapshot) -> Iterator[Problem]:

@@ -431,9 +431,18 @@ _ALL = (
         "bkctl metadata check-migration",
     ),
     Explanation(
+        "BOOKIE_NOT_COMPILED",
+        Severity.INFO,
+        "The bookie runs without bkctl's C extension. It stores the same data, but needs more CPU time for "
+        "each entry. Install the wheel for its platform, or install a C compiler and the Python headers "
+        "(Debian: gcc python3-dev) and reinstall bkctl with pip's --no-cache-dir. Then restart the bookie "
+        "without BKCTL_NATIVE=0.",
+        "bkctl health --explain BOOKIE_NOT_COMPILED",
+    ),
+    Explanation(
         "VERSION_MIXED",
         Severity.INFO,
-        "The bookies run different versions. That is normal during an upgrade.",
+        "The bookies run different versions or builds. That is normal during an upgrade.",
         "bkctl cluster status -o wide",
     ),
 )

@@ -270,6 +270,7 @@ class BookieStatistics:
         internal_client_fault: why a bookie with the same settings would reject this bookie's client.
         recovery_adds_per_second: the adds of re-replication and ledger recovery. If it is known, the rates in
             `add` exclude them.
+        fallback_reason: why the bookie runs without the C extension; empty if it uses it.
     """
 
     source: str
@@ -294,6 +295,7 @@ class BookieStatistics:
     other_certificates: tuple[Certificate, ...] = ()
     internal_client_fault: str = ""
     recovery_adds_per_second: float | None = None
+    fallback_reason: str = ""
 
     @property
     def unsynced_age_ms(self) -> int:

@@ -16,6 +16,8 @@ from typing import Any, TypeVar
 
 _Loop = TypeVar("_Loop", bound=Callable[..., Any])
 
+DISABLED = "BKCTL_NATIVE=0 disables it"
+
 python_implementations: dict[str, Callable[..., Any]] = {}
 """The Python implementation of each loop, by name."""
 
@@ -30,17 +32,22 @@ def checksum() -> str:
     return f"{total:08x}"
 
 
-def _compiled() -> ModuleType | None:
+def _load() -> tuple[ModuleType | None, str]:
+    """Return the extension and an empty string, or None and the reason why it is not used."""
     if os.environ.get("BKCTL_NATIVE") == "0":
-        return None
+        return None, DISABLED
     try:
         found = importlib.import_module("bkctl.native._loops")
-        return found if getattr(found, "CHECKSUM", "") == checksum() else None
-    except (ImportError, OSError):  # not compiled, or compiled for another platform
-        return None
+        if getattr(found, "CHECKSUM", "") != checksum():
+            return None, "it was compiled from other sources"
+    except ModuleNotFoundError:
+        return None, "it was not compiled when bkctl was installed"
+    except (ImportError, OSError) as error:
+        return None, f"it cannot be loaded: {error}"
+    return found, ""
 
 
-compiled = _compiled()
+compiled, fallback_reason = _load()
 
 
 def loop(function: _Loop) -> _Loop:

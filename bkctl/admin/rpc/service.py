@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Iterator
 import numpy as np
 from numpy.typing import NDArray
 
-from bkctl import __version__
+from bkctl import __version__, native
 from bkctl.admin.rpc.scrub_messages import scrub_message
 from bkctl.admin.rpc.stats import StatsFeed, directory_message, disk_messages, gc_message, mode_message
 from bkctl.admin.v1 import admin_pb2 as pb
@@ -29,6 +29,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
 from bkctl.formats.scrub import DISABLED
+from bkctl.runtime.build import build_id
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import one_line
 from bkctl.server.lifecycle import BookieServer
@@ -73,6 +74,8 @@ class AdminService:
             bookie_id=server.bookie_id,
             address=str(server.address),
             version=__version__,
+            build=build_id(),
+            fallback_reason=native.fallback_reason,
             instance_id=server.instance_id or "",
             pid=os.getpid(),
             uptime_s=time.monotonic() - server.started_s,

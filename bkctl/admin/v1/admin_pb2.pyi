@@ -12,7 +12,7 @@ class DescribeRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class Description(_message.Message):
-    __slots__ = ("bookie_id", "address", "version", "instance_id", "pid", "uptime_s", "mode", "directories", "settings", "endpoints", "log_level")
+    __slots__ = ("bookie_id", "address", "version", "instance_id", "pid", "uptime_s", "mode", "directories", "settings", "endpoints", "log_level", "build", "fallback_reason")
     BOOKIE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -24,6 +24,8 @@ class Description(_message.Message):
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     ENDPOINTS_FIELD_NUMBER: _ClassVar[int]
     LOG_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    BUILD_FIELD_NUMBER: _ClassVar[int]
+    FALLBACK_REASON_FIELD_NUMBER: _ClassVar[int]
     bookie_id: str
     address: str
     version: str
@@ -35,7 +37,9 @@ class Description(_message.Message):
     settings: _containers.RepeatedCompositeFieldContainer[Setting]
     endpoints: _containers.RepeatedCompositeFieldContainer[Endpoint]
     log_level: str
-    def __init__(self, bookie_id: _Optional[str] = ..., address: _Optional[str] = ..., version: _Optional[str] = ..., instance_id: _Optional[str] = ..., pid: _Optional[int] = ..., uptime_s: _Optional[float] = ..., mode: _Optional[_Union[Mode, _Mapping]] = ..., directories: _Optional[_Iterable[_Union[Directory, _Mapping]]] = ..., settings: _Optional[_Iterable[_Union[Setting, _Mapping]]] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., log_level: _Optional[str] = ...) -> None: ...
+    build: str
+    fallback_reason: str
+    def __init__(self, bookie_id: _Optional[str] = ..., address: _Optional[str] = ..., version: _Optional[str] = ..., instance_id: _Optional[str] = ..., pid: _Optional[int] = ..., uptime_s: _Optional[float] = ..., mode: _Optional[_Union[Mode, _Mapping]] = ..., directories: _Optional[_Iterable[_Union[Directory, _Mapping]]] = ..., settings: _Optional[_Iterable[_Union[Setting, _Mapping]]] = ..., endpoints: _Optional[_Iterable[_Union[Endpoint, _Mapping]]] = ..., log_level: _Optional[str] = ..., build: _Optional[str] = ..., fallback_reason: _Optional[str] = ...) -> None: ...
 
 class Endpoint(_message.Message):
     __slots__ = ("id", "protocol", "host", "port")

@@ -42,6 +42,7 @@ class _Stream:
     updated: asyncio.Event = field(default_factory=asyncio.Event)
     error: BkctlError | None = None
     version: str = ""
+    fallback_reason: str = ""
 
 
 class AdminStatistics:
@@ -81,7 +82,12 @@ class AdminStatistics:
             raise stream.error
         assert stream.newest is not None
         stream.returned = stream.messages
-        return statistics_of(stream.newest, version=stream.version, rates=stream.messages > 1)
+        return statistics_of(
+            stream.newest,
+            version=stream.version,
+            rates=stream.messages > 1,
+            fallback_reason=stream.fallback_reason,
+        )
 
     def forget(self, bookie_id: BookieId) -> None:
         """Close the bookie's stream, if there is one."""
@@ -109,7 +115,9 @@ class AdminStatistics:
     async def _follow(self, bookie_id: BookieId, stream: _Stream) -> None:
         try:
             async with await connect(self._registration, bookie_id, access=self._access) as client:
-                stream.version = (await client.describe()).version
+                described = await client.describe()
+                stream.version = "+".join(filter(None, (described.version, described.build)))
+                stream.fallback_reason = described.fallback_reason
                 async for stats in client.watch_stats(self._interval_ms):
                     stream.newest, stream.last_message_s = stats, self._clock()
                     stream.messages += 1
@@ -124,7 +132,9 @@ class AdminStatistics:
                 stream.updated.set()
 
 
-def statistics_of(stats: pb.Stats, *, version: str, rates: bool) -> BookieStatistics:
+def statistics_of(
+    stats: pb.Stats, *, version: str, rates: bool, fallback_reason: str = ""
+) -> BookieStatistics:
     """Convert a gRPC message to `BookieStatistics`. Rates and latencies are omitted unless `rates` is set."""
     journals = list(stats.journals)
     syncs = [journal.sync for journal in journals if journal.sync.count and rates]
@@ -132,6 +142,7 @@ def statistics_of(stats: pb.Stats, *, version: str, rates: bool) -> BookieStatis
     return BookieStatistics(
         source="admin",
         version=f"bkctl {version}" if version else None,
+        fallback_reason=fallback_reason,
         uptime_ms=int(stats.uptime_s * 1000),
         add=_normal_adds(stats) if rates else Operations(),
         recovery_adds_per_second=stats.recovery_adds.per_s

@@ -184,6 +184,12 @@ CROWDED = replace(WAITING, obstacle="no writable bookie is left")
             INFO,
             "",
         ),
+        (
+            lambda: snapshot(bookie(ONE, BookieStatistics("admin", fallback_reason="missing")), bookie(TWO)),
+            "BOOKIE_NOT_COMPILED",
+            INFO,
+            ONE,
+        ),
     ],
 )
 def test_each_problem_is_found_and_stands_alone(

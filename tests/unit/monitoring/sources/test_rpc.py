@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -41,8 +40,8 @@ class Service:
     async def __aexit__(self, *_: object) -> None:
         self.closed += 1
 
-    async def describe(self) -> SimpleNamespace:
-        return SimpleNamespace(version="1")
+    async def describe(self) -> pb.Description:
+        return pb.Description(version="1")
 
     async def watch_stats(self, _interval_ms: int) -> AsyncIterator[pb.Stats]:
         for each in self.said:
