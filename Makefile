@@ -154,6 +154,29 @@ deploy-k8s: $(READY) iproute2 ## apply the generated manifest to a real API serv
 	$(call install-missing,curl openssl)
 	$(BIN)/python -m tests.deployment k8s
 
+.PHONY: dist dist-test cross
+dist: $(VENV)-dist/.ready ## build and check the sdist and this architecture's manylinux wheel in dist/
+	rm -rf dist build/dist
+	$(VENV)-dist/bin/pyproject-build --outdir build/dist
+	@# auditwheel fails if the wheel lacks the extension, or needs a newer C library.
+	PATH="$(abspath $(VENV)-dist/bin):$$PATH" auditwheel repair --plat manylinux_2_17_$$(uname -m) -w dist build/dist/*.whl
+	mv build/dist/*.tar.gz dist
+	$(VENV)-dist/bin/twine check --strict dist/*
+
+dist-test: $(READY) dist zookeeper ## install the wheel, the sdist, HEAD and the client alone in clean environments: PYTHONS="python3.11 python3.14"
+	BKCTL_DIST_PYTHONS="$(PYTHONS)" $(BIN)/python -m pytest -v tests/distribution/test_install.py
+
+cross: $(READY) ## compile the extension for ARM64 and musl, and test it with qemu-user; needs root on x86-64 Debian
+	@for tool in aarch64-linux-gnu-gcc musl-gcc qemu-aarch64 mmdebstrap; do command -v $$tool >/dev/null || missing=1; done; \
+	  test -z "$$missing" || tests/install-debian.sh gcc-aarch64-linux-gnu libc6-dev-arm64-cross musl-tools qemu-user mmdebstrap
+	$(BIN)/python -m pytest -v -rP tests/distribution/test_cross.py
+
+$(VENV)-dist/.ready: pyproject.toml | $(READY)
+	$(PYTHON) -m venv $(VENV)-dist
+	$(VENV)-dist/bin/pip install --quiet --disable-pip-version-check 'pip>=25.1'
+	$(VENV)-dist/bin/pip install --quiet --disable-pip-version-check --group dist
+	@touch $@
+
 setup: $(READY)
 
 $(READY): pyproject.toml requirements.lock
@@ -227,4 +250,4 @@ docs-lock: $(READY) ## pin the newest versions of the tools that build the manua
 	  --no-emit-index-url --no-annotate --group docs -o requirements-docs.lock
 
 clean:
-	rm -rf $(VENV) $(VENV)-docs .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
+	rm -rf $(VENV) $(VENV)-dist $(VENV)-docs .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist

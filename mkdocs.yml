@@ -46,6 +46,7 @@ plugins:
 nav:
   - Overview: README.md
   - concepts.md
+  - install.md
   - Administration:
       - admin/deployment.md
       - admin/security.md

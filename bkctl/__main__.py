@@ -38,6 +38,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return run_command_line(words)
     except KeyboardInterrupt:  # while it still loads
         return 130  # ExitCode.INTERRUPTED
+    except ModuleNotFoundError as error:
+        if not error.name or error.name.startswith("bkctl"):
+            raise
+        sys.stderr.write(
+            f"bkctl: the command line needs the module {error.name}, which is not installed; "
+            "install bkctl again without --no-deps\n"
+        )
+        return 1
 
 
 def _allow_open_files() -> None:

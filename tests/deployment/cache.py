@@ -25,19 +25,24 @@ def _cached(name, key, command):
     return directory
 
 
-def debian_root(name, packages):
-    """Return a minimal root file system of this machine's Debian release, with `packages` installed."""
-    release = platform.freedesktop_os_release()["VERSION_CODENAME"]
+def apt_arguments():
+    """Return the last arguments of mmdebstrap, which select this machine's package sources."""
     patterns = ("sources.list", "sources.list.d/*.list", "sources.list.d/*.sources")
     sources = [path for pattern in patterns for path in Path("/etc/apt").glob(pattern)]
     options = subprocess.check_output(["apt-config", "dump", "Acquire::http", "Acquire::https"], text=True)
+    return [*(f"--aptopt={line}" for line in options.splitlines()), *sources]
+
+
+def debian_root(name, packages):
+    """Return a minimal root file system of this machine's Debian release, with `packages` installed."""
+    release = platform.freedesktop_os_release()["VERSION_CODENAME"]
     return _cached(
         name,
         (release, sorted(packages)),
         lambda directory: [
             *("unshare", "--mount", "mmdebstrap", "--quiet", "--mode=root", "--variant=minbase"),
-            *(f"--aptopt={line}" for line in options.splitlines()),
-            *("--dpkgopt=force-unsafe-io", f"--include={','.join(packages)}", release, directory, *sources),
+            *("--dpkgopt=force-unsafe-io", f"--include={','.join(packages)}", release, directory),
+            *apt_arguments(),
         ],
     )
 

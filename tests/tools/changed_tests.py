@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-_SEPARATE_SUITES = ("tests/interop", "tests/upstream")  # they need a JDK, and have their own targets
+_SEPARATE_SUITES = ("tests/interop", "tests/upstream", "tests/distribution")  # they have their own targets
 
 
 def changed_files(root: Path, base: str) -> list[Path]:
