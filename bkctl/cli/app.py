@@ -159,14 +159,15 @@ class _Root(LazyGroup):
 
 
 class CommandGroup:
-    """Collects the commands of a group. The help lists them in the order of registration.
+    """Collects the commands of a group.
 
-    `first` names the most frequently used commands, which the help lists before the others.
+    `panels` maps the titles of help panels to their commands, in the order of the help. Any other commands
+    are in the panel "Commands", in the order of registration.
     """
 
-    def __init__(self, summary: str, first: Sequence[str] = ()) -> None:
+    def __init__(self, summary: str, panels: Mapping[str, Sequence[str]] | None = None) -> None:
         self._summary = summary
-        self._first = first
+        self._panels = {name: title for title, names in (panels or {}).items() for name in names}
         self._makers: dict[str, Callable[[], click.Command]] = {}
 
     def command(self, name: str, cls: type[TyperCommand] | None = None) -> Callable[[Function], Function]:
@@ -195,8 +196,8 @@ class CommandGroup:
         self._makers[name] = noun.click_group
 
     def click_group(self) -> LazyGroup:
-        names = dict.fromkeys((*self._first, *self._makers))
-        return LazyGroup({name: self._makers[name] for name in names}, help=self._summary)
+        names = dict.fromkeys((*self._panels, *self._makers))
+        return LazyGroup({name: self._makers[name] for name in names}, self._panels, help=self._summary)
 
 
 def _command_of(function: Callable[..., Any], cls: type[TyperCommand] | None = None) -> click.Command:

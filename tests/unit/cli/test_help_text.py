@@ -1,5 +1,6 @@
 """Help that leads with examples: how docstrings say it, and that every command does."""
 
+import re
 import shlex
 
 import click
@@ -45,6 +46,13 @@ def test_every_command_has_examples_of_itself(node: CommandNode) -> None:
     assert node.path in [parse(words) for line in node.help.examples for words in commands_in(line)]
     assert all(line.startswith("bkctl ") for line in node.help.examples)
     assert [line for line in node.help.examples if len(line) > 77] == []
+
+
+@pytest.mark.parametrize("group", ["bookie", "ledger", "metadata"])
+def test_a_large_group_has_every_command_in_a_panel_and_the_rare_ones_last(bkctl, group):
+    titles = re.findall(r"╭─ (.+?) ─", bkctl(group, "--help").out)
+    assert "Commands" not in titles
+    assert titles[-1] == "Rarely needed"
 
 
 EXAMPLES = [line for node in LEAVES for line in node.help.examples]

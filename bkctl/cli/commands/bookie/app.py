@@ -42,7 +42,12 @@ if TYPE_CHECKING:
 
 app = CommandGroup(
     "Run a bookie, or inspect and manage the bookies of a cluster.",
-    first=("start", "list", "show", "ok-to-stop", "why-readonly", "decommission"),
+    {
+        "Run and configure": ("start", "config"),
+        "Inspect": ("list", "show", "why-readonly", "probe", "ping", "du"),
+        "Maintain": ("maintenance", "ok-to-stop", "readonly", "decommission", "recover", "expand"),
+        "Rarely needed": ("log-level", "flush", "id", "files", "init", "layout", "format"),
+    },
 )
 app.commands_of("bkctl.cli.commands.bookie.files", "files")
 app.commands_of("bkctl.cli.commands.bookie.du", "du")

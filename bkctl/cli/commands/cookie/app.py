@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from bkctl.offline.cookies import FieldComparison
 
 app = CommandGroup(
-    "Manage the cookies that bind a bookie to its directories.", first=("list", "show", "diff")
+    "Manage the cookies that bind a bookie to its directories.", {"Commands": ("list", "show", "diff")}
 )
 app.commands_of("bkctl.cli.commands.cookie.changes", "create", "update", "delete", "generate")
 app.commands_of("bkctl.cli.commands.cookie.rename", "rename")

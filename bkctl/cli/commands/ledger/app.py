@@ -57,7 +57,15 @@ if TYPE_CHECKING:
     from bkctl.operations.ledgers.impact import LedgerImpact
     from bkctl.streams.owners import StreamOwner
 
-app = CommandGroup("Create, write, read, inspect, recover and delete ledgers.")
+app = CommandGroup(
+    "Create, write, read, inspect, recover and delete ledgers.",
+    {
+        "Read and write": ("list", "show", "read", "tail", "write", "delete"),
+        "Diagnose and repair": ("diagnose", "verify", "replicas", "owner", "recover"),
+        "Archive": ("export", "import"),
+        "Rarely needed": ("create", "lac", "fence", "accept-loss"),
+    },
+)
 app.commands_of("bkctl.cli.commands.ledger.write", "write")
 app.commands_of("bkctl.cli.commands.ledger.read", "read", "tail")
 app.commands_of("bkctl.cli.commands.ledger.replicas", "replicas")

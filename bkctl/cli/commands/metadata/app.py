@@ -2,7 +2,15 @@
 
 from bkctl.cli.app import CommandGroup
 
-app = CommandGroup("Inspect, back up and restore the metadata store.")
+app = CommandGroup(
+    "Inspect, back up and restore the metadata store.",
+    {
+        "Back up and restore": ("backup", "restore", "diff", "verify"),
+        "Inspect": ("ls", "get", "tree", "stats"),
+        "Migrate to Oxia": ("check-migration", "repair-migration"),
+        "Rarely needed": ("export", "import", "replace-bookie", "format"),
+    },
+)
 app.commands_of("bkctl.cli.commands.metadata.browse", "ls", "get", "tree", "stats")
 app.commands_of("bkctl.cli.commands.metadata.backup", "backup")
 app.commands_of("bkctl.cli.commands.metadata.restore", "restore")
