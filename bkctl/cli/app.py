@@ -15,6 +15,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from bkctl import __version__
+from bkctl.cli.apache_script import SCRIPT
 from bkctl.cli.conventions import apply_conventions
 from bkctl.cli.help_text import HelpText
 from bkctl.cli.option_groups import expand_option_groups
@@ -146,6 +147,17 @@ class LazyGroup(BkctlGroup):
 
 
 class _Root(LazyGroup):
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[:2] == ["bookies", "init"] and not ctx.resilient_parsing:  # valid in both programs
+            click.echo(
+                f"warning: this runs 'bkctl bookie init'; to create a cluster, as {SCRIPT} does,"
+                " use 'bkctl cluster init'",
+                err=True,
+            )
+        return super().resolve_command(ctx, args)
+
     def nearest(self, ctx: click.Context, name: str) -> list[str]:
         """Return suggestions, including those for a verb without its noun and for BookieShell's commands."""
         from bkctl.cli.shell_names import BKCTL_EQUIVALENTS
@@ -256,7 +268,8 @@ def root_command() -> LazyGroup:
         {name: partial(_imported_app, module) for part in _MODULES.values() for name, module in part.items()},
         {name: panel for panel, part in _MODULES.items() for name in part},
         name="bkctl",
-        help="Run, use and administer Apache BookKeeper bookies, ledgers and clusters.",
+        help="Run, use and administer Apache BookKeeper bookies, ledgers and clusters.\n\n"
+        f"{SCRIPT} is a different program. If you enter one of its commands, the error names the equivalent.",
         params=[version],
     )
     add_shared_options(root)

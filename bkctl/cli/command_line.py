@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 import click
 
+from bkctl.cli.apache_script import hint_for
 from bkctl.cli.app import root_command
 from bkctl.cli.exit_codes import ExitCode, exit_code_of, java_shell_code
 from bkctl.cli.next_steps import next_step
@@ -29,7 +30,8 @@ def _run(arguments: Sequence[str], options: GlobalOptions) -> int:
         sys.stdout.flush()
         return code
     except click.ClickException as error:
-        return _report(_usage_message(error), ExitCode.USAGE, type(error).__name__, options)
+        message = hint_for(arguments) or _usage_message(error)
+        return _report(message, ExitCode.USAGE, type(error).__name__, options)
     except BrokenPipeError:
         return _closed_pipe()
     except SystemExit as error:
