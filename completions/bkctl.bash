@@ -1,4 +1,4 @@
-# Completions of bkctl for bash, made from its command tree by `make completions`.
+# Completions of bkctl for bash, made from its command tree by `bkctl completion bash`.
 
 _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) and places (VALUES of arguments)
     verbs='' options='' places='' aliases='' # aliases: ALIAS=VERB

@@ -1,4 +1,4 @@
-# Completions of bkctl for fish, made from its command tree by `make completions`.
+# Completions of bkctl for fish, made from its command tree by `bkctl completion fish`.
 
 function __bkctl_at # PATH...: does the command line, up to the cursor, name this command?
     set -l groups '' 'cluster' 'bookie' 'bookie config' 'bookie maintenance' 'bookie layout' 'ledger' 'log' 'autorecovery' 'rack' 'gc' 'disk' 'scrub' 'metadata' 'undo' 'pulsar' 'bench' 'journal' 'entrylog' 'index' 'index rebuild' 'cookie' 'context' 'generate' 'debug' 'shell'

@@ -66,7 +66,7 @@ def check_other_certificates(settings: AccessSettings, now_ms: float) -> Iterato
 
 
 def _unusable_files(error: BadInputError) -> Check:
-    fix = "correct the setting or the file that it names; see docs/admin/security.md"
+    fix = "correct the setting or the file that it names; see 'bkctl bookie config get KEY -o wide'"
     return Check(CheckArea.TLS, "files", CheckState.PROBLEM, "settings", str(error), fix)
 
 
@@ -185,7 +185,9 @@ def check_offer(offer: TlsOffer, now_ms: float) -> list[Check]:
 def check_tls_disabled(subject: str) -> Check:
     """Return the notice that TLS is disabled."""
     detail = "TLS is off: traffic between clients and bookies can be read and modified on the network"
-    return Check(CheckArea.TLS, "off", CheckState.INFO, subject, detail, "see docs/admin/security.md")
+    return Check(
+        CheckArea.TLS, "off", CheckState.INFO, subject, detail, "see 'bkctl cluster certificates --help'"
+    )
 
 
 async def check_plaintext(channel: BookieChannel, *, as_bookie: bool) -> Check:

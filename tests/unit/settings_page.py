@@ -84,7 +84,7 @@ _TABLE = "| Key | Default | Bounds | Effect |\n|---|---|---|---|\n"
 
 
 def page() -> str:
-    parts, texts = [_HEAD], setting_descriptions(BookieSettings)
+    parts, texts = [_HEAD], setting_descriptions(BookieSettings, links=True)
     for setting in _own_first(BookieSettings):
         key = setting.metadata.get("key")
         if key is None:
@@ -107,7 +107,7 @@ def page() -> str:
         f"The following keys are ignored:\n\n{fill(ignored, 110, break_long_words=False)}\n"
     )
     parts.append(f"\n{_CLIENT_HEAD}")
-    texts = setting_descriptions(ClientSettings)
+    texts = setting_descriptions(ClientSettings, links=True)
     parts += [
         f"| `{s.name}` | {_default(s.name, s.default)} | {texts[s.name]}{_key(s)} |\n"
         for s in _own_first(ClientSettings)

@@ -188,9 +188,11 @@ def set_context(
 
     `bkctl context set prod bkctl.zookeeperUser=ops bkctl.zookeeperPassword=prompt`
 
-    The keys are those of the Java client; docs/admin/security.md lists the ones for TLS and authentication.
-    They are written to the context's client file, which is created if necessary. Do not pass a secret itself.
-    Specify a private file, `env:NAME` or `prompt` instead.
+    The keys are those of the Java client. A bookie has them too, so `bkctl bookie config get -o wide`
+    describes them.
+
+    The options are written to the context's client file, which is created if necessary. Do not pass a secret
+    itself. Specify a private file, `env:NAME` or `prompt` instead.
     """
     from bkctl.config.security import read_client_conf
 
@@ -225,7 +227,7 @@ def _setting(text: str) -> tuple[str, str]:
         )
     if key not in known and not upstream_keys.is_known(key):
         near = difflib.get_close_matches(key, [*known, *upstream_keys.KNOWN], n=1)
-        hint = f"did you mean {near[0]}?" if near else "docs/admin/security.md lists them"
+        hint = f"did you mean {near[0]}?" if near else "'bkctl bookie config get' lists all"
         raise BadInputError(f"no setting '{key}'; {hint}")
     path = Path(value).expanduser()
     return key, str(path.absolute()) if value and path.is_file() else value

@@ -256,7 +256,7 @@ def _pair(text: str) -> tuple[str, str]:
 def _no_setting(key: str) -> str:
     near = difflib.get_close_matches(key, [*settings_as_text(BookieSettings()), *upstream_keys.KNOWN], n=1)
     return f"no setting '{key}'" + (
-        f"; did you mean {near[0]}?" if near else "; docs/reference/settings.md has all"
+        f"; did you mean {near[0]}?" if near else "; 'bkctl bookie config get' lists all"
     )
 
 

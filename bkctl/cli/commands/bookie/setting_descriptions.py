@@ -2,17 +2,23 @@
 
 import ast
 import inspect
+import re
 from dataclasses import is_dataclass
 from textwrap import dedent
 
+_LINK = re.compile(r"\[([^]]+)]\([^)]+\)")
 
-def setting_descriptions(settings: type) -> dict[str, str]:
-    """Map each field of a settings class, including inherited ones, to its description."""
+
+def setting_descriptions(settings: type, *, links: bool = False) -> dict[str, str]:
+    """Map each field of a settings class, including inherited ones, to its description.
+
+    Links to the manual work only inside it, so without `links` just their text remains.
+    """
     found: dict[str, str] = {}
     for each in settings.__mro__:
         if is_dataclass(each):
             found |= _own_effects(each)
-    return found
+    return found if links else {name: _LINK.sub(r"\1", text) for name, text in found.items()}
 
 
 def _own_effects(settings: type) -> dict[str, str]:

@@ -14,7 +14,7 @@ from bkctl.cli.options import SHARED_OPTIONS
 from bkctl.cli.shared.completion_values import positional_values, values_of
 
 _HEAD = """\
-# Completions of bkctl for bash, made from its command tree by `make completions`.
+# Completions of bkctl for bash, made from its command tree by `bkctl completion bash`.
 
 _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) and places (VALUES of arguments)
     verbs='' options='' places='' aliases='' # aliases: ALIAS=VERB

@@ -10,7 +10,7 @@ from bkctl.cli.options import SHARED_OPTIONS
 from bkctl.cli.shared.completion_values import ALSO_FILES, DIRECTORIES, FILES, positional_values, values_of
 
 _HEAD = """\
-# Completions of bkctl for fish, made from its command tree by `make completions`.
+# Completions of bkctl for fish, made from its command tree by `bkctl completion fish`.
 
 function __bkctl_at # PATH...: does the command line, up to the cursor, name this command?
     set -l groups '' @GROUPS@

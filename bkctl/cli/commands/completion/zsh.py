@@ -7,7 +7,7 @@ from bkctl.cli.options import SHARED_OPTIONS
 from bkctl.cli.shared.completion_values import ALSO_FILES, DIRECTORIES, FILES, values_of
 
 _HEAD = r"""#compdef bkctl
-# Completions of bkctl for zsh, made from its command tree by `make completions`.
+# Completions of bkctl for zsh, made from its command tree by `bkctl completion zsh`.
 
 _bkctl_live() { # KIND: from the cluster or this machine, with what they are
     local -a values

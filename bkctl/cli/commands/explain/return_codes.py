@@ -146,8 +146,8 @@ CLIENT_CODES = (
         -102,
         "UnauthorizedAccessException",
         "The ledger password is wrong, or the client is not authenticated or lacks the permission.",
-        "Specify the ledger's password with --password-file or BKCTL_LEDGER_PASSWORD. For authentication"
-        " and permissions, see docs/admin/security.md",
+        "Specify the ledger's password with --password-file or BKCTL_LEDGER_PASSWORD. To authenticate,"
+        " see 'bkctl context set --help'. Each bookie grants permissions in its bkctl.rightsFile",
     ),
     ReturnCode(
         -103,
