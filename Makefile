@@ -39,6 +39,10 @@ test-long: $(READY) native zookeeper tmux chromium validators ## the tests that 
 test-selection: $(READY) native zookeeper tmux chromium validators kerberos iproute2 ## the long and interop tests that CI runs; see tests/support/ci_selection.py
 	$(PYTEST) 3 --ci-selection tests tests/interop
 
+.PHONY: test-upgrade
+test-upgrade: $(READY) native zookeeper ## rolling upgrades from the previous release and rollbacks, under writers; needs the Git history
+	$(BIN)/python -m pytest -q tests/upgrade
+
 test-all: ## run every check and suite, one after the other, and continue after a failure
 	$(MAKE) --keep-going --jobs=1 lint docs test test-long lowest interop sim-mutants
 

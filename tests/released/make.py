@@ -47,14 +47,14 @@ class Release:
 
     def __init__(self, commit: str, directory: Path) -> None:
         export(commit, directory, ".", ":!tests")  # the tests come from this tree
-        self._python = interpreter_of(directory)
+        self.python = interpreter_of(directory)
         self._environment = {key: value for key, value in os.environ.items() if not key.startswith("BKCTL_")}
         self._environment["PYTHONPATH"] = f"{directory}:{REPOSITORY}"
         where = self.run("-c", "import bkctl; print(bkctl.__file__)", cwd=directory.parent).decode()
         assert where.startswith(str(directory)), f"that would be {where}"
 
     def run(self, *words: str, cwd: Path) -> bytes:
-        command = [self._python, *words]
+        command = [self.python, *words]
         return subprocess.run(
             command, check=True, stdout=subprocess.PIPE, cwd=cwd, env=self._environment
         ).stdout
