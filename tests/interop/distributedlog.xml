@@ -7,7 +7,7 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <distributedlog.version>4.18.0</distributedlog.version>
+    <distributedlog.version>4.18.2</distributedlog.version>
   </properties>
   <profiles>
     <profile>

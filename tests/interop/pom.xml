@@ -7,7 +7,7 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <bookkeeper.version>4.18.0</bookkeeper.version>
+    <bookkeeper.version>4.18.2</bookkeeper.version>
   </properties>
   <profiles>
     <profile>
