@@ -32,9 +32,10 @@ SAYS = {
     "docs/library/streams.md 3": "b'one'\nb'two'\n",
     "docs/library/streams.md 4": "b'one'\nb'two'\nb'three'\n",
     "README.md 1": "999 b'entry 999'\n",
-    "docs/library/admin.md 1": " ledgers and 4 cookies\n",
-    "docs/library/admin.md 2": "restored and intact: True\n",
-    "docs/library/admin.md 3": "removed: True\n",  # last, because it removes a bookie
+    "docs/library/admin.md 1": "under-replicated: 0\nbookie-1 0\nbookie-2 0\nbookie-3 0\nbookie-4 0\n",
+    "docs/library/admin.md 2": " ledgers and 4 cookies\n",
+    "docs/library/admin.md 3": "restored and intact: True\n",
+    "docs/library/admin.md 4": "removed: True\n",  # last, because it removes a bookie
 }
 
 
