@@ -130,7 +130,8 @@ def _words(context: click.Context) -> Iterator[str]:
 
     for parameter in context.command.params:
         name = parameter.name or ""
-        if name == "reason" or not _is_given(context, name):
+        # Global options and aliases have no value of their own, even if they share a parameter's name.
+        if name == "reason" or not parameter.expose_value or not _is_given(context, name):
             continue
         value = context.params[name]
         if isinstance(parameter, click.Option):
