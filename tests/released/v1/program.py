@@ -132,7 +132,8 @@ async def take_over(bk: BookKeeper) -> None:
     assert fence.metadata.value.state is MetadataState.IN_RECOVERY
     report = await bk.recover_ledger(ledger.ledger_id, b"")
     assert (report.ledger_id, report.last_entry_id) == (ledger.ledger_id, 4)
-    assert set(report.lac_by_bookie) == set(ledger.metadata.last_segment.ensemble)
+    assert set(report.lac_by_bookie) <= set(ledger.metadata.last_segment.ensemble)
+    assert len(report.lac_by_bookie) >= 2  # a recovery does not wait for the third response
     assert report.entries_rewritten <= 5
     # Two fenced bookies refuse an entry that the third may have stored: so this is not the ledger from above.
     fenced = await bk.create_ledger()
