@@ -149,7 +149,8 @@ def _member_needs(cls: Any) -> Iterator[str]:
 
 def _needed(name: str, function: Any) -> Iterator[str]:
     for parameter in inspect.signature(function).parameters.values():
-        if parameter.default is parameter.empty and parameter.kind is not parameter.VAR_KEYWORD:
+        is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        if parameter.default is parameter.empty and not is_variadic:
             yield f"{name}({parameter.name})"
 
 

@@ -16,7 +16,7 @@ REVIEWED_MACROS = {
     "PyCFunction_New", "PyList_Check", "PyLong_CheckExact", "PyMODINIT_FUNC", "PyModuleDef_HEAD_INIT",
     "PyObject_CallMethod", "PyObject_HEAD", "PyTuple_Check", "Py_BEGIN_ALLOW_THREADS", "Py_BuildValue",
     "Py_CLEAR", "Py_DECREF", "Py_END_ALLOW_THREADS", "Py_EQ", "Py_False", "Py_LIMITED_API", "Py_NewRef",
-    "Py_None", "Py_VISIT", "Py_XNewRef",
+    "Py_None", "Py_TYPE", "Py_VISIT", "Py_XNewRef",
 }  # fmt: skip
 STABLE_CONSTANTS = ("Py_tp_", "Py_am_", "Py_mp_", "Py_sq_", "Py_mod_", "Py_TPFLAGS_")
 
