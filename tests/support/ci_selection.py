@@ -131,6 +131,9 @@ LONG: Features = {
         "integration/test_store_outage.py": ["test_without_zookeeper_entries_are_read_and_adds_wait"],
         "integration/test_zookeeper_ensemble.py": [],
     },
+    "History of events": {
+        "integration/test_event_history.py": [ALL],
+    },
     "Live view": {
         "integration/test_top.py": [
             "test_a_bookie_dies_under_a_writer_and_the_view_shows_it",
@@ -204,6 +207,7 @@ INTEROP: Features = {
         "interop/test_autorecovery_responses.py": [],
         "interop/test_java_http.py": [],
         "interop/test_metrics.py": [],
+        "interop/test_event_history.py": [],
     },
     "Disk formats": {
         "interop/test_disks.py": ["test_everything_is_there_after_orderly_changes_of_hands"],

@@ -137,7 +137,12 @@ class SmallCluster(ScriptedCluster):
         with closing(sqlite3.connect(self.work / "metadata.db")) as store:
             rows = store.execute("SELECT path, data, version FROM node WHERE owner = 0").fetchall()
         # The history of events grows with every command, and no undo reverts it.
-        return {path: (data, version) for path, data, version in rows if "/timeline/events" not in path}
+        nodes = {path: (data, version) for path, data, version in rows if "/timeline/events" not in path}
+        for suffix in ("/bkctl/timeline", "/bkctl", ""):  # the first event creates these parents
+            parent = f"/ledgers/underreplication{suffix}"
+            if nodes.get(parent) == (b"", 0) and not any(path.startswith(f"{parent}/") for path in nodes):
+                del nodes[parent]
+        return nodes
 
     def runs(self) -> list[str]:
         """What `undo list` has, the newest last."""

@@ -30,7 +30,7 @@ class Service:
         self.error: Exception = BookieHandleNotAvailableError("refused")
         self.connections = self.closed = 0
 
-    async def connect(self, *_: Any) -> "Service":
+    async def connect(self, *_: Any, **_options: Any) -> "Service":
         self.connections += 1
         return self
 
