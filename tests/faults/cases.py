@@ -346,6 +346,7 @@ all ledgers in limbo. If there are no labels, start the bookie on empty director
 
 Journals of Apache BookKeeper and of older releases have no commit records. In these, a torn entry without a
 digest is stored, and a corrupt id can hide an entry. Stop such a bookie cleanly before you replace it.
+
 ## How the guarantees are tested
 
 Each case has tests that inject the fault. `python -m tests.faults.cases F18` lists them, `pytest -k F18` runs
