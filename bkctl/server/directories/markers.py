@@ -8,7 +8,12 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from bkctl.errors import BkctlError, CorruptDataError, NoSuchLedgerOnMetadataServerError
+from bkctl.errors import (
+    BkctlError,
+    CorruptDataError,
+    MetadataSerializationError,
+    NoSuchLedgerOnMetadataServerError,
+)
 from bkctl.formats.directory_record import DirectoryRecord, ServiceState
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.batches import batched
@@ -73,7 +78,7 @@ class ReplicaMarkers:
             self._watched.discard(ledger_id)
             try:
                 metadata = (await self._store.ledgers.read(ledger_id)).value
-            except (NoSuchLedgerOnMetadataServerError, CorruptDataError):
+            except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
                 continue
             if self._lacks_replicas(ledger_id, metadata):
                 await self._mark(ledger_id)
