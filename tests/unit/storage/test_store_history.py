@@ -77,3 +77,14 @@ def test_nothing_is_written_to_a_directory_that_was_replaced(tmp_path: Path) -> 
     with pytest.raises(OSError, match="another disk"):
         history.add_handed_off(ids(1))
     assert (list(tmp_path.iterdir()), history.was_handed_off(1)) == ([], False)
+
+
+def test_a_directory_that_missed_the_history_receives_it_with_the_next_change(tmp_path):
+    history, late = StoreHistory(OsFs(), [tmp_path]), tmp_path / "late"
+    history.add_handed_off(ids(3))
+    history = StoreHistory(OsFs(), [tmp_path, late])
+    history.replicate()
+    late.mkdir()
+    history.save_retained(ids(9))
+    loaded = StoreHistory(OsFs(), [late])
+    assert (loaded.handed_off.tolist(), loaded.retained.tolist()) == ([3], [9])

@@ -4,18 +4,22 @@ import errno
 import os
 import time
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from bkctl.client.bookkeeper import client_over
 from bkctl.client.settings import ClientSettings
-from bkctl.errors import RefusedError
+from bkctl.errors import MetadataSerializationError, NoSuchLedgerOnMetadataServerError, RefusedError
+from bkctl.formats.entry import Digester
+from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.operations.bookies.accept_loss import plan_loss_acceptance
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import reused_ids
+from bkctl.server.directories.retention import JournalRetention
 from bkctl.storage.retained_journals import list_retained
 from bkctl.types import DigestType, LedgerMetadata, Segment
-from tests.support.embedded_bookie import Wire, add, entry, metadata_store, read
+from tests.support.embedded_bookie import KEY, Wire, add, entry, metadata_store, read
 from tests.support.polling import eventually_async
 from tests.unit.server.directories.helpers import ME, OFFLINE, ONLINE, UNKNOWN, Site, states
 
@@ -236,3 +240,40 @@ async def test_an_offline_directory_is_lost_only_if_the_operator_says_so(site, m
         with pytest.raises(RefusedError, match=r"directory that is offline.*--lost-bookie bookie-1"):
             await plan_loss_acceptance(client, 7, frozenset(), None)
         assert (await plan_loss_acceptance(client, 7, frozenset([ME]), None)).loss
+
+
+async def test_the_next_disk_receives_the_highest_intact_explicit_lac(site):
+    packets = [Digester(DigestType.CRC32C, b"").pack_lac(7, lac) for lac in (0, 2, 1, 3)]
+    packets[3] = packets[3][:-4] + bytes(4)
+    async with site.bookie() as server:
+        await write(server, replace(CLOSED, digest_type=DigestType.CRC32C))
+        wire = await Wire.to(server)
+        for lac, packet in zip((0, 2, 1, 3), packets, strict=True):
+            response = await wire.ask_v3(pb.WRITE_LAC, ledgerId=7, lac=lac, masterKey=KEY, body=packet)
+            assert response.status == pb.EOK
+        await fail(site, server)
+        site.replace_disk(1)
+        await server.directories.bring_online(1)
+        assert server.storage.ledger(7).explicit_lac == packets[1]
+
+
+@pytest.mark.parametrize("cause", ["unreadable file", "corrupt metadata", "deletion disabled"])
+async def test_files_are_kept_while_their_use_cannot_be_determined(site, cause):
+    async with site.bookie() as server:
+        await write(server)
+        await fail(site, server)
+        await server.flush()
+    retention = JournalRetention(site.fs, [site.root / "journal"], lambda: server.directories.record)
+    guard = AsyncMock(may_delete=cause != "deletion disabled")
+    guard.history.record.restore_ids = ()
+    deleted = guard.store.ledgers.read.side_effect = NoSuchLedgerOnMetadataServerError("deleted")
+    if cause == "unreadable file":
+        site.fs.dead.add("bkctl-retained")
+    elif cause == "corrupt metadata":
+        guard.store.ledgers.read.side_effect = MetadataSerializationError("corrupt")
+    assert await retention.release(guard)
+    assert retained(site)
+    site.fs.dead.clear()
+    guard.may_delete, guard.store.ledgers.read.side_effect = True, deleted
+    assert not await retention.release(guard)
+    assert not retained(site)

@@ -4,11 +4,14 @@ The tests change the index through the running bookie, so that no check at start
 """
 
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
+import numpy as np
 import pytest
 
 from bkctl.formats.entry_log import file_name, pack_location
 from bkctl.formats.index import entry_key
+from bkctl.server.gc.clearance import ClearanceCheck
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import OsFs
 from tests.support.bookie_health import problems_of
@@ -155,3 +158,38 @@ async def test_a_ledger_that_both_the_index_and_a_restored_store_lack_is_kept_un
         await collect(w)
         assert not on_disk(w, ledger_id)
         assert not w.server.guard.releasable.size
+
+
+@pytest.mark.parametrize("obstacle", ["is retained", "was restored", "cannot be verified"])
+async def test_an_otherwise_collectable_ledger_is_not_cleared(tmp_path, monkeypatch, obstacle):
+    async with world(tmp_path) as w:
+        guard, ledger_id = w.server.guard, await w.create(described(["other"], last=2))
+        replicas = Mock(missing_replica=AsyncMock(return_value=""))
+
+        async def cleared():
+            check = ClearanceCheck(guard, w.server.storage, replicas, AsyncMock())
+            await check.examine(ledger_id, exists=True)
+            return (await check.finish()).tolist(), check.obstacle
+
+        assert await cleared() == ([ledger_id], "")
+        if obstacle == "is retained":
+            guard.history.save_retained(np.array([ledger_id]))
+        elif obstacle == "was restored":
+            monkeypatch.setattr(guard, "predates_a_restore", lambda _: True)
+        else:
+            replicas = None
+        ledger_ids, reason = await cleared()
+        assert ledger_ids == []
+        assert obstacle in reason
+
+
+@pytest.mark.parametrize("indexed", [True, False])
+async def test_a_ledger_with_corrupt_metadata_is_kept(tmp_path, indexed):
+    async with world(tmp_path) as w:
+        ledger_id, _ = await beside_garbage(w, described([ME], last=2))
+        if not indexed:
+            await drop_from_index(w, ledger_id)
+        w.nodes.find(w.store.ledgers._path(ledger_id)).data = b"corrupt"
+        assert await w.collect() is None
+        await collect(w)
+        assert on_disk(w, ledger_id)

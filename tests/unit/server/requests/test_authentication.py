@@ -10,7 +10,7 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.security.digest_md5 import DigestClient
-from tests.support.embedded_bookie import Wire, add, read, running_bookie
+from tests.support.embedded_bookie import KEY, Wire, add, entry, read, running_bookie
 from tests.unit.server.auth_helpers import JAAS, log_in_v2, log_in_v3, with_logins
 
 
@@ -109,3 +109,13 @@ async def test_a_bookie_does_not_start_with_what_it_cannot_keep(
     with pytest.raises(BadInputError, match=fault):
         async with running_bookie(tmp_path, **with_logins(tmp_path, **settings)):
             pass
+
+
+async def test_a_large_v3_add_before_authentication_is_rejected_and_skipped(tmp_path):
+    async with running_bookie(tmp_path, **with_logins(tmp_path)) as server:
+        wire = await Wire.to(server)
+        fields = {"ledgerId": 1, "entryId": 0, "masterKey": KEY, "body": entry(1, 0, bytes(100_000))}
+        assert (await wire.ask_v3(pb.ADD_ENTRY, **fields)).status == pb.EUA
+        assert server.storage.ledger(1) is None
+        await log_in_v3(wire)
+        assert (await wire.ask_v3(pb.ADD_ENTRY, **fields)).status == pb.EOK

@@ -591,3 +591,22 @@ def test_a_file_system_without_links_gets_its_space_back(tmp_path: Path) -> None
     assert not {0, 1, 2} & set(disk.logs())
     assert [disk.read(1, n) for n in range(14)] == [entry_of(1, n) for n in range(14)]
     disk.close()
+
+
+def test_a_compaction_in_several_slices_and_syncs_keeps_every_entry(mixed, monkeypatch):
+    for name in ("_SLICE_BYTES", "STEP_BYTES_MAX", "_CACHED_BYTES"):
+        monkeypatch.setattr(f"bkctl.storage.gc.compaction.{name}", RECORD)
+    mixed.delete(2)
+    mixed.compact()
+    assert min(mixed.logs()) == 4
+    assert [mixed.read(1, n) for n in range(14)] == [entry_of(1, n) for n in range(14)]
+
+
+@pytest.mark.parametrize("sizes", [{-5: 2 * RECORD}, {1: RECORD}], ids=["negative", "incomplete"])
+def test_an_implausible_map_with_a_valid_checksum_is_not_trusted(tmp_path, sizes):
+    path, fs = tmp_path / "0.log", OsFs()
+    records = b"".join((RECORD - fmt.SIZE_BYTES).to_bytes(4) + entry_of(n, 0) for n in (1, 2))
+    path.write_bytes(fmt.pack_header() + records + (packed := fmt.pack_ledgers_map(sizes)))
+    with path.open("r+b") as file:
+        fs.write(file.fileno(), *fmt.pack_seal(fmt.FIRST_POSITION + len(records), len(sizes), packed))
+    assert dict(read_metadata(fs, path, 0).ledger_bytes) == {1: RECORD, 2: RECORD}
