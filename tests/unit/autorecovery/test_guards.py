@@ -9,7 +9,7 @@ from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.auditor.ledger_check import AllLedgersCheck
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
-from bkctl.errors import MetadataSerializationError, MetadataStoreError, RequestTimeoutError
+from bkctl.errors import CorruptDataError, MetadataSerializationError, MetadataStoreError, RequestTimeoutError
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.generations import Generations
 from bkctl.replicas.fragments import fragments_to_move
@@ -105,3 +105,35 @@ async def test_a_ledger_that_cannot_be_parsed_does_not_stop_the_check(monkeypatc
         check, _ = _check_with_a_silent_bookie(client)
         assert await check.check_ledgers([7]) == []
         assert read.await_count == 1
+
+
+async def test_a_bookie_that_leaves_during_the_check_keeps_the_ledger_marked(monkeypatch):
+    cluster = FakeCluster(3)
+    ledger_id = await cluster.closed_ledger()
+    leaving, *others = cluster.bookies
+    async with cluster.client() as client:
+        check = BookieCheck(client, Mock(check=AsyncMock(return_value=Mock(fragments=[]))))
+        await check.mark_underreplicated([(ledger_id, [leaving])])
+        monkeypatch.setattr(check, "registered", AsyncMock(side_effect=[{leaving, *others}, set(others)]))
+        assert await check.settle(ledger_id) is not None
+        assert list((await client.metadata.underreplication.read_marker(ledger_id)).replicas) == [leaving]
+
+
+async def test_the_sweep_removes_the_marker_of_a_deleted_ledger_only():
+    cluster = FakeCluster(3)
+    kept = await cluster.closed_ledger()
+    async with cluster.client() as client:
+        check = BookieCheck(client, Mock())
+        await check.mark_underreplicated([(kept, ["gone:3181"]), (kept + 1, ["gone:3181"])])
+        assert await check.sweep() == 1
+        assert [i async for ids in client.metadata.underreplication.list_marked() for i in ids] == [kept]
+
+
+async def test_a_corrupt_marker_does_not_keep_other_ledgers_from_being_marked():
+    client = Mock()
+    client.metadata.underreplication.add_missing = AsyncMock(
+        side_effect=[CorruptDataError("truncated"), True]
+    )
+    assert (
+        await BookieCheck(client, Mock()).mark_underreplicated([(1, ["gone:3181"]), (2, ["gone:3181"])]) == 1
+    )
