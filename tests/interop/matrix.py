@@ -56,7 +56,7 @@ FEATURES = {
         "test_metadata_ledgers": "Ledger metadata",
         "test_metadata_changes": "Changes by both implementations to ledgers in use",
         "test_metadata_files": "Metadata dump files",
-        "test_event_history": "Apache's tools beside the history of events",
+        "test_event_history": "Java tools beside the history of events",
     },
     "Disks and configuration": {
         "test_disks": "Switching implementations on the same directories",
