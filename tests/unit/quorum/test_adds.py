@@ -688,3 +688,15 @@ def test_the_explicit_lac_is_due_once_if_no_add_carried_it() -> None:
     writer.stored(B, 1, 1)
     _add(writer)
     assert writer.explicit_lac_due() is None
+
+
+def test_a_writer_that_cannot_list_bookies_closes_at_its_last_acknowledged_entry() -> None:
+    writer, error = _writer(), MetadataUnreachableError("unreachable")
+    _add(writer, 3)
+    writer.stored(A, 0, 2)
+    assert writer.stored(B, 0, 0) == [Acked(0, 0)]
+    writer.failed(C, 1, LOST)
+    failed, write = writer.replacements_unknown(error)
+    assert failed == Failed(1, 2, error)
+    assert write.metadata == writer.metadata.with_closed(EntryId(0), len(b"payload"))
+    assert writer.stored(B, 1, 2) == []

@@ -7,6 +7,7 @@ from bkctl.errors import (
     BookKeeperError,
     DataUnknownError,
     LedgerRecoveryError,
+    MetadataUnreachableError,
     NoSuchEntryError,
     NoSuchLedgerError,
     NoSuchLedgerOnMetadataServerError,
@@ -332,3 +333,73 @@ def test_fence_only_ends_when_enough_bookies_are_fenced() -> None:
     recovery.fenced(BookieIndex(0), NONE)
     (done,) = recovery.fenced(BookieIndex(1), NONE)
     assert done.metadata.value.state is MetadataState.IN_RECOVERY
+
+
+def test_an_entry_too_large_to_rewrite_aborts_instead_of_ending_the_ledger(monkeypatch) -> None:
+    monkeypatch.setattr("bkctl.quorum.recovery.RESPONSE_BYTES_MAX", len(_entry(4, 3)))
+    recovery = _reading()
+    _read(recovery, 5, NONE, NONE)
+    (aborted,) = _read(recovery, 4, _entry(4, 3))
+    assert isinstance(aborted, RecoveryAborted)
+    assert (recovery.entries_rewritten, recovery.metadata.state) == (0, MetadataState.IN_RECOVERY)
+
+
+def test_an_unauthorized_rewrite_aborts_without_a_replacement() -> None:
+    recovery, wrong = _reading(), UnauthorizedAccessError("key")
+    _read(recovery, 4, _entry(4, 3))
+    assert recovery.failed(C, 4, wrong) == [RecoveryAborted(wrong)]
+
+
+def test_a_bookie_that_fails_after_the_ack_quorum_is_replaced_with_the_next_rewrite() -> None:
+    recovery = _reading(last_entry_id=5)
+    _read(recovery, 4, _entry(4, 3))
+    recovery.stored(A, 4, 4)
+    recovery.stored(B, 4, 4)
+    assert recovery.failed(C, 4, LOST) == []
+    actions = _read(recovery, 5, _entry(5, 3))
+    assert _of(actions, ChooseReplacements) == [ChooseReplacements({2: C}, frozenset({A, B, C}))]
+    assert {send.bookie_id for send in _of(actions, SendAdds)} == {A, B}
+    (send,) = _of(recovery.replacements_chosen({BookieIndex(2): D}), SendAdds)
+    assert (send.bookie_id, send.first_entry_id, send.last_entry_id) == (D, 5, 5)
+
+
+def test_add_responses_during_fencing_are_ignored() -> None:
+    recovery = _fencing()
+    assert recovery.stored(A, 0, 4) == []
+    assert recovery.bookie_failed(C, LOST) == []
+    assert recovery.state is RecoveryState.FENCING
+
+
+def _replacing() -> LedgerRecovery:
+    """Return a recovery that is rewriting its last entry, 4, and waits for a replacement of C."""
+    recovery = _reading()
+    _read(recovery, 4, _entry(4, 3))
+    _read(recovery, 5, NONE, NONE)
+    assert _of(recovery.failed(C, 4, LOST), ChooseReplacements)
+    return recovery
+
+
+def test_late_events_of_a_replaced_bookie_are_ignored() -> None:
+    recovery = _replacing()
+    recovery.replacements_chosen({BookieIndex(2): D})
+    assert recovery.bookie_failed(C, LOST) == []
+    assert recovery.stored(C, 4, 4) == recovery.stored(A, 4, 4) == []
+    (write,) = recovery.stored(D, 4, 4)
+    assert write.metadata.last_entry_id == 4
+
+
+def test_a_recovery_aborts_if_the_bookies_cannot_be_listed() -> None:
+    error = MetadataUnreachableError("unreachable")
+    assert _replacing().replacements_unknown(error) == [RecoveryAborted(error)]
+
+
+@pytest.mark.parametrize("listed", [True, False])
+def test_an_aborted_recovery_ignores_late_events(listed: bool) -> None:
+    recovery, wrong = _replacing(), UnauthorizedAccessError("key")
+    assert recovery.failed(B, 4, wrong) == [RecoveryAborted(wrong)]
+    if listed:
+        assert recovery.replacements_chosen({BookieIndex(2): D}) == []
+    else:
+        assert recovery.replacements_unknown(MetadataUnreachableError("unreachable")) == []
+    assert recovery.stored(A, 4, 4) == recovery.stored(C, 4, 4) == []
+    assert (recovery.state, recovery.ensemble) == (RecoveryState.DONE, (A, B, C))
