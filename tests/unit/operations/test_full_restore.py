@@ -5,7 +5,7 @@ from io import BytesIO
 
 import pytest
 
-from bkctl.errors import ConflictError, RefusedError
+from bkctl.errors import ConflictError, NodeExistsError, RefusedError
 from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_binding import decode_binding
 from bkctl.formats.metadata_backup import StoredNode
@@ -16,6 +16,7 @@ from bkctl.operations.metadata.backup_file import write_backup
 from bkctl.operations.metadata.restore import (
     BackupContents,
     RestoreSelection,
+    restore_all,
     restore_part,
     scan_backup,
     with_streams_under,
@@ -23,7 +24,7 @@ from bkctl.operations.metadata.restore import (
 from bkctl.streams.lock import WriterLock
 from bkctl.types import MetadataState
 from tests.unit.metadata.world import METADATA, ROOT
-from tests.unit.operations.site import HOME, NAMESPACE, Site, on_site
+from tests.unit.operations.site import CLOSED, HOME, NAMESPACE, Site, on_site
 
 
 @on_site
@@ -167,3 +168,18 @@ async def test_a_live_backup_finds_it_without_remembering_other_ledgers(site: Si
     result = await write_backup(source, BytesIO(), None)
     assert result.missing_ledgers == (f"ledger 1 (stream {NAMESPACE}/orders, segment 2) is missing",)
     assert (result.ledgers, source.stream_ledgers) == (2, set(ledger_ids))
+
+
+@pytest.mark.parametrize("driver", ["memory"], indirect=True)
+@on_site
+async def test_a_ledger_that_was_closed_after_the_backup_is_not_overwritten(site: Site) -> None:
+    ledger_id = await site.ledger(METADATA)
+    backup, path = await site.backup(), site.path(ledger_id)
+    await site.other.ledgers.write(ledger_id, CLOSED, await site.version(ledger_id))
+    before = await site.other.ledgers.read(ledger_id)
+    with pytest.raises(ConflictError, match=f"{path} differs from the backup"):
+        await site.restore(backup)
+    # The ledger may also change after that check, so the write must detect it as well.
+    with pytest.raises(NodeExistsError, match=f"{path} has other data than the backup"):
+        await restore_all(site.operator.metadata.tree, site.other.uri, backup, await scan_backup(backup))
+    assert await site.other.ledgers.read(ledger_id) == before

@@ -255,3 +255,14 @@ async def test_corrupt_metadata_is_replaced_only_with_entries_and_is_marked(site
     site.answers[ledger_id] = Restorability(None, (B,))
     assert (await import_ledger_metadata(site.operator, ledger_id, data, update=True)).obstacle is None
     assert await site.other.underreplication.read_marker(ledger_id) is not None
+
+
+@on_site
+async def test_a_selective_undo_leaves_the_other_changes_for_later(site: Site) -> None:
+    first, second = await site.ledger(), await site.ledger()
+    changes = await site.deleted(first) + await site.deleted(second)
+    (step,) = await undo(site.operator, changes, [second])
+    assert (step.path, step.obstacle) == (site.path(second), None)
+    assert await site.ledger_ids() == [second]
+    await undo(site.operator, changes)
+    assert await site.ledger_ids() == [first, second]

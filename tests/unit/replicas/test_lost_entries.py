@@ -33,7 +33,7 @@ from bkctl.operations.bookies.evacuation import EvacuationOutcome
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas import fragments
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX, LostRange
-from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
+from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.unit.autorecovery.helpers import (
     evacuation_of,
     is_marked,
@@ -560,3 +560,21 @@ async def test_an_evacuation_does_not_give_up_the_end_of_an_active_writer() -> N
             await asyncio.sleep(0.01)
         assert await running == {writer.ledger_id: (EvacuationOutcome.WRITTEN, "")}
         await writer.abort()
+
+
+async def test_a_loss_is_not_accepted_in_metadata_format_1() -> None:
+    cluster = FakeCluster(2)
+    ledger_id = await cluster.closed_ledger(
+        5, ensemble_size=2, write_quorum_size=2, digest_type=DigestType.CRC32
+    )
+    async with cluster.client() as client:
+        it, ledgers = Scene(cluster, client, ledger_id, tuple(cluster.bookies)), client.metadata.ledgers
+        found = await ledgers.read(ledger_id)
+        await ledgers.write(ledger_id, replace(found.value, format_version=1), found.version)
+        before = await ledgers.read(ledger_id)
+        assert not await it.acceptance().plan()
+        for bookie_id in it.ensemble:
+            del it.stored(bookie_id)[2]
+        with pytest.raises(RefusedError, match="metadata format 1 cannot record that"):
+            await it.accept()
+        assert await ledgers.read(ledger_id) == before

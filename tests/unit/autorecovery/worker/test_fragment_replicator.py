@@ -231,3 +231,17 @@ async def test_a_rebalance_does_not_report_a_move_that_did_not_happen(
 
         once_after(monkeypatch, EntryCopier, "store", take_the_target)
         assert await outcomes(work, ledger_id) == {ledger_id: (EvacuationOutcome.SKIPPED, "")}
+
+
+async def test_a_target_that_was_decommissioned_during_the_copy_is_never_named(monkeypatch) -> None:
+    async with a_move() as move:
+        store = move.client.metadata
+        before = await store.ledgers.read(move.ledger_id)
+
+        async def decommission() -> None:  # a fake bookie has no cookie to delete
+            await store.tree.delete(f"{store.root}/available/{move.target}", -1)
+
+        once_after(monkeypatch, LedgerChecker, "find_missing_entries", decommission)
+        with pytest.raises(ConflictError, match=f"{move.target} was decommissioned during the copy"):
+            await move.run()
+        assert await store.ledgers.read(move.ledger_id) == before, "the version is unchanged, too"

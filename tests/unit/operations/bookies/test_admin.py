@@ -16,6 +16,7 @@ from bkctl.errors import (
     ClientClosedError,
     ConflictError,
     CorruptDataError,
+    NoSuchLedgerOnMetadataServerError,
     NotFoundError,
     RefusedError,
 )
@@ -30,6 +31,7 @@ from bkctl.operations import (
 from bkctl.operations.bookies import evacuation, recover
 from bkctl.operations.metadata import undo_log, undo_records
 from bkctl.types import LedgerId
+from tests.support.maintenance import release, reserve
 from tests.unit.cli.inspection_helpers import flip
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
 
@@ -368,3 +370,23 @@ def test_the_example_backs_up_and_decommissions_without_the_command_line(
     assert done.stdout.splitlines()[-2:] == ["removed b after moving 1 ledger(s)", "[]"]
     assert "/ledgers/cookies/b" not in cluster.nodes()
     assert backup.stat().st_size > 0
+
+
+async def test_a_bookie_in_maintenance_is_not_decommissioned(cluster: SmallCluster) -> None:
+    async with await BookKeeperAdmin.connect(cluster.uri) as admin:
+        await reserve(admin._store, "b")
+        plan = await admin.plan_decommission("b")
+        assert "ann@ops has put it into maintenance" in plan.refusal
+        with pytest.raises(RefusedError, match="bkctl bookie maintenance stop b"):
+            await admin.decommission(plan)
+        assert await members(admin, 1) == {"a", "b"}
+        assert "/ledgers/cookies/b" in cluster.nodes()
+        await release(admin._store, "b")
+        assert (await admin.plan_decommission("b")).refusal is None
+
+
+async def test_a_recovery_of_selected_ledgers_fails_if_one_does_not_exist(cluster: SmallCluster) -> None:
+    async with await BookKeeperAdmin.connect(cluster.uri) as admin:
+        assert list((await admin.plan_recovery("b", ledgers=[1, 2])).ledgers.sizes) == [1]
+        with pytest.raises(NoSuchLedgerOnMetadataServerError, match="99"):
+            await admin.plan_recovery("b", ledgers=[1, 99])
