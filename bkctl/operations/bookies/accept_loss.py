@@ -114,10 +114,10 @@ class LossAcceptance:
                 f"ledger {self._ledger_id} has lost {loss.entries}, but it is not closed and its end can be"
                 f" recovered; run 'bkctl ledger recover {self._ledger_id}' first"
             )
-        if loss.entries and metadata.format_version == 1:
+        if loss and metadata.digest_type is None:  # as in format 1, which cannot record a loss either
             raise RefusedError(
-                f"ledger {self._ledger_id} has lost {loss.entries}, but metadata format 1 cannot record that;"
-                " read the other entries and delete the ledger"
+                f"ledger {self._ledger_id} cannot be read completely with CRC32, but may be intact,"
+                " because its metadata names no digest type; check it with the application that wrote it"
             )
         return loss
 

@@ -575,6 +575,18 @@ async def test_a_loss_is_not_accepted_in_metadata_format_1() -> None:
         assert not await it.acceptance().plan()
         for bookie_id in it.ensemble:
             del it.stored(bookie_id)[2]
-        with pytest.raises(RefusedError, match="metadata format 1 cannot record that"):
+        with pytest.raises(RefusedError, match="its metadata names no digest type"):
             await it.accept()
         assert await ledgers.read(ledger_id) == before
+
+
+async def test_an_unknown_digest_type_is_not_reported_as_a_loss() -> None:
+    cluster = FakeCluster(2)
+    ledger_id = await cluster.closed_ledger(
+        5, ensemble_size=2, write_quorum_size=2, digest_type=DigestType.MAC
+    )
+    async with cluster.client() as client:
+        found = await client.metadata.ledgers.read(ledger_id)
+        await client.metadata.ledgers.write(ledger_id, replace(found.value, format_version=1), found.version)
+        with pytest.raises(RefusedError, match="may be intact"):
+            await Scene(cluster, client, ledger_id, tuple(cluster.bookies)).accept()
