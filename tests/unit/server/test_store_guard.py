@@ -429,3 +429,36 @@ async def test_a_short_rollback_is_noticed_after_another_bookie_has_skipped_its_
         await w.generations.skip_lost_ids(ledger_id + 1)
         await w.start(**{"bkctl.checkFirstAdds": "true"})
         assert w.retained() == {ledger_id}
+
+
+async def test_a_restore_stops_a_running_bookie_until_its_next_start(tmp_path):
+    async with world(tmp_path) as w:
+        older = await backup(w)
+        ledger_id = await w.written(OPEN_HERE)
+        await w.server.guard.advance()
+        async with w.server.guard._lock:  # the bookie must not see the store between these steps
+            w.go_back(older)
+            await mark_restored(w.store.tree, w.store.root)
+        assert "while the bookie ran; start it again" in await w.collect()
+        assert isinstance(await asyncio.wait_for(w.server.failed, 60), OlderStoreError)
+        assert await w.generations.refusing_bookies() == []
+        await w.restart()
+        assert await w.collect() is None
+        assert w.retained() == {ledger_id}
+
+
+async def test_disks_from_before_a_restore_retain_the_ledgers_that_the_store_lost(tmp_path):
+    disks, copy = tmp_path / "disks", tmp_path / "copy"
+    async with world(disks) as w:
+        known = await w.written(OPEN_HERE)
+        older = await backup(w)
+        lost = await w.written(OPEN_HERE)
+        await restore(w, older)
+        shutil.copytree(disks, copy)
+        await w.start()
+        await w.stop()
+        shutil.rmtree(disks)
+        copy.rename(disks)
+        await w.start()
+        assert await w.collect() is None
+        assert (w.held(), w.retained()) == ({known}, {lost})

@@ -1,10 +1,12 @@
 """A bookie recognizes misplaced and stale disks, and raises no false alarm about current ones."""
 
+import errno
 import shutil
 import subprocess
 import sys
 from contextlib import AsyncExitStack, suppress
 from itertools import combinations, count
+from unittest.mock import patch
 
 import pytest
 
@@ -14,6 +16,7 @@ from bkctl.doctor.ledger_storage import check_states
 from bkctl.errors import BookieStartError, RefusedError
 from bkctl.formats.directory_label import LABEL_NAME
 from bkctl.formats.result_code import ResultCode
+from bkctl.server import lifecycle
 from bkctl.server.directories import labels
 from bkctl.storage.directory_label import UnexpectedLabelError
 from tests.support.embedded_bookie import (
@@ -350,3 +353,45 @@ async def test_a_snapshot_does_not_revive_a_deleted_ledger_whose_id_was_reused(t
         async with site.bookie() as server:
             wire = await Wire.to(server)
             assert [(await wire.ask(read(ledger_id, 0))).rc for ledger_id in (6, 7)] == [0, UNKNOWN]
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [("fails", "disk-0.*check the disk and its mount"), ("is swapped", "disk-0 .* replaced during startup")],
+)
+async def test_a_disk_that_changes_during_startup_prevents_it(tmp_path, change, message):
+    site, confirm_plan = Site(tmp_path), lifecycle.confirm_plan
+    await write(site, 2, 3)
+
+    def confirm_after_change(*arguments):
+        if change == "fails":
+            site.fs.dead.add("disk-0")
+        else:
+            swap(tmp_path, "disk-0", "disk-1")
+        confirm_plan(*arguments)
+
+    with (
+        patch.object(lifecycle, "confirm_plan", confirm_after_change),
+        pytest.raises(BookieStartError, match=message),
+    ):
+        await write(site)
+    site.fs.dead.clear()
+    if change == "is swapped":
+        swap(tmp_path, "disk-0", "disk-1")
+    await assert_trusted(site, 2, 3)
+
+
+async def test_a_label_that_cannot_be_opened_does_not_count_as_lost(tmp_path):
+    site = Site(tmp_path)
+    await write(site, 2, 3)
+    label, open_file = site.disks[0] / "current" / LABEL_NAME, site.fs.open
+
+    def failing_open(path, flags):
+        if path == label:
+            raise OSError(errno.EMFILE, "Too many open files", str(path))
+        return open_file(path, flags)
+
+    with patch.object(site.fs, "open", failing_open), pytest.raises(BookieStartError) as info:
+        await write(site)
+    assert str(info.value) == f"cannot read {label}: Too many open files"
+    await assert_trusted(site, 2, 3)

@@ -17,11 +17,13 @@ from bkctl.operations.bookies.accept_loss import plan_loss_acceptance
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import reused_ids
 from bkctl.server.directories.retention import JournalRetention
+from bkctl.storage.directory_record import read_copy
 from bkctl.storage.retained_journals import list_retained
 from bkctl.types import DigestType, LedgerMetadata, Segment
-from tests.support.embedded_bookie import KEY, Wire, add, entry, metadata_store, read
+from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, metadata_store, read
 from tests.support.polling import eventually_async
-from tests.unit.server.directories.helpers import ME, OFFLINE, ONLINE, UNKNOWN, Site, states
+from tests.unit.server.directories.helpers import EFENCED, ME, OFFLINE, ONLINE, UNKNOWN, Site, states
+from tests.unit.server.scrub.cluster import flip
 
 pytestmark = pytest.mark.fault("F56")
 
@@ -277,3 +279,56 @@ async def test_files_are_kept_while_their_use_cannot_be_determined(site, cause):
     guard.may_delete, guard.store.ledgers.read.side_effect = True, deleted
     assert not await retention.release(guard)
     assert not retained(site)
+
+
+async def test_a_fence_that_is_replayed_for_an_offline_directory_survives(site):
+    async with site.bookie() as server:
+        wire = await Wire.to(server)
+        for ledger_id in (4, 7):  # without metadata, so that only the journal can restore the fence
+            assert (await wire.ask(add(ledger_id, 0))).rc == 0
+        assert (await wire.ask(fence(7))).rc == 0
+        server._fail(OSError("killed"))
+    site.fs.dead.add("disk-1")
+    async with site.bookie() as server:
+        assert read_copy(site.fs, site.disks[0] / "current").entries[1].fenced.tolist() == [7]
+    site.fs.dead.clear()
+    site.replace_disk(1)
+    async with site.bookie() as server:
+        await server.directories.bring_online(1)
+        wire = await Wire.to(server)
+        assert [(await wire.ask(add(ledger_id, 1))).rc for ledger_id in (4, 7)] == [0, EFENCED]
+
+
+@pytest.mark.parametrize("fault", ["corrupt", "unreadable", "released"])
+async def test_the_entries_that_a_retained_file_cannot_provide_are_not_denied(site, caplog, fault):
+    async with site.bookie() as server:
+        await write(server)
+        # A later group commit proves that entry 1 is not part of a torn tail.
+        assert (await (await Wire.to(server)).ask(add(6, 0))).rc == 0
+        await fail(site, server)
+        await server.flush()
+        (file,) = retained(site)
+        if fault == "corrupt":
+            flip(file.path, file.path.read_bytes().index(ENTRIES[1]) - 4, 0x80)
+        else:
+            site.fs.number = errno.EIO if fault == "unreadable" else errno.ENOENT
+            site.fs.dead.add(file.path.name)
+        site.replace_disk(1)
+        await server.directories.bring_online(1)
+        assert await stored(server) == [ENTRIES[0] if fault == "corrupt" else UNKNOWN, UNKNOWN]
+        assert (f"must provide the rest of {file.path}" in caplog.text) == (fault != "released")
+
+
+async def test_retained_entries_may_exceed_the_write_cache(site):
+    requests = [add(7, n, bytes([n + 1]) * size) for n, size in enumerate([400_000, 400_000, 900_000, 10])]
+    async with site.bookie(dbStorage_writeCacheMaxSizeMb="64") as server:
+        await server.store.ledgers.create(OPEN.with_closed(3, 1_700_010), 7, creator_token=1)
+        wire = await Wire.to(server)
+        assert [(await wire.ask(request)).rc for request in requests] == [0] * 4
+        await fail(site, server)
+    site.replace_disk(1)
+    async with site.bookie(dbStorage_writeCacheMaxSizeMb="4") as server:
+        assert server.storage.directories[0].active.capacity < 800_000
+        await server.directories.bring_online(1)
+        wire = await Wire.to(server)
+        assert [(await wire.ask(read(7, n))).entry for n in range(4)] == [each.body for each in requests]

@@ -4,11 +4,12 @@ The tests change the index through the running bookie, so that no check at start
 """
 
 from dataclasses import replace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import numpy as np
 import pytest
 
+from bkctl.errors import MetadataUnreachableError
 from bkctl.formats.entry_log import file_name, pack_location
 from bkctl.formats.index import entry_key
 from bkctl.server.gc.clearance import ClearanceCheck
@@ -193,3 +194,28 @@ async def test_a_ledger_with_corrupt_metadata_is_kept(tmp_path, indexed):
         assert await w.collect() is None
         await collect(w)
         assert on_disk(w, ledger_id)
+
+
+async def test_nothing_is_cleared_after_a_failed_listing(tmp_path):
+    async with world(tmp_path) as w:
+        ledger_id, _ = await beside_garbage(w, described([ME]))
+        await drop_from_index(w, ledger_id)
+        await collect(w)
+        await w.store.ledgers.delete(ledger_id)
+        with patch.object(w.server.store.ledgers, "ranges", side_effect=MetadataUnreachableError("down")):
+            assert "down" in await w.collect()
+        assert on_disk(w, ledger_id)
+        assert "could not be verified" in problems_of(w.server)["ENTRY_LOGS_KEPT"]
+        await collect(w)
+        assert not on_disk(w, ledger_id)
+
+
+async def test_a_ledger_that_was_deleted_after_the_listing_is_not_cleared_while_it_is_stored(tmp_path):
+    async with world(tmp_path) as w:
+        ledger_id = await w.written(described([ME]))
+        await collect(w)
+        await w.store.ledgers.delete(ledger_id)
+        cleared, reason = await w.server.collector._garbage.clear(np.array([ledger_id]))
+        assert cleared.tolist() == []
+        assert "the next garbage collection deletes it" in reason
+        assert not w.server.guard.history.deleted(ledger_id)

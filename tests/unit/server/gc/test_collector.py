@@ -512,3 +512,23 @@ def test_zero_or_less_turns_a_compaction_off(key: str) -> None:
     with pytest.raises(BadInputError, match="CompactionInterval"):
         load_bookie_settings(None, contradiction)
     load_bookie_settings(None, contradiction | {key: "-1"})
+
+
+@pytest.mark.parametrize("requested", [False, True])
+async def test_a_disk_that_fills_up_stops_only_a_periodic_compaction(tmp_path, monkeypatch, requested):
+    async with world(tmp_path) as w:
+        gc, update, in_directory = w.collector, w.collector.update_disk_usage, w.collector._in_directory
+        monkeypatch.setattr(gc, "update_disk_usage", lambda _usage: None)
+        await leave_sparse_logs(w, 1)
+        gc._kinds[CompactionType.MAJOR].last = [-float("inf")]
+
+        async def filling_up(*arguments, **options):
+            if gc.status().compaction is not None:
+                update([1.0])
+            return await in_directory(*arguments, **options)
+
+        monkeypatch.setattr(gc, "_in_directory", filling_up)
+        await gc.run_now(major=requested)
+        assert gc.status().paused[CompactionType.MAJOR] == ["disk full"]
+        assert (gc.status().counters.compacted_logs, gc.status().error) == (int(requested), None)
+        assert (await w.wire.ask(read(0, 0))).entry == entry(0, 0, b"x" * 1000)

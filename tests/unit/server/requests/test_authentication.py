@@ -10,7 +10,10 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.security.digest_md5 import DigestClient
+from bkctl.security.tls import client_context
+from tests.support.certificates import authority
 from tests.support.embedded_bookie import KEY, Wire, add, entry, read, running_bookie
+from tests.support.tls import settings_of
 from tests.unit.server.auth_helpers import JAAS, log_in_v2, log_in_v3, with_logins
 
 
@@ -119,3 +122,56 @@ async def test_a_large_v3_add_before_authentication_is_rejected_and_skipped(tmp_
         assert server.storage.ledger(1) is None
         await log_in_v3(wire)
         assert (await wire.ask_v3(pb.ADD_ENTRY, **fields)).status == pb.EOK
+
+
+async def test_too_many_requests_before_authentication_close_the_connection(tmp_path, monkeypatch):
+    monkeypatch.setattr("bkctl.server.requests.authenticator._REQUESTS_MAX", 5)
+    monkeypatch.setattr("bkctl.server.requests.connection._OUTSIDE_S_MAX", 3600)
+    async with running_bookie(tmp_path, **with_logins(tmp_path)) as server:
+        wire = await Wire.to(server)
+        assert [(await wire.ask(add(1, n))).rc for n in range(5)] == [ResultCode.EUA.rc] * 5
+        wire.send(add(1, 5).encode())
+        assert await wire.closed_by_peer()
+        await log_in_v2(wire := await Wire.to(server))
+        assert [(await wire.ask(add(1, n))).rc for n in range(6)] == [0] * 6
+
+
+@pytest.fixture
+def tls_only(tmp_path, monkeypatch):
+    monkeypatch.setattr("bkctl.server.requests.auth_handler._START_TLS_S", 3600)
+    monkeypatch.setattr("bkctl.server.requests.connection._OUTSIDE_S_MAX", 3600)
+    return authority().write_pem(tmp_path / "keys") | {"bkctl.tlsRequired": "true"}
+
+
+@pytest.mark.parametrize("version", [2, 3])
+async def test_a_second_plaintext_authentication_closes_the_connection(tmp_path, tls_only, caplog, version):
+    async with running_bookie(tmp_path, **tls_only) as server:
+        wire = await Wire.to(server)
+        if version == 2:
+            wire.send(v2.AuthPacket("sasl", b"").encode() * 2)
+        else:
+            wire.send(wire.v3_frame(pb.AUTH, authPluginName="sasl", payload=b"") * 2)
+            assert pb.Response.FromString(await wire.frame()).status == pb.EUA
+        assert await wire.closed_by_peer()
+        assert "attempted without TLS" in caplog.text
+
+
+@pytest.mark.parametrize("version", [2, 3])
+async def test_a_bookie_that_requires_only_tls_reports_disabled_authentication(tmp_path, tls_only, version):
+    async with running_bookie(tmp_path, **tls_only) as server:
+        wire = await Wire.to(server)
+        if version == 2:
+            wire.send(wire.v3_frame(pb.START_TLS) + v2.AuthPacket("sasl", b"").encode())
+        else:
+            wire.send(
+                wire.v3_frame(pb.AUTH, authPluginName="sasl", payload=b"") + wire.v3_frame(pb.START_TLS)
+            )
+        assert pb.Response.FromString(await wire.frame()).header.operation == pb.START_TLS
+        await wire._writer.start_tls(client_context(settings_of(tls_only)), server_hostname="localhost")
+        if version == 2:
+            assert v2.decode_response(await wire.frame()).plugin_name == "AuthDisabledPlugin"
+        else:
+            assert (
+                pb.Response.FromString(await wire.frame()).authResponse.authPluginName == "AuthDisabledPlugin"
+            )
+        assert (await wire.ask(add(1, 0))).rc == 0

@@ -1,6 +1,7 @@
 """A bookie finds corrupt and missing replicas, repairs them from another bookie, and reclaims their logs."""
 
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -421,3 +422,32 @@ async def test_passes_start_by_themselves_and_a_corrupt_state_file_is_replaced(t
         await pair.one.start()
         pair.one.flip(1, 3)
         await eventually_async(lambda: pair.one.scrubber.status().repaired_entries)
+
+
+async def recreate_metadata(pair, ledger_id, **changes):
+    metadata = (await pair.store.ledgers.read(ledger_id)).value
+    await pair.store.ledgers.delete(ledger_id)
+    await pair.store.ledgers.create(replace(metadata, **changes), ledger_id, creator_token=2)
+
+
+async def test_a_ledger_whose_id_was_reused_is_not_repaired(tmp_path):
+    async with running_pair(tmp_path) as pair:
+        await pair.write(1)
+        entries = await pair.write(2)
+        await recreate_metadata(pair, 1, password=b"another")
+        pair.one.flip(1, 3), pair.one.flip(2, 3)
+        status = await pair.one.scrub()
+        assert (status.corrupt_entries, status.repaired_entries, status.error) == (1, 1, "")
+        assert await pair.one.entries(2, 20) == entries
+
+
+@pytest.mark.parametrize("digest", [DigestType.CRC32, DigestType.CRC32C, DigestType.MAC])
+async def test_with_metadata_format_1_only_a_detected_crc_proves_corruption(tmp_path, digest):
+    async with running_pair(tmp_path) as pair:
+        entries, has_crc = await pair.write(1, digest=digest), digest is not DigestType.MAC
+        await recreate_metadata(pair, 1, format_version=1, digest_type=None, password=None)
+        if has_crc:
+            pair.one.flip(1, 0)
+        status = await pair.one.scrub()
+        assert (status.corrupt_entries, status.repaired_entries, status.error) == (has_crc, has_crc, "")
+        assert await pair.one.entries(1, 20) == entries
