@@ -140,7 +140,7 @@ class SmallCluster(ScriptedCluster):
         nodes = {path: (data, version) for path, data, version in rows if "/timeline/events" not in path}
         for suffix in ("/bkctl/timeline", "/bkctl", ""):  # the first event creates these parents
             parent = f"/ledgers/underreplication{suffix}"
-            if nodes.get(parent) == (b"", 0) and not any(path.startswith(f"{parent}/") for path in nodes):
+            if nodes.get(parent) == (b"", 0):
                 del nodes[parent]
         return nodes
 
