@@ -26,7 +26,7 @@ async def test_a_bookie_whose_name_another_process_has_stops_as_upstream_does(tm
     assert bookie.process is not None
     store = await MetadataStore.open(uri)
     try:
-        bookie.process.send_signal(signal.SIGSTOP)
+        bookie.signal(signal.SIGSTOP)
 
         async def is_unregistered() -> bool:
             return not await store.registration.writable()

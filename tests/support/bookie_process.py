@@ -4,6 +4,7 @@ import contextlib
 import os
 import select
 import signal
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import psutil
 
+from bkctl.formats import service_uri
 from tests.support.polling import eventually
 
 READY_S_MAX = 300.0  # allows for a busy machine; an early exit is noticed at once
@@ -54,6 +56,7 @@ class BookieProcess:
         `prefix` is a wrapper command for the bookie. `log` defaults to a file in `directory`.
         """
         self.name = name
+        self._uri = uri
         self.directory = directory
         self.log = log or directory / "bookie.log"
         self.prefix = prefix
@@ -105,12 +108,16 @@ class BookieProcess:
         assert self.process is not None
         if number == signal.SIGCONT:
             self._resume_index_processes()
-        self.process.send_signal(number)
+        if number == signal.SIGSTOP:
+            with _write_lock(self._uri):
+                _suspend(self.process.pid)
+        else:
+            self.process.send_signal(number)
 
     def hold(self) -> None:
         """Suspend the bookie and its index processes, so that none of its files changes until SIGCONT."""
         assert self.process is not None
-        _suspend(self.process.pid)
+        self.signal(signal.SIGSTOP)
         self._held = index_processes(self.process.pid)
         for child in self._held:
             _suspend(child.pid)
@@ -153,6 +160,17 @@ def index_processes(pid: int) -> set[psutil.Process]:
                 if "rocksdb.worker" in " ".join(child.cmdline()):
                     found.add(child)
     return found
+
+
+@contextlib.contextmanager
+def _write_lock(uri: str) -> Iterator[None]:
+    """Hold a SQLite store's write lock, because a bookie that is suspended with it blocks all writers."""
+    if not uri.startswith("sqlite:"):
+        yield
+        return
+    with contextlib.closing(sqlite3.connect(service_uri.parse(uri).path, timeout=READY_S_MAX)) as store:
+        store.execute("BEGIN IMMEDIATE")
+        yield
 
 
 def _suspend(pid: int) -> None:
