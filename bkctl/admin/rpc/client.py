@@ -86,6 +86,8 @@ class AdminClient:
             self._metadata = tuple((name.lower(), text) for name, text in self._endpoint.headers.items())
             options = [
                 ("grpc.enable_http_proxy", 0),
+                # By default, a new channel can inherit another one's connection or its reconnect backoff.
+                ("grpc.use_local_subchannel_pool", 1),
                 ("grpc.max_receive_message_length", _RESPONSE_BYTES_MAX),
             ]
             self._channel = grpc.aio.insecure_channel(target, options)
