@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import chain
 from struct import Struct
+from typing import cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -30,6 +31,7 @@ from bkctl.storage.fs import Buffer
 _SIZE = Struct(">i")
 _SIZE_BYTES = _SIZE.size
 _SORT_KEYS = 16384
+_HUGE_PAGE_BYTES = 2 << 20
 _BYTES_PER_ENTRY_MIN = 512  # a key takes up to 200 bytes outside the arena, so small entries count as this
 _ENTRIES_MAX = 65_536  # regardless of size: with more, single steps of a flush would stall the event loop
 
@@ -145,7 +147,11 @@ class WriteCache:
             self.index.discard_ledger(ledger_id)
 
     def clear(self) -> None:
-        """Empty the cache. The arena must no longer be in use."""
+        """Empty the cache, and free the memory that a light load has not needed. It must not be in use."""
+        needed_bytes = self.used + -self.used % _HUGE_PAGE_BYTES
+        if not self.half_full and needed_bytes < self.capacity:
+            with suppress(OSError):  # the memory is locked
+                cast(mmap.mmap, self.view.obj).madvise(mmap.MADV_DONTNEED, needed_bytes)
         self.used = 0
         self.index = RecordIndex()
         self.last_entry = {}

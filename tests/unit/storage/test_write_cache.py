@@ -1,4 +1,4 @@
-"""Both implementations of the write cache's index behave like a dict."""
+"""Both implementations of the write cache's index behave like a dict, and an idle cache frees its memory."""
 
 import random
 from typing import Any
@@ -6,8 +6,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-import bkctl.storage.write_cache  # noqa: F401  (registers the Python implementation)
 from bkctl.formats.index import entry_key
+from bkctl.storage.write_cache import WriteCache
 
 LEDGER_IDS = (0, 1, 255, 256, 1 << 32, 2**63 - 1)
 
@@ -53,3 +53,15 @@ def test_ascending_keys_are_found_and_replaced(loops: Any, repeated: int) -> Non
     index[keys[repeated]] = 5000
     assert len(index) == 2000
     assert [*map(index.get, keys)] == [5000 if at == repeated else at for at in range(2000)]
+
+
+@pytest.mark.parametrize(("used_mib", "kept_mib"), [(0, 0), (1, 2), (5, 6), (7, 12)])
+def test_only_a_light_load_frees_the_rest_of_the_arena(used_mib: int, kept_mib: int) -> None:
+    cache = WriteCache(12 << 20)
+    cache.view[:] = b"x" * cache.capacity
+    cache.used = used_mib << 20
+    cache.clear()
+    assert bytes(cache.view).count(b"x") == kept_mib << 20  # Linux replaces freed pages with zeros
+    entry = entry_key(1, 0) + b"payload"
+    assert cache.put(1, 0, entry)
+    assert cache.entry_at(0) == entry
