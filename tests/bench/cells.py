@@ -18,6 +18,8 @@ JAVA_SETTINGS: dict[str, dict[str, object]] = {
         "journalPreAllocSizeMB": 16,
         "journalWriteBufferSizeKB": 64,
         "journalRemoveFromPageCache": "true",
+        # Beyond that advice: with the default, single v2 reads of 4.18.2 are about four times slower.
+        "readWorkerThreadsThrottlingEnabled": "false",
     },
     "java-no-wait": {
         "ledgerStorageClass": "org.apache.bookkeeper.bookie.storage.ldb.DbLedgerStorage",

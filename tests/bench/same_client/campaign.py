@@ -112,16 +112,28 @@ class _Loads:
         self._durations = durations
         self._ledger_id: int | None = None
         self._cold_ledger_ids: list[int] = []
+        self._read_cells: list[Cell] = []
         self._seed = 0
         self.warmed: Row = {}  # describes the warm-up
 
     def warm_up(self, cells: Sequence[Cell]) -> None:
         """Warm up for workloads other than cold reads, and delete what that has written."""
         cells = [cell for cell in cells if cell.kind != "catch-up"] or cells  # it combines two others
+        self._read_cells = [cell for cell in cells if cell.kind != "write"]
         ledger_id = self._fill(self._durations.read_entries // 10)
         written = self._run_until_warm(cells, ledger_id)
         asyncio.run(delete(self._cluster.uri, [ledger_id, *written]))
         self._cluster.collect_garbage()
+
+    def _prepare_reads(self) -> int:
+        """Write the ledger to read, warm up the caches and the JIT compilers on it, and return its id."""
+        entries = self._durations.read_entries
+        ledger_id = self._fill(entries)
+        # Random reads alone need minutes to fill an Apache bookie's cache, because each miss reads ahead.
+        self._client.read(ledger_id, {"outstanding": 300, "batch": 1, "entries": entries})
+        if self._read_cells:
+            self._run_until_warm(self._read_cells, ledger_id)
+        return ledger_id
 
     def prepare_cold(self, cells: Sequence[Cell], count: int) -> None:
         """Write the ledgers for `count` measurements of cold reads, and warm up on another one."""
@@ -160,7 +172,7 @@ class _Loads:
         if cell.kind == "cold":
             self._cluster.evict_files()
         elif cell.kind in ("read", "catch-up") and self._ledger_id is None:
-            self._ledger_id = self._fill(self._durations.read_entries)
+            self._ledger_id = self._prepare_reads()
         adds, jit = None, self._watch_jit()
         with ProcessorWatch() as processor:
             if cell.kind == "cold":

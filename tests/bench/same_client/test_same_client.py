@@ -137,6 +137,18 @@ def test_cold_reads_take_an_unread_ledger_and_must_reach_the_disk() -> None:
     assert [name for name in names if name in expected] == expected
 
 
+def test_every_entry_is_read_once_before_the_first_measurement_of_warm_reads() -> None:
+    cluster, client = Mock(), Mock(pid=os.getpid())
+    cluster.processes.return_value = []
+    client.write.return_value = {"ledger_ids": [7]}
+    client.read.return_value = {"entries": 1, "seconds": 1, "entry_bytes": 1024}
+    loads, [cell] = _Loads(cluster, client, QUICK), [cell for cell in CELLS if cell.name == "v2-random"]
+    loads.measure(cell)
+    loads.measure(cell)
+    reads = [(call.args[1].get("entries"), "random" in call.args[1]) for call in client.read.mock_calls]
+    assert reads == [(QUICK.read_entries, False), (None, True), (None, True)]
+
+
 def test_the_report_names_what_is_missing_cold_or_behind_its_rate() -> None:
     page = report(
         [
