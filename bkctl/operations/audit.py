@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 Append = Callable[[Sequence[Report]], Awaitable[None]]
 
 ANNOUNCE_AFTER_S = 1.0
-_WRITE_S = 2.0
+_WRITE_S = 10.0  # a new session may need TLS, Kerberos or a second server
+_WRITE_AFTER_FAILURE_S = 2.0  # the store may be the cause, or the user has asked to stop
 _VALUES_MAX = 8
 _CALL_CHARS_MAX = 250  # leaves room for the result
 _PLAIN = re.compile(r"(?!.*://)[\w.:,/+\[\]-]*")  # excludes URIs, settings and shell commands
@@ -100,13 +101,14 @@ class OperationRecord:
 
     async def _write(self, time_ms: int, kind: str, result: str, outcome: str) -> None:
         user = _user()
-        severity = Severity.INFO if result in ("", "succeeded") else Severity.WARNING
+        failed = result not in ("", "succeeded")
+        severity = Severity.WARNING if failed else Severity.INFO
         text = f"{user}@{socket.gethostname()} ran '{self._call}' - {outcome}"
         text += f"; reason: {self._reason}" if self._reason else ""
         event = Event(time_ms, severity, kind, self._name, text, user, reason=self._reason, result=result)
         self._unwritten.append(Report(event))
         try:
-            async with asyncio.timeout(_WRITE_S):
+            async with asyncio.timeout(_WRITE_AFTER_FAILURE_S if failed else _WRITE_S):
                 await self._append(self._unwritten)
             self._unwritten = []
         except NoClusterError:

@@ -22,6 +22,7 @@ def operations(bkctl, uri, monkeypatch):
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
     monkeypatch.setenv("SUDO_USER", "alice")
     monkeypatch.setattr(audit, "_WRITE_S", 60)
+    monkeypatch.setattr(audit, "_WRITE_AFTER_FAILURE_S", 60)
     monkeypatch.setattr(audit, "ANNOUNCE_AFTER_S", 60)
     return lambda: json.loads(bkctl("events", "--filter", "kind=operation", "-o", "json").out)["items"]
 
@@ -86,6 +87,22 @@ def test_an_unreachable_store_is_not_tried_again():
     append = AsyncMock()
     asyncio.run(audit.OperationRecord(append, "x", "x").fail(MetadataUnreachableError("no")))
     append.assert_not_called()
+
+
+@pytest.mark.instant
+@pytest.mark.parametrize(
+    ("result", "delay_s", "recorded"),
+    [("succeeded", 5, True), ("succeeded", 60, False), ("interrupted", 1, True), ("interrupted", 5, False)],
+)
+async def test_a_success_waits_longer_for_a_slow_store(result, delay_s, recorded):
+    written = []
+
+    async def append(reports):
+        await asyncio.sleep(delay_s)
+        written.extend(reports)
+
+    await audit.OperationRecord(append, "x", "x").finish(result)
+    assert len(written) == recorded
 
 
 async def test_a_start_that_was_not_written_is_written_with_the_result():
