@@ -167,11 +167,14 @@ class UndoLogWriter:
                 self._group = _SyncGroup()
                 await self._sync(group)
         if group.error is not None:
-            where = self._path or undo_directory()
-            raise NotRecordedError(
-                f"{change.path} was not changed: its undo record cannot be written to {where}: "
-                f"{group.error.strerror or group.error}; free some space there, or set XDG_STATE_HOME"
-            ) from group.error
+            raise self._not_recorded(change.path, group.error) from group.error
+
+    def _not_recorded(self, subject: str, error: OSError) -> NotRecordedError:
+        where = self._path or undo_directory()
+        return NotRecordedError(
+            f"{subject} was not changed: its undo record cannot be written to {where}: "
+            f"{error.strerror or error}; free some space there, or set XDG_STATE_HOME"
+        )
 
     async def _sync(self, group: "_SyncGroup") -> None:
         if self._file is None:
@@ -191,11 +194,14 @@ class UndoLogWriter:
             )
 
     async def keep_backup(self, file: str) -> None:
-        """Record that `file` is a backup of everything that the operation will delete. Raises OSError."""
+        """Record that `file` is a backup of all that the operation will delete. Raises NotRecordedError."""
         with suppress(CorruptDataError):
             self._instance_id = await read_instance_id(self._tree, self._root)
-        with self._writing:
-            self._begin_part({"backup": file})
+        try:
+            with self._writing:
+                self._begin_part({"backup": file})
+        except OSError as error:
+            raise self._not_recorded("the cluster", error) from error
 
     def close(self) -> None:
         with self._writing:

@@ -33,6 +33,16 @@ async def test_a_cluster_is_not_removed_without_a_directory_for_its_backup(uri, 
     assert await stored_ids(uri) == ledger_ids
 
 
+@pytest.mark.parametrize("operation", ["format", "nuke"])
+async def test_a_cluster_is_not_removed_without_an_undo_record(uri, operation, monkeypatch):
+    ledger_ids = await add_ledgers(uri, 2)
+    plan = await BookKeeperAdmin.plan_cluster_removal(uri)
+    monkeypatch.setattr(undo_log, "_write", Mock(side_effect=OSError(errno.ENOSPC, "No space left")))
+    with pytest.raises(NotRecordedError, match=r"the cluster was not changed: .*No space left; free"):
+        await getattr(BookKeeperAdmin, operation)(plan)
+    assert (await stored_ids(uri), list(undo_log.undo_directory().iterdir())) == (ledger_ids, [])
+
+
 @pytest.mark.parametrize("failing", ["_write", "sync_directory"])
 async def test_a_record_whose_header_is_not_durable_is_removed_and_can_be_retried(uri, monkeypatch, failing):
     async with session(uri) as store:
