@@ -204,10 +204,7 @@ def _store(descriptor: LedgerDescriptor, record: JournalRecord, digester: Digest
         elif directory.is_unflushed(key) or directory.locations([key]) != [None]:
             return  # an unverified record replaces nothing
         while not directory.active.put(ledger_id, entry_id, record.body):
-            if directory.active.used:
-                flush_now(directory)
-            else:  # the cache was larger when the entry was added
-                directory.active.grow()
+            flush_now(directory)
     elif record.kind is RecordKind.EXPLICIT_LAC:
         if digester is not None:
             digester.open_lac(record.value, ledger_id)
