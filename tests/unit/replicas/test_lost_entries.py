@@ -590,3 +590,14 @@ async def test_an_unknown_digest_type_is_not_reported_as_a_loss() -> None:
         await client.metadata.ledgers.write(ledger_id, replace(found.value, format_version=1), found.version)
         with pytest.raises(RefusedError, match="may be intact"):
             await Scene(cluster, client, ledger_id, tuple(cluster.bookies)).accept()
+
+
+async def test_an_unknown_end_is_not_accepted_without_a_digest_type() -> None:
+    async with scene((1, 1, 1), 5, closed=False) as it:
+        ledgers = it.client.metadata.ledgers
+        found = await ledgers.read(it.ledger_id)
+        await ledgers.write(it.ledger_id, replace(found.value, format_version=1), found.version)
+        await lose_bookie(it.cluster, it.client, it.ensemble[0])
+        with pytest.raises(RefusedError, match="its metadata names no digest type"):
+            await it.accept()
+        assert (await it.now()).state is MetadataState.OPEN
