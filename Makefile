@@ -130,7 +130,7 @@ bench-same-client: $(READY) native ## the part of `bench` with the same Java cli
 bench-table: $(READY) ## update docs/performance.md from what `make bench-same-client` measured
 	$(BIN)/python -m tests.bench.same_client page $(or $(DIR),.cache/bench)
 
-bench-curves: $(READY) ## docs/performance-*.svg: adds as work grows, half an hour on an idle machine, 60 GB of disk
+bench-curves: $(READY) ## plot the add rate as the work grows; half an hour on an idle machine, 60 GB of disk: DIR=.cache/bench
 	$(BIN)/python -m tests.bench curves $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3)
 	$(BIN)/python -m tests.bench draw $(or $(DIR),.cache/bench)
 

@@ -4,7 +4,7 @@
     python -m tests.bench run DIR --runs 5     # raw results into DIR, as JSON lines
     python -m tests.bench report DIR           # all tables, as Markdown
     python -m tests.bench curves DIR           # how bkctl's add rate scales with the workload
-    python -m tests.bench draw DIR             # docs/performance-*.svg from the curves
+    python -m tests.bench draw DIR             # DIR/performance-*.svg from the curves
 
 Each run uses ZooKeeper, three bookies of one implementation, and that implementation's client. Every result
 is validated: the acknowledged entries must be in the closed ledger, and readable.

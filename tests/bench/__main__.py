@@ -10,8 +10,6 @@ from pathlib import Path
 import tests.bench
 from tests.bench.cells import CELLS, CONTENDERS, QUICK, Cell, Contender, Scale, expected_s
 
-_DOCS = Path(__file__).parents[2] / "docs"
-
 
 def main() -> int:
     parser = argparse.ArgumentParser(
@@ -61,7 +59,7 @@ def main() -> int:
     if options.work == "draw":
         from tests.bench.curves import draw
 
-        print(*draw(options.directory, _DOCS), sep="\n")
+        print(*draw(options.directory), sep="\n")
         return 0
     _plan(cells, contenders, scale, options.runs)
     return 0 if options.work == "plan" else _run(options.directory, cells, contenders, scale, options.runs)

@@ -1,7 +1,7 @@
 """Measures how bkctl's add rate scales with the workload on one machine, and draws it as SVG.
 
 python -m tests.bench curves DIR           # raw results into DIR/curves.jsonl
-python -m tests.bench draw DIR             # docs/performance-*.svg from them
+python -m tests.bench draw DIR             # DIR/performance-*.svg from them
 """
 
 import asyncio
@@ -151,14 +151,14 @@ def _row(curve: Curve, point: str, run: int, rows: Sequence[Row]) -> Row:
     }
 
 
-def draw(home: Path, into: Path) -> list[Path]:
+def draw(home: Path) -> list[Path]:
     """Draw each measured curve. Raises FileNotFoundError if there are no results."""
     rows = [json.loads(line) for line in (home / RESULTS).read_text().splitlines()]
     drawn = []
     for curve in CURVES:
         own = [row for row in rows if row["curve"] == curve.name]
         if own:
-            drawn.append(into / f"performance-{curve.name}.svg")
+            drawn.append(home / f"performance-{curve.name}.svg")
             drawn[-1].write_text(picture(curve, own))
     return drawn
 

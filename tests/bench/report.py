@@ -131,7 +131,7 @@ def report(directory: Path) -> str:
     """Return all tables as Markdown. Raises FileNotFoundError if there are no results."""
     rows = _rows(directory)
     good = valid_results(rows)
-    parts = [beside(good), _HEAD, conditions(rows), java_settings(), _TABLES_HEAD]
+    parts = [beside(good), _HEAD, conditions(rows) + calibration(rows), java_settings(), _TABLES_HEAD]
     parts += [_table(subject, good) for subject in _subjects()]
     parts.append(failures([row for row in rows if "error" in row]))
     return "\n".join(parts)
@@ -169,10 +169,10 @@ def conditions(rows: Sequence[Row]) -> str:
     told.append(
         "- bookies use their defaults, except for `journalMaxBackups=0` (disk space) and the Java HTTP server"
     )
-    return "\n".join([*told, *_processor(rows), ""])
+    return "\n".join([*told, ""])
 
 
-def _processor(rows: Iterable[Row]) -> list[str]:
+def calibration(rows: Iterable[Row]) -> str:
     """Report the CPU calibration times during each contender's runs."""
     times: defaultdict[str, list[int]] = defaultdict(list)
     for row in rows:
@@ -182,7 +182,7 @@ def _processor(rows: Iterable[Row]) -> list[str]:
         f"{name} {statistics.median(found):,.0f} ({min(found):,}–{max(found):,})"
         for name, found in times.items()
     )
-    return [f"- CPU calibration, µs for a fixed task during the runs: {', '.join(shown)}"] if times else []
+    return f"- CPU calibration, µs for a fixed task during the runs: {', '.join(shown)}\n" if times else ""
 
 
 def java_settings() -> str:

@@ -1,6 +1,6 @@
 """Measures an auditor's time, and its memory above an idle process, with very many ledgers.
 
-    python -m tests.measurements.audits --ledgers 1000000     # figures of docs/performance.md
+    python -m tests.measurements.audits --ledgers 1000000     # figures of docs/admin/sizing.md
 
 It first writes an SQLite store with 100 bookies and three replicas of each ledger. The bookies are fakes that
 report all their replicas as present. Each step runs in a separate process.

@@ -1,6 +1,6 @@
 """The CPU and memory that garbage collection needs to track the usage of very many entry logs.
 
-    python -m tests.measurements.many_logs --logs 10000     # figures of docs/performance.md
+    python -m tests.measurements.many_logs --logs 10000     # figures of docs/admin/sizing.md
 
 The records are written to a real metadata cache, and the logs are one sparse file. Each log holds a window
 of recent ledgers, and 20 ledgers that stay open throughout.

@@ -1,6 +1,6 @@
 """Measures the commands that scan all ledgers in a real ZooKeeper: time, CPU time and peak memory.
 
-    python -m tests.measurements.scans --ledgers 100000 1000000      # figures of docs/performance.md
+    python -m tests.measurements.scans --ledgers 100000 1000000      # figures of docs/admin/sizing.md
     python -m tests.measurements.scans --compare --release OLD/bin/bkctl --keep DIR
 
 The ledgers resemble Pulsar's: three replicas on 30 bookies, 5,000 topics, and every 50th ledger open. The

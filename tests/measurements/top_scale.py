@@ -1,6 +1,6 @@
 """Measures `bkctl top` and `bkctl ledger list` on a cluster with 100 bookies and 100,000 ledgers.
 
-    python -m tests.measurements.top_scale                      # figures of docs/performance.md
+    python -m tests.measurements.top_scale                      # figures of docs/admin/sizing.md
     python -m tests.measurements.top_scale --ledgers 2000 20000
 
 The bookies are fakes. The ledgers are either generated on demand (`made up`), or read from an SQLite store

@@ -1,5 +1,6 @@
 """Writes the campaign's summary, one row for each workload, into docs/performance.md."""
 
+import re
 import statistics
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -27,7 +28,8 @@ def insert(rows: Sequence[Row], page: Path) -> None:
     first, rest = page.read_text().split(BEGIN)
     _, last = rest.split(END)
     current = [row for row in rows if "error" not in row and not row["contender"].startswith(BEFORE)]
-    parts = [_table(valid_results(current)), "### Conditions\n", conditions(current), java_settings()]
+    described = re.sub(rf"\S+ \({BEFORE}\), | \({AFTER}\)", "", conditions(current))  # one commit
+    parts = [_table(valid_results(current)), "### Conditions\n", described, java_settings()]
     page.write_text(f"{first}{BEGIN}\n\n" + "\n".join(parts) + f"\n{END}{last}")
 
 
@@ -50,4 +52,6 @@ def _values(good: Results, cell: Cell) -> Iterator[str]:
             " : ".join(rounded(statistics.median(each)) for each in (ours, apache)) if ours and apache else ""
         )
         if has_ratio:
-            yield figure.ratio_to(APACHE, cell, ours, apache)
+            yield figure.ratio_to(APACHE, cell, ours, apache).strip(
+                "*"
+            )  # the page does not state the targets

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from tests.bench.cells import Cell
 from tests.bench.clients import Row
-from tests.bench.report import conditions, failures, java_settings, rounded, valid_results
+from tests.bench.report import calibration, conditions, failures, java_settings, rounded, valid_results
 from tests.bench.same_client.jit import SETTLED_CORES
 from tests.bench.same_client.plan import AFTER, APACHE, BEFORE, CELLS, SETUPS, Setup
 from tests.bench.worlds import BOOKIES
@@ -108,7 +108,7 @@ def report(rows: Sequence[Row]) -> str:
     valid = [row for row in rows if "error" not in row]
     runs = max(row["run"] for row in rows)
     tables = [_table(figure, good, runs) for figure in FIGURES]
-    notes = "\n".join(_notes(good))
+    notes = calibration(valid) + "\n".join(_notes(good))
     failed = failures([row for row in rows if "error" in row])
     titles = {cell.name: cell.title for cell in CELLS}
     targets = "\n".join(f"- {titles[name]}: {ratio}" for name, ratio in _THROUGHPUT_TARGETS.items())

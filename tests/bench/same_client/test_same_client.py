@@ -19,7 +19,7 @@ from tests.bench.same_client.page import BEGIN, END, insert
 from tests.bench.same_client.plan import CELLS, QUICK, SETUPS, Durations, expected_s, in_order
 from tests.bench.same_client.report import report
 
-MACHINE = {"cpus": 2, "memory_bytes": 1 << 34, "load_1m": 0.1}
+MACHINE = {"cpus": 2, "memory_bytes": 1 << 34, "load_1m": 0.1, "commit": "abc (before), def (after)"}
 
 
 def result(name: str, run: int, cell: str = "v2-one-ledger", **figures: Any) -> dict[str, Any]:
@@ -179,8 +179,9 @@ def test_the_page_gets_one_row_for_each_workload_between_its_markers(tmp_path: P
         text = page.read_text()
         assert (text.split(BEGIN)[0], text.split(END)[1]) == ("first\n", "\nlast\n")
         assert "outdated" not in text
+        assert "- commit: def\n" in text
         assert [line for line in text.splitlines() if line.startswith("| v")] == [
-            "| v2: one ledger, 1,000 outstanding | 40 : 25 | **1.60** | 12 : 30 | 0.40 | 1 : 1 | 1 : 1 | 1.00"
+            "| v2: one ledger, 1,000 outstanding | 40 : 25 | 1.60 | 12 : 30 | 0.40 | 1 : 1 | 1 : 1 | 1.00"
             " | 100 : 500 |"
         ]
 
