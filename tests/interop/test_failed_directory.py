@@ -140,8 +140,8 @@ def test_one_of_four_directories_fails_under_load_and_apache_takes_over(
         failing.kill()
         forget(uri, "b1")
         successor.start(wait=False)
-        assert successor.process is not None
-        successor.process.wait(REPAIR_S)
+        # After a failed start, the JVM sometimes stays alive although the bookie has shut down.
+        eventually(lambda: "Closed component" in successor.log.read_text(), "the failed start", REPAIR_S)
         successor.kill()
         assert GUARD_NAME.removesuffix(".txn") in successor.log.read_text()
 

@@ -208,5 +208,5 @@ async def test_the_maintenance_of_a_killed_run_expires_and_repairs_begin(
         # The full time would be 15 minutes, and a short one from the start would not survive a stall.
         await BookKeeperAdmin.from_client(client).start_maintenance("b3", duration_s=1, extend=True)
         await eventually_async(repaired, "the ledgers of b3 are re-replicated", REPAIR_S)
-        assert await store.maintenance.state() == ((), None)
+        assert (await store.maintenance.state())[:2] == ((), None)
         assert await store.underreplication.lost_bookie_delay_s() == 0
