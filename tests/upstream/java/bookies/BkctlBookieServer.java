@@ -57,6 +57,9 @@ public final class BkctlBookieServer extends BookieServer {
 
     /** Creates LAYOUT if the test's own metadata driver has not, because bkctl does not guess the layout. */
     private void createLayout() throws IOException {
+        if (!zookeeper.get().getState().isAlive()) {
+            return; // BookieFailureTest closes this client after the first bookies have started
+        }
         String root = ZKMetadataDriverBase.resolveZkLedgersRootPath(configuration);
         ZkLayoutManager layouts = new ZkLayoutManager(zookeeper.get(), root, ZooDefs.Ids.OPEN_ACL_UNSAFE);
         if (layouts.readLedgerLayout() == null) {
