@@ -228,6 +228,8 @@ async def test_a_stop_has_a_time_limit(disks: Disks, kind: str) -> None:
 
 async def test_other_directories_serve_and_flush_before_the_timeout(disks: Disks) -> None:
     async with loaded_site(disks, "bkctl.directoryTimeoutSeconds=3600") as site:
+        # Overdue reads fail at the connection's memory limit, which is lower before its first response.
+        assert await site.channel.batch_read(HEALTHY_GARBAGE, 95, 5, 1 << 20)
         disks.hang("ledgers")
         reads = asyncio.gather(site.work("single_reads"), site.work("batch_reads"))
         await site.wait_until_blocked()
