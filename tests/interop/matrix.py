@@ -126,7 +126,8 @@ bkctl's bookies, clients, metadata and disks interoperate with those of Apache B
 ## Tested versions
 
 `make interop` tests bkctl against released versions of Apache BookKeeper. Each number is the count of passing
-tests. Older releases lack some features, and fewer tests were run against them.
+tests. Releases of bkctl before 0.4.0 passed their tests against 4.18.0, and a part of them against 4.17.3 and
+4.16.6, which lack some features.
 """
 _TAIL = """
 ## Differences from Apache BookKeeper
