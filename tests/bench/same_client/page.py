@@ -52,6 +52,5 @@ def _values(good: Results, cell: Cell) -> Iterator[str]:
             " : ".join(rounded(statistics.median(each)) for each in (ours, apache)) if ours and apache else ""
         )
         if has_ratio:
-            yield figure.ratio_to(APACHE, cell, ours, apache).strip(
-                "*"
-            )  # the page does not state the targets
+            # Bold marks a missed target, and the page does not state the targets.
+            yield figure.ratio_to(APACHE, cell, ours, apache).strip("*")
