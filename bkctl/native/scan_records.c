@@ -39,7 +39,9 @@ typedef struct {
 
 static Table crc32_table, crc32c_table;
 #ifdef CRC32C_WORD
+enum { LANE_BYTES = 112 };
 static int use_instruction;
+static uint32_t skip_table[4][256]; /* advances each byte of a CRC32C register over LANE_BYTES of zeros */
 #endif
 
 static void fill_table(Table table, uint32_t polynomial)
@@ -53,16 +55,6 @@ static void fill_table(Table table, uint32_t polynomial)
     }
 }
 
-/* This runs when the library is loaded. Linking to pthread_once instead would require glibc 2.34. */
-__attribute__((constructor)) static void initialize_crc(void)
-{
-    fill_table(crc32_table, 0xEDB88320);
-    fill_table(crc32c_table, 0x82F63B78);
-#ifdef CRC32C_WORD
-    use_instruction = HAS_CRC32C_INSTRUCTION != 0;
-#endif
-}
-
 /* Advance a CRC register, eight bytes at a time. */
 static uint32_t by_table(Table table, uint32_t crc, const unsigned char *at, Py_ssize_t size)
 {
@@ -74,13 +66,46 @@ static uint32_t by_table(Table table, uint32_t crc, const unsigned char *at, Py_
     return crc;
 }
 
+/* This runs when the library is loaded. Linking to pthread_once instead would require glibc 2.34. */
+__attribute__((constructor)) static void initialize_crc(void)
+{
+    fill_table(crc32_table, 0xEDB88320);
+    fill_table(crc32c_table, 0x82F63B78);
 #ifdef CRC32C_WORD
+    use_instruction = HAS_CRC32C_INSTRUCTION != 0;
+    static const unsigned char zeros[LANE_BYTES];
+    for (uint32_t n = 0; n < 4 * 256; n++)
+        skip_table[n / 256][n % 256] = by_table(crc32c_table, n % 256 << n / 256 * 8, zeros, LANE_BYTES);
+#endif
+}
+
+#ifdef CRC32C_WORD
+static inline uint64_t word_at(const unsigned char *at)
+{
+    uint64_t word;
+    memcpy(&word, at, sizeof word);
+    return word;
+}
+
+static inline uint32_t skip_lane(uint32_t crc)
+{
+    return skip_table[0][crc & 255] ^ skip_table[1][crc >> 8 & 255] ^ skip_table[2][crc >> 16 & 255] ^ skip_table[3][crc >> 24];
+}
+
+/* The instruction has a latency of three cycles, so three lanes run at once. A CRC is linear, so they can be joined. */
 CRC32C_TARGET static uint32_t by_instruction(uint32_t crc, const unsigned char *at, Py_ssize_t size)
 {
-    for (uint64_t word; size >= 8; at += 8, size -= 8) {
-        memcpy(&word, at, sizeof word);
-        crc = CRC32C_WORD(crc, word);
+    for (; size >= 3 * LANE_BYTES; at += 3 * LANE_BYTES, size -= 3 * LANE_BYTES) {
+        uint32_t second = 0, third = 0;
+        for (int n = 0; n < LANE_BYTES; n += 8) {
+            crc = CRC32C_WORD(crc, word_at(at + n));
+            second = CRC32C_WORD(second, word_at(at + LANE_BYTES + n));
+            third = CRC32C_WORD(third, word_at(at + 2 * LANE_BYTES + n));
+        }
+        crc = skip_lane(skip_lane(crc) ^ second) ^ third;
     }
+    for (; size >= 8; at += 8, size -= 8)
+        crc = CRC32C_WORD(crc, word_at(at));
     return by_table(crc32c_table, crc, at, size);
 }
 #endif

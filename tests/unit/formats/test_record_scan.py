@@ -28,7 +28,7 @@ def found(loops: Any, data: bytes, after: int = 0) -> tuple[list[tuple[int, int]
 
 @pytest.mark.parametrize("digest", DigestType)
 def test_only_an_intact_entry_with_a_crc_matches(loops: Any, digest: DigestType) -> None:
-    for size in (*range(20), 1000):
+    for size in (*range(20), *range(327, 345), 672, 1000, 5003):  # the C loop takes 336 bytes at once
         entry = record(1, size, digest)[4:]
         assert loops.has_crc(entry) == (digest in (DigestType.CRC32, DigestType.CRC32C))
         for at in {0, 31, 32, len(entry) - 1} - {len(entry)}:
