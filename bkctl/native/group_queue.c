@@ -7,12 +7,11 @@
 
 #ifdef __linux__
 
+#include "futex.h"
+
 #include <errno.h>
 #include <pthread.h>
-#include <sys/syscall.h>
-#include <time.h>
 
-enum { FUTEX_WAIT_PRIVATE = 128, FUTEX_WAKE_PRIVATE = 129 }; /* as in linux/futex.h, which musl does not include */
 enum { PARTS_MAX = 1000, FILLER_BYTES_MAX = 4096 + 128, COMMIT_BYTES = 36, NS_IN_S = 1000000000 };
 
 /* One journal append, with the buffers of its parts. */
@@ -123,7 +122,7 @@ static void enqueue(GroupQueue *queue, Item *first, Item *last)
     pthread_mutex_unlock(&queue->lock);
     __atomic_add_fetch(&queue->puts, 1, __ATOMIC_SEQ_CST);
     if (__atomic_load_n(&queue->waiting, __ATOMIC_SEQ_CST))
-        syscall(SYS_futex, &queue->puts, FUTEX_WAKE_PRIVATE, 1, NULL, NULL, 0);
+        futex_wake(&queue->puts);
 }
 
 static PyObject *put(PyObject *self, PyObject *append)
@@ -163,9 +162,7 @@ static int is_empty(GroupQueue *queue)
     return empty;
 }
 
-/* Wait for an item, for at most `timeout`, or indefinitely if it is NULL.
- *
- * A condition variable would work too, but costs one more system call per group. */
+/* Wait for an item, for at most `timeout`, or indefinitely if it is NULL. */
 static void wait_for_item(GroupQueue *queue, const struct timespec *timeout)
 {
     if (!is_empty(queue))
@@ -175,7 +172,7 @@ static void wait_for_item(GroupQueue *queue, const struct timespec *timeout)
         uint32_t puts = __atomic_load_n(&queue->puts, __ATOMIC_SEQ_CST);
         if (!is_empty(queue))
             break;
-        failed = syscall(SYS_futex, &queue->puts, FUTEX_WAIT_PRIVATE, puts, timeout, NULL, 0);
+        failed = futex_wait(&queue->puts, puts, timeout);
     }
     __atomic_store_n(&queue->waiting, 0, __ATOMIC_SEQ_CST);
 }

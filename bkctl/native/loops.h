@@ -24,7 +24,7 @@
     DO(ack_quorum_size) DO(created_ms) DO(creator_token) DO(ctime_ms) DO(custom_metadata) DO(digest_type) DO(ensemble) \
     DO(ensemble_size) DO(first_entry_id) DO(format_version) DO(last_entry_id) DO(length) DO(password) DO(segments) \
     DO(state) DO(write_quorum_size) \
-    DO(_being_deleted) DO(_deleted) DO(active) DO(flushing) DO(index) DO(last_entry) DO(ledgers) DO(parts) \
+    DO(_being_deleted) DO(_deleted) DO(active) DO(fd) DO(flushing) DO(index) DO(last_entry) DO(ledgers) DO(parts) \
     DO(read_cache) DO(view) DO(write_cache_hits)
 
 #define DECLARE(name) PyObject *name;
@@ -33,7 +33,7 @@ typedef struct {
     PyObject *copy_context_function, *outcome_type, *run_callbacks_function; /* of outcome.c */
     PyObject *acks_type, *adds_type, *path_type, *pending_type; /* of fast_path.c */
     PyObject *append_queue_type; /* of append_queue.c */
-    PyObject *ledger_state_type, *read_cache_type, *record_index_type;
+    PyObject *ledger_state_type, *located_fetch_type, *read_cache_type, *record_index_type;
 } Names;
 #undef DECLARE
 
@@ -230,7 +230,28 @@ PyObject *time_response(PyObject *module, PyObject *arguments);
 PyObject *user_records(PyObject *module, PyObject *arguments);
 PyObject *without_crc(PyObject *module, PyObject *entries);
 #ifdef __linux__
-extern PyType_Spec group_queue_spec;
+extern PyType_Spec group_queue_spec, job_queue_spec, located_fetch_spec;
+
+/* The head of an object that a JobQueue runs without the GIL. `state` and `withdrawn` are accessed atomically. */
+enum { JOB_NEW, JOB_QUEUED, JOB_RUNNING, JOB_DONE };
+typedef struct CompiledJob {
+    PyObject ob_base;
+    void (*run)(struct CompiledJob *job);
+    PyObject *files; /* keeps the job's descriptors open until the queue returns it */
+    int state, withdrawn;
+} CompiledJob;
+
+/* A range of a file, of which `count` bytes were read before its end or `failure`, an errno. */
+typedef struct {
+    PyObject *found; /* owns `to`, or is NULL */
+    char *to;
+    Py_ssize_t size, count;
+    long long offset;
+    int fd, failure;
+} Part;
+
+/* Read the parts, which must start with a `count` and `failure` of 0. This does not need the GIL. */
+void read_at_once(Part *parts, Py_ssize_t count);
 
 /* The equivalent of Python's time.monotonic_ns(). */
 int64_t monotonic_ns(void);
@@ -238,6 +259,7 @@ int64_t monotonic_ns(void);
 /* Write all parts, modifying `parts`. Return 0 or errno. */
 int write_parts(int fd, struct iovec *parts, int count, off_t offset);
 
+PyObject *prepare_fetch(PyObject *module, PyObject *arguments);
 PyObject *read_parts(PyObject *module, PyObject *wanted);
 PyObject *send_whole(PyObject *module, PyObject *arguments);
 PyObject *write_synced(PyObject *module, PyObject *arguments);

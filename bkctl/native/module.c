@@ -33,6 +33,7 @@ static PyMethodDef methods[] = {
     {"user_records", user_records, METH_VARARGS, NULL},
     {"without_crc", without_crc, METH_O, NULL},
 #ifdef __linux__
+    {"prepare_fetch", prepare_fetch, METH_VARARGS, NULL},
     {"read_parts", read_parts, METH_O, NULL},
     {"send_whole", send_whole, METH_VARARGS, NULL},
     {"write_synced", write_synced, METH_VARARGS, NULL},
@@ -75,7 +76,8 @@ static int initialize(PyObject *module)
         || add_type(module, &record_index_spec, &names->record_index_type) < 0)
         return -1;
 #ifdef __linux__
-    if (add_type(module, &group_queue_spec, NULL) < 0)
+    if (add_type(module, &group_queue_spec, NULL) < 0 || add_type(module, &job_queue_spec, NULL) < 0
+        || add_type(module, &located_fetch_spec, &names->located_fetch_type) < 0)
         return -1;
 #endif
     return PyModule_AddStringConstant(module, "CHECKSUM", BKCTL_CHECKSUM);
@@ -91,6 +93,7 @@ static int traverse(PyObject *module, visitproc visit, void *arg)
     VISIT(append_queue_type)
     VISIT(copy_context_function)
     VISIT(ledger_state_type)
+    VISIT(located_fetch_type)
     VISIT(outcome_type)
     VISIT(path_type)
     VISIT(pending_type)
@@ -110,6 +113,7 @@ static int clear(PyObject *module)
     CLEAR(append_queue_type)
     CLEAR(copy_context_function)
     CLEAR(ledger_state_type)
+    CLEAR(located_fetch_type)
     CLEAR(outcome_type)
     CLEAR(path_type)
     CLEAR(pending_type)

@@ -16,14 +16,6 @@
 
 enum { PROBED_BYTES_MAX = 16 << 10 };
 
-typedef struct {
-    PyObject *found;
-    char *to;
-    Py_ssize_t size, count;
-    long long offset;
-    int fd, failure;
-} Part;
-
 static void read_part(Part *part)
 {
     while (part->count < part->size) {
@@ -52,7 +44,7 @@ static int read_resident(Part *part)
 
 /* From the first range that is not in the page cache, submit all to the disk at once, and then read them.
  * A large range is not probed, because its miss would start the kernel's read-ahead, which also loads the gaps. */
-static void read_all(Part *parts, Py_ssize_t count)
+void read_at_once(Part *parts, Py_ssize_t count)
 {
     while (count > 1 && parts->size <= PROBED_BYTES_MAX && read_resident(parts))
         parts++, count--;
@@ -98,7 +90,7 @@ PyObject *read_parts(PyObject *module, PyObject *wanted)
         prepared++;
     if (results && prepared == count) {
         Py_BEGIN_ALLOW_THREADS
-        read_all(parts, count);
+        read_at_once(parts, count);
         Py_END_ALLOW_THREADS
         for (Py_ssize_t i = 0; results && i < count; i++) {
             PyObject *result = result_of(&parts[i]);

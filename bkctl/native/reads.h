@@ -37,6 +37,11 @@ static inline PyObject *new_key(Ids ids, Py_ssize_t size)
     return PyBytes_FromStringAndSize((char *)key, size);
 }
 
+static inline int64_t least(int64_t a, int64_t b)
+{
+    return a < b ? a : b;
+}
+
 static inline int64_t record_bytes(const unsigned char *record)
 {
     return SIZE_BYTES + (int64_t)read_u32(record);
@@ -78,7 +83,7 @@ void cache_location(ReadCache *cache, Ids ids, int64_t location);
 
 enum { FRAME_BYTES_MAX = 48, ENVELOPE_BYTES_MAX = 96 };
 
-/* A decoded plain read. Python queues these structs as opaque bytes between `serve_reads` and `fetch_reads`. */
+/* A decoded plain read. Python queues these structs as opaque bytes between `serve_reads` and a fetch. */
 typedef struct {
     unsigned char frame[FRAME_BYTES_MAX];
     Ids first;
@@ -100,6 +105,12 @@ typedef struct {
 /* Decode the frame at the start of `available` bytes. Return its size, or 0 if it is not a complete plain read. */
 Py_ssize_t decode_read(const unsigned char *frame, Py_ssize_t available, int version2, int batch_bytes_max, Read *read);
 int is_batch(const Read *read);
+
+/* Return a read as the bytes that Python queues, or NULL on error. */
+static inline PyObject *pack_read(const Read *read)
+{
+    return PyBytes_FromStringAndSize((const char *)read, sizeof *read);
+}
 
 /* Restore a read that Python has queued. Return -1 on error. */
 int unpack_read(PyObject *packed, Read *read);

@@ -180,7 +180,7 @@ static PyObject *group_by_directory(PyObject *directories, const Read *reads, in
         PyObject *group = Py_XNewRef(PyDict_GetItem(groups, directory));
         if (!group && (group = PyList_New(0)) && PyDict_SetItem(groups, directory, group) < 0)
             Py_CLEAR(group);
-        if (!group || append_new(group, PyBytes_FromStringAndSize((const char *)read, sizeof *read)) < 0)
+        if (!group || append_new(group, pack_read(read)) < 0)
             Py_CLEAR(groups);
         Py_XDECREF(group);
     }

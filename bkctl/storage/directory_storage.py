@@ -26,7 +26,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import pairwise, repeat, takewhile, zip_longest
 from pathlib import Path
-from typing import cast
+from typing import Protocol, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -37,11 +37,11 @@ from bkctl.formats import entry_log as entry_log_format
 from bkctl.formats import index as fmt
 from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.storage.corruption_reports import CorruptionReports
-from bkctl.storage.disk_executor import DiskExecutor
+from bkctl.storage.disk_executor import CompiledJob, DiskExecutor
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.flush_throttle import FlushThrottle
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, NativeFs
 from bkctl.storage.index import LedgersIndex, LocationsIndex
 from bkctl.storage.journal.entry_logs import JournalLogs
 from bkctl.storage.ledger_descriptor import Descriptor
@@ -51,6 +51,7 @@ from bkctl.storage.read_ahead import ReadAhead, consecutive_locations
 from bkctl.storage.read_cache import ReadCache
 from bkctl.storage.write_cache import WriteCache
 
+_prepare_fetch = getattr(native.compiled, "prepare_fetch", None)  # Linux only
 UNBOUNDED = 1 << 62
 _COMPACTED_SLICES = 64  # the locations index is compacted in this many key ranges
 _RESUME_FREE_MIN = 0.01  # fraction of the write cache that must be free before paused adds resume
@@ -93,6 +94,13 @@ Fetched = tuple[int, bytes, int, int, list[bytes]]
 """The number of reads taken, their responses, the count and size of the entries, and the declined reads."""
 
 
+class LocatedFetch(CompiledJob, Protocol):
+    """A fetch whose locations are all cached, and whose logs are open; see `prepare_fetch`."""
+
+    def finish(self) -> tuple[Fetched, list[bytes]]:
+        """Return the result, and the keys of the entries that match no CRC."""
+
+
 class DirectoryStorage(LedgerStates["DirectoryStorage"]):
     """Stores the ledgers of one ledger directory."""
 
@@ -116,6 +124,8 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self._writer = EntryLogWriter(settings.ledger_dir, fs, log_bytes_max=settings.entry_log_bytes_max)
         self.log_syncs = self._writer.syncs
         self._reader = EntryLogReader(settings.ledger_dir, fs)
+        # A compiled job bypasses `fs`, which only the real file system allows.
+        self._open_logs = self._reader.open_logs if isinstance(fs, NativeFs) else None
         self.journal_logs: JournalLogs | None = None
         if settings.journal_directory is not None:
             self.journal_logs = JournalLogs(
@@ -261,17 +271,36 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         missing, unreadable or too large. Raises OSError or CorruptDataError if none can be served.
         """
         assert native.compiled is not None
-        fetched: Fetched
-        fetched, suspects = native.compiled.fetch_reads(
-            reads,
-            bytes_max,
-            self._read_ahead.count,
-            self.read_cache,
-            self._locations.packed_records,
-            self._locations.get,
-            self._reader.read_spans,
-            self.corruption.unchecked_ledgers,
+        return self._report_suspects(
+            *native.compiled.fetch_reads(
+                reads,
+                bytes_max,
+                self._read_ahead.count,
+                self.read_cache,
+                self.corruption.unchecked_ledgers,
+                self._locations.packed_records,
+                self._locations.get,
+                self._reader.read_spans,
+            )
         )
+
+    def prepare_fetch(self, reads: list[bytes], bytes_max: int) -> LocatedFetch | None:
+        """Return `fetch` as a compiled job for `read_pool`, without accessing the disk (event loop).
+
+        Returns None if it needs the index, or a log that is not open.
+        """
+        if _prepare_fetch is None or self._open_logs is None:
+            return None
+        unchecked, ahead = self.corruption.unchecked_ledgers, self._read_ahead.count
+        fetch: LocatedFetch | None
+        fetch = _prepare_fetch(reads, bytes_max, ahead, self.read_cache, unchecked, self._open_logs)
+        return fetch
+
+    def finish_fetch(self, fetch: LocatedFetch) -> Fetched:
+        """Return the result of a compiled job that has run, and cache its entries (event loop)."""
+        return self._report_suspects(*fetch.finish())
+
+    def _report_suspects(self, fetched: Fetched, suspects: list[bytes]) -> Fetched:
         for key in suspects:
             self.corruption.report_entry(key)
         return fetched

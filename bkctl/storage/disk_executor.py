@@ -9,7 +9,10 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, Protocol, TypeVar
 
+from bkctl import native
+
 _Result = TypeVar("_Result")
+_JobQueue: Callable[[], Any] = getattr(native.compiled, "JobQueue", SimpleQueue)  # compiled on Linux only
 
 
 class Outcome(Protocol):
@@ -20,6 +23,15 @@ class Outcome(Protocol):
     def cancel(self) -> object: ...
     def set_result(self, result: Any, /) -> None: ...
     def set_exception(self, error: BaseException, /) -> None: ...
+
+
+class CompiledJob(Protocol):
+    """A job of the C extension, which a thread runs without ever taking the GIL."""
+
+    def running(self) -> bool: ...
+
+    def withdraw(self) -> None:
+        """Prevent the job from starting. The executor still reports it as finished."""
 
 
 class DiskExecutor(Executor):
@@ -34,7 +46,7 @@ class DiskExecutor(Executor):
         self._name = name
         self._lock = threading.Lock()
         self._threads: list[threading.Thread] = []
-        self._queue: SimpleQueue[tuple[Outcome, Callable[[], Any]] | None] = SimpleQueue()
+        self._queue = _JobQueue()  # of (outcome, call) pairs, and of one None for each thread that must stop
         self._unfinished: dict[Outcome, int] = {}  # with the number of ticks for which each has run
         self._closed = self._abandoned = False
 
@@ -44,8 +56,12 @@ class DiskExecutor(Executor):
         self.enqueue(future, partial(fn, *args, **kwargs))
         return future
 
-    def enqueue(self, future: Outcome, call: Callable[[], Any]) -> None:
-        """Queue a job whose result goes to `future`."""
+    def enqueue(self, future: Outcome, call: Callable[[], Any] | CompiledJob) -> None:
+        """Queue a job whose result goes to `future`.
+
+        A compiled job is reported by `take_compiled` instead. Its `future` must delegate `running` to it, and
+        withdraw it when the future fails or is cancelled.
+        """
         with self._lock:
             if self._closed:
                 future.set_exception(offline_error())
@@ -57,6 +73,22 @@ class DiskExecutor(Executor):
                 self._threads.append(thread)
             self._unfinished[future] = 0
             self._queue.put((future, call))
+
+    def compiled_fd(self) -> int:
+        """Return a descriptor that is readable when `take_compiled` has results. Raises OSError.
+
+        This must be called before the first compiled job is queued.
+        """
+        fd: int = self._queue.fileno()
+        return fd
+
+    def take_compiled(self) -> list[tuple[Any, CompiledJob]]:
+        """Return the compiled jobs that have finished since the last call, each after its future."""
+        finished: list[tuple[Any, CompiledJob]] = self._queue.finished()
+        with self._lock:
+            for future, _ in finished:
+                del self._unfinished[future]
+        return finished
 
     def call(self, fn: Callable[..., _Result], /, *args: Any) -> _Result:
         """Run a job, and block until it ends or is abandoned. A job of this executor must not call this."""
@@ -92,6 +124,8 @@ class DiskExecutor(Executor):
                 future.cancel()
         for thread in self._threads if wait else ():
             thread.join()
+        if wait and self.busy:  # compiled jobs that the event loop has not taken still hold their files
+            self.take_compiled()
 
     def _close(self, *, abandon: bool = False) -> list[Outcome]:
         with self._lock:

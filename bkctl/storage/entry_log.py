@@ -45,6 +45,11 @@ class EntryLogReader:
         # Adaptive record size; always reading 4 KiB would dominate the cost.
         self._expected_bytes = _ENTRY_GUESS_BYTES
 
+    @property
+    def open_logs(self) -> Mapping[int, "_File"]:
+        """A live view of the open files by log id. Looking one up does not count as a use."""
+        return self._files
+
     def entry(self, wanted: EntryLocation) -> bytes:
         """Read one entry.
 

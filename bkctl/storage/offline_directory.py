@@ -48,7 +48,7 @@ class OfflineDirectory(DirectoryStorage):
         self.directory = current
         self.read_pool = DiskExecutor(0, "read")
         self.read_pool.abandon()
-        self.journal_logs = self.flushing = self._frozen = None
+        self.journal_logs = self.flushing = self._frozen = self._open_logs = None
         self.corruption = CorruptionReports()
         self.read_cache = ReadCache(0)
         self.active = WriteCache(mmap.PAGESIZE)

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from bkctl.errors import CorruptDataError
-from bkctl.storage.disk_executor import DiskExecutor, offline_error
+from bkctl.storage.disk_executor import CompiledJob, DiskExecutor, offline_error
 
 log = logging.getLogger(__name__)
 
@@ -22,6 +22,7 @@ _BATCHES_MAX = 4  # concurrent batch reads on the general path; the event loop c
 _CHECK_S = 0.5
 # After 2 s, the Java client asks another bookie anyway. Counting checks ignores a pause of the whole process.
 _OVERDUE_CHECKS = 4
+_WATCH_S = 5.0  # an idle pool is no longer watched after this time, so that a closed directory can be freed
 
 Completion = Callable[[Any, BaseException | None], None]
 """Receives a job's result or its error, on the event loop."""
@@ -30,23 +31,26 @@ Completion = Callable[[Any, BaseException | None], None]
 class _Job:
     """Passes an outcome to the event loop. The futures of `run_in_executor` cost more than most reads."""
 
-    __slots__ = ("_loop", "_notify", "_started", "wanted")
+    __slots__ = ("_loop", "_notify", "_started", "_wanted")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, notify: Callable[..., object]) -> None:
         self._loop = loop
         self._notify = notify
         self._started = False
-        self.wanted = True
+        self._wanted = True
 
     def set_running_or_notify_cancel(self) -> bool:
-        self._started = self.wanted
+        self._started = self._wanted
         return self._started
 
     def running(self) -> bool:
         return self._started
 
+    def withdraw(self) -> None:
+        self._wanted = False
+
     def cancel(self) -> None:
-        self.wanted = False
+        self.withdraw()
         self.set_exception(offline_error())
 
     def set_result(self, result: object, error: BaseException | None = None) -> None:
@@ -57,6 +61,23 @@ class _Job:
         # A traceback can keep a deleted log open, and closing that on the event loop waits for the disk.
         expected = isinstance(error, OSError | CorruptDataError)
         self.set_result(None, error.with_traceback(None) if expected else error)
+
+
+class _CompiledJob(_Job):
+    """The outcome of a job that tracks its own state, and that is its own result."""
+
+    __slots__ = ("compiled",)
+    compiled: CompiledJob
+
+    def running(self) -> bool:
+        return self.compiled.running()
+
+    def withdraw(self) -> None:
+        self.compiled.withdraw()
+
+    def set_exception(self, error: BaseException) -> None:
+        self.withdraw()
+        super().set_exception(error)
 
 
 class DirectoryReads:
@@ -73,18 +94,50 @@ class DirectoryReads:
         self._is_blocked = is_blocked
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[_Job, tuple[object, Completion]] = {}  # with their peers, oldest first
-        self._checking = False
+        self._checking = self._watching = False
         self._oldest_checks = 0  # since the oldest job became the oldest
         self._overdue: _Job | None = None
 
     def submit(self, peer: object, then: Completion, load: Callable[..., Any], *arguments: Any) -> None:
         """Run `load` on a read thread, and call `then` in a later iteration of the event loop."""
+        self._enqueue(peer, then, _Job(self._loop, self._complete), partial(load, *arguments))
+
+    def submit_compiled(self, peer: object, then: Completion, compiled: CompiledJob) -> None:
+        """Like `submit`, for a compiled job. `then` receives that job as the result."""
+        if not self._watching:
+            try:
+                self._loop.add_reader(self._pool.compiled_fd(), self._complete_compiled)
+            except OSError as error:  # no file descriptors
+                self._loop.call_soon(then, None, error.with_traceback(None))
+                return
+            self._watching = True
+            self._loop.call_later(_WATCH_S, self._stop_watching_if_idle)
+        job = _CompiledJob(self._loop, self._complete)
+        job.compiled = compiled
+        self._enqueue(peer, then, job, compiled)
+
+    def _stop_watching_if_idle(self) -> None:
+        self._watching = self._pool.busy
+        if self._watching:
+            self._loop.call_later(_WATCH_S, self._stop_watching_if_idle)
+        else:
+            self._loop.remove_reader(self._pool.compiled_fd())
+
+    def _complete_compiled(self) -> None:
+        for job, compiled in self._pool.take_compiled():
+            try:
+                self._complete(job, compiled, None)
+            except Exception as error:  # the other jobs must still complete
+                self._loop.call_exception_handler({"message": "a read failed", "exception": error})
+
+    def _enqueue(
+        self, peer: object, then: Completion, job: _Job, call: Callable[[], Any] | CompiledJob
+    ) -> None:
         if self._overdue is not None:
             self._loop.call_soon(then, None, _timeout_error())
             return
-        job = _Job(self._loop, self._complete)
         self._jobs[job] = peer, then
-        self._pool.enqueue(job, partial(load, *arguments))
+        self._pool.enqueue(job, call)
         if self._is_blocked is not None and not self._checking:
             self._checking = True
             self._loop.call_later(_CHECK_S, self._check, self._is_blocked)
@@ -113,7 +166,8 @@ class DirectoryReads:
         jobs, self._jobs, self._oldest_checks = self._jobs, {}, 0
         self._overdue = next(iter(jobs))
         for job, (_, then) in jobs.items():
-            job.wanted = job is self._overdue
+            if job is not self._overdue:
+                job.withdraw()
             self._loop.call_soon(then, None, _timeout_error())
 
 

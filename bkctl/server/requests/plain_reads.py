@@ -2,7 +2,8 @@
 
 1. On the event loop, the compiled loop `serve_reads` responds from the write caches and the read cache.
 2. The reads that it misses wait in a queue for each peer and directory. One job at a time takes them to the
-   directory's threads, where `DirectoryStorage.fetch` builds their responses.
+   directory's threads, where `DirectoryStorage.fetch` builds their responses. If their locations are cached
+   and their logs are open, the event loop prepares and finishes the job, so that the thread needs no GIL.
 
 The event loop reads no file, not even with RWF_NOWAIT: Linux then still submits read-ahead, on a miss and on
 some hits, which waits while the device's queue is full.
@@ -25,7 +26,7 @@ from bkctl.server.requests.reads import (
     drop_after_error,
     yield_to_others,
 )
-from bkctl.storage.directory_storage import DirectoryStorage, Fetched
+from bkctl.storage.directory_storage import DirectoryStorage, Fetched, LocatedFetch
 
 _serve_reads = getattr(native.compiled, "serve_reads", None)
 _FETCH_COUNT_MAX = 256  # REQUESTS_MAX in native/reads.h
@@ -135,18 +136,33 @@ class PlainReads:
     def _fetch(self, queue: _Queue) -> None:
         peer = queue.peer
         peer.account.hold(DISK_BATCH_BYTES_MAX)
-        then = partial(self._on_fetched, queue, self._now_ns())
-        self._reads.of(queue.directory).submit(peer, then, queue.fetch)
+        reads, began_ns = self._reads.of(queue.directory), self._now_ns()
+        located = queue.directory.prepare_fetch(queue.reads, DISK_BATCH_BYTES_MAX)
+        if located is None:
+            reads.submit(peer, partial(self._on_fetched, queue, began_ns), queue.fetch)
+        else:
+            reads.submit_compiled(peer, partial(self._on_read, queue, began_ns), located)
+
+    def _on_read(
+        self, queue: _Queue, began_ns: int, located: LocatedFetch, error: BaseException | None
+    ) -> None:
+        fetched = None
+        if error is None:
+            try:
+                fetched = queue.directory.finish_fetch(located)
+            except Exception as failure:
+                error = failure
+        self._on_fetched(queue, began_ns, fetched, error)
 
     def _on_fetched(
-        self, queue: _Queue, began_ns: int, fetched: Fetched, error: BaseException | None
+        self, queue: _Queue, began_ns: int, fetched: Fetched | None, error: BaseException | None
     ) -> None:
         peer = queue.peer
-        if error is not None:
+        if fetched is None:
             reads = queue.reads[:_FETCH_COUNT_MAX]
             fetched = len(reads), b"", 0, 0, reads
-            if not isinstance(error, OSError | CorruptDataError):
-                drop_after_error(peer, error)
+        if error is not None and not isinstance(error, OSError | CorruptDataError):
+            drop_after_error(peer, error)
         taken, responses, count, size_bytes, declined = fetched
         if count:
             _send(peer, responses)

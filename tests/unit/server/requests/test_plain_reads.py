@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import sys
 import threading
 from collections import Counter
 from contextlib import closing
@@ -20,7 +21,7 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.server.requests import plain_reads
 from bkctl.server.requests.reads import ReadProcessor
 from bkctl.server.requests.v2 import RequestProcessor
-from bkctl.storage.fs import OsFs
+from bkctl.storage.fs import NativeFs, OsFs
 from bkctl.storage.gc.directory import CompactionRateLimiter, CompactionThreshold, DirectoryCollector
 from bkctl.storage.index import EntryLogMetadataIndex
 from bkctl.types import DigestType
@@ -29,6 +30,7 @@ from tests.support.ledger_directory import Disk, entry_of
 from tests.support.polling import eventually_async
 
 pytestmark = pytest.mark.skipif(native.compiled is None, reason="the fast path needs the C extension")
+needs_compiled_jobs = pytest.mark.skipif(sys.platform != "linux", reason="compiled jobs need Linux")
 
 MIB = 1 << 20
 LEDGERS, ENTRIES = 4, 40
@@ -106,6 +108,15 @@ class History:
             list(collector.delete_dead())
             self.counts["compactions"] += len([*collector.compact(CompactionThreshold(1, log_bytes=MIB))])
 
+    async def move(self, ledger_id, directory):
+        """Compact a log in which the ledger's entries are certain to be next to garbage."""
+        neighbour = ledger_id + 2 * LEDGERS
+        for step, step_id in [
+            (self.add, ledger_id), (self.add, neighbour), (self.flush, neighbour),
+            (self.delete, neighbour), (self.flush, neighbour), (self.compact, ledger_id),
+        ]:  # fmt: skip
+            await step(step_id, directory)
+
     async def repair(self, ledger_id, directory):
         """Corrupt an entry, let the caches take it, and replace it as the scrubber does."""
         entry_id = self.chance.randrange(ENTRIES)
@@ -119,7 +130,7 @@ class History:
             await self.store(ledger_id, [entry_id])
 
     async def change(self, ledger_id, *more):
-        changes = [*[self.add, self.flush] * 4, self.freeze, self.delete, self.compact, self.compact, *more]
+        changes = [*[self.add, self.flush] * 4, self.freeze, self.delete, self.compact, self.move, *more]
         await self.chance.choice(changes)(ledger_id, self.server.storage.directory_for(ledger_id))
 
     def requests(self, ledger_ids):
@@ -181,25 +192,53 @@ class History:
         self.check(await exchange(wire, frames), [self.stored])
         self.counts["races"] += bool(reached)
 
+    async def change_during_compiled_reads(self, ledger_id):
+        """Hold a prepared fetch back, before or after its thread runs it, while the ledger changes."""
+        directory, held = self.server.storage.directory_for(ledger_id), []
+        reads, states = self.server.reads.of(directory), [dict(self.stored)]
+        name = self.chance.choice(["submit_compiled", "_complete"])
+        step = getattr(reads, name)
 
+        def hold(*arguments):
+            if any(type(each).__name__ == "LocatedFetch" for each in arguments):
+                held.append(arguments)
+            else:
+                step(*arguments)
+
+        stored = [ids for ids in self.stored if ids[0] == ledger_id] or [(ledger_id, 0)]
+        wire, ids = self.wires[0], self.chance.choice(stored)
+        frames = [v2.BatchReadRequest(0, *ids, 0, 1, MIB).encode(), read(*ids).encode()]
+        directory.read_cache.discard((), [ledger_id])
+        await exchange(wire, frames[:1])  # opens the log, and caches the location but not the entry
+        with patch.object(reads, name, hold):
+            reading = asyncio.create_task(exchange(wire, frames))
+            await eventually_async(lambda: held or reading.done())
+            for _ in range(4):
+                await self.change(ledger_id)
+                states.append(dict(self.stored))
+        for arguments in held:
+            step(*arguments)
+        self.check(await reading, states)
+        self.check(await exchange(wire, frames), [self.stored])
+        self.counts["races"] += bool(held)
+
+
+@pytest.mark.parametrize("fs", [OsFs, pytest.param(NativeFs, marks=needs_compiled_jobs)])
 @pytest.mark.parametrize("seed", range(4))
-async def test_random_histories_give_the_responses_of_the_general_path(tmp_path, seed):
+async def test_random_histories_give_the_responses_of_the_general_path(tmp_path, seed, fs):
     settings = {
         "ledgerDirectories": f"{tmp_path}/a,{tmp_path}/b",
         "dbStorage_readAheadCacheMaxSizeMb": "1",
         "logSizeLimit": "40000",
     }
-    async with running_bookie(tmp_path, **settings) as server:
+    async with running_bookie(tmp_path, fs=fs(), **settings) as server:
         for directory in server.storage.directories:
             directory.corruption.notify = None  # only the history changes the directories
         history = History(server, [await Wire.to(server) for _ in range(3)], tmp_path, seed)
+        race = history.change_during_reads if fs is OsFs else history.change_during_compiled_reads
         for step in range(90):
             ledger_id = history.chance.randrange(LEDGERS)
-            await (
-                history.change(ledger_id, history.repair)
-                if step % 3
-                else history.change_during_reads(ledger_id)
-            )
+            await (history.change(ledger_id, history.repair) if step % 3 else race(ledger_id))
             await history.compare([ledger_id] * 3 + [*range(LEDGERS + 1)])
         assert history.counts["races"]
         assert history.counts["compactions"]
