@@ -146,7 +146,7 @@ class Connection(asyncio.BufferedProtocol):
         short = self._memory.held_bytes > self._memory.low_usage_bytes
         self.throttle_state.on_received(nbytes, short)
         served = 0
-        if (nbytes <= _READ_FRAME_BYTES_MAX or not self.throttle_state.adds) and not short:
+        if not short and LENGTH.unpack_from(self._memory.buffer)[0] < _READ_FRAME_BYTES_MAX:
             served = self._serve_reads(nbytes)
             if served == nbytes:
                 self.account.moved(nbytes)
