@@ -15,7 +15,7 @@ from bkctl.bench.processes import Processes, describe_machine, file_system_of
 from bkctl.errors import BkctlError
 from tests.bench.cells import KIB, Cell, Contender, Scale
 from tests.bench.checks import checked, delete
-from tests.bench.clients import BkctlClient, Client, JavaClient, Row
+from tests.bench.clients import BkctlClient, Client, JavaClient, LoadProcess, Row
 from tests.bench.cpu_speed import ProcessorWatch
 from tests.bench.worlds import (
     TOOL_MEMORY,
@@ -157,9 +157,8 @@ class ContenderRun:
     def _new_client(self) -> Client:
         if self._contender.bookies == "bkctl":
             return BkctlClient(self._world)
-        return JavaClient(
-            self._apache, self._world, self._contender.proto, self._campaign.home / "client.log"
-        )
+        jvm = LoadProcess(self._apache, self._campaign.home / "client.log")
+        return JavaClient(jvm, self._world, self._contender.proto)
 
     # -- bookies and tools -----------------------------------------------------------------------
 

@@ -126,77 +126,29 @@ def load_classes(apache: Apache) -> str:
     return f"{home}:{apache.class_path}"
 
 
-class JavaClient:
-    """Runs all loads in one `java/Load.java` process, so that they share the JIT compiler's work.
+class LoadProcess:
+    """A JVM that runs `java/Load.java`. The loads of all clusters share the work of its JIT compiler."""
 
-    A load uses the protocol `proto`, unless it has a key of that name.
-    """
-
-    def __init__(self, apache: Apache, world: World, proto: str, log: Path) -> None:
-        self._world = world
+    def __init__(self, apache: Apache, log: Path) -> None:
         self._log = log
-        self._proto = proto
-        settings = ["throttle=0", *(f"{key}={value}" for key, value in world.client.items())]
-        command = java(CLIENT_MEMORY, load_classes(apache), "Load", world.uri, *settings)
+        command = java(CLIENT_MEMORY, load_classes(apache), "Load")
         with log.open("ab") as errors:
             self._process = subprocess.Popen(
                 command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors
             )
+        self.pid = self._process.pid
         self._answers: list[Row] = []
         self._buffer = b""
         self._calls = 0
 
-    @property
-    def pid(self) -> int:
-        return self._process.pid
-
-    def write(self, load: Mapping[str, Any]) -> Row:
-        return self._measured("write", load)
-
-    def tail(self, load: Mapping[str, Any]) -> Row:
-        row = self._measured("tail", load)
-        assert row["entries"] == row["added_entries"], (
-            f"{row['added_entries']} added, {row['entries']} delivered"
-        )
-        return row
-
-    def read(self, ledger_id: int, load: Mapping[str, Any]) -> Row:
-        return self._measured("read", {"ledger_id": ledger_id, **load})
-
-    def catch_up(self, ledger_id: int, load: Mapping[str, Any]) -> tuple[Row, Row]:
-        adding = self._call("write", {**load, "outstanding": 4000})
-        self._answer(adding, "event")
-        time.sleep(0.5)
-        lasts = {"entries": load.get("read_entries"), "seconds": load.get("read_seconds")}
-        reads = self.read(
-            ledger_id, {"outstanding": load["outstanding"], "proto": load.get("proto"), **lasts}
-        )
-        return reads, self._answer(adding, "ok")["ok"]
-
-    def _measured(self, op: str, load: Mapping[str, Any]) -> Row:
-        call = self._call(op, load)
-        processes = Processes(self._world.processes(), psutil.Process(self._process.pid))
-        self._answer(call, "event")
-        processes.begin()
-        row = dict(self._answer(call, "ok")["ok"])
-        costs = processes.result(row["entries"])
-        cpu_s = costs["client_cpu_s"]
-        per_entry = {"write": "cpu_us_per_add", "read": "cpu_us_per_read", "tail": "cpu_us_per_delivery"}[op]
-        return row | {per_entry: round(cpu_s * 1e6 / max(1, row["entries"]), 2)} | costs
-
-    def _call(self, op: str, load: Mapping[str, Any]) -> int:
+    def call(self, request: Row) -> int:
+        """Start a load, and return the number of the call."""
         self._calls += 1
-        request: Row = {**_REPLICATION, "proto": self._proto}
-        request |= {key: value for key, value in load.items() if value is not None}
-        request |= {"id": self._calls, "op": op}
-        if op == "read":
-            request["batch_reads"] = request["proto"] == "v2"
-        line = json.dumps(request).encode() + b"\n"
-        _pipe(self._process.stdin).write(line)
+        _pipe(self._process.stdin).write(json.dumps(request | {"id": self._calls}).encode() + b"\n")
         _pipe(self._process.stdin).flush()
         return self._calls
 
-    def _answer(self, call: int, key: str) -> Row:
+    def answer(self, call: int, key: str) -> Row:
         """Return the next response to `call` that contains `key`."""
         deadline = time.monotonic() + _PATIENCE_S
         while True:
@@ -218,6 +170,62 @@ class JavaClient:
         for pipe in (self._process.stdin, self._process.stdout):
             with contextlib.suppress(BrokenPipeError):
                 _pipe(pipe).close()
+
+
+class JavaClient:
+    """Runs loads on one cluster in `jvm`. A load uses the protocol `proto`, unless it names another."""
+
+    def __init__(self, jvm: LoadProcess, world: World, proto: str) -> None:
+        self._jvm = jvm
+        self._world = world
+        self._proto = proto
+        self.pid = jvm.pid
+
+    def write(self, load: Mapping[str, Any]) -> Row:
+        return self._measured("write", load)
+
+    def tail(self, load: Mapping[str, Any]) -> Row:
+        row = self._measured("tail", load)
+        assert row["entries"] == row["added_entries"], (
+            f"{row['added_entries']} added, {row['entries']} delivered"
+        )
+        return row
+
+    def read(self, ledger_id: int, load: Mapping[str, Any]) -> Row:
+        return self._measured("read", {"ledger_id": ledger_id, **load})
+
+    def catch_up(self, ledger_id: int, load: Mapping[str, Any]) -> tuple[Row, Row]:
+        adding = self._call("write", {**load, "outstanding": 4000})
+        self._jvm.answer(adding, "event")
+        time.sleep(0.5)
+        lasts = {"entries": load.get("read_entries"), "seconds": load.get("read_seconds")}
+        reads = self.read(
+            ledger_id, {"outstanding": load["outstanding"], "proto": load.get("proto"), **lasts}
+        )
+        return reads, self._jvm.answer(adding, "ok")["ok"]
+
+    def _measured(self, op: str, load: Mapping[str, Any]) -> Row:
+        call = self._call(op, load)
+        processes = Processes(self._world.processes(), psutil.Process(self.pid))
+        self._jvm.answer(call, "event")
+        processes.begin()
+        row = dict(self._jvm.answer(call, "ok")["ok"])
+        costs = processes.result(row["entries"])
+        cpu_s = costs["client_cpu_s"]
+        per_entry = {"write": "cpu_us_per_add", "read": "cpu_us_per_read", "tail": "cpu_us_per_delivery"}[op]
+        return row | {per_entry: round(cpu_s * 1e6 / max(1, row["entries"]), 2)} | costs
+
+    def _call(self, op: str, load: Mapping[str, Any]) -> int:
+        request: Row = {**_REPLICATION, "proto": self._proto, "op": op}
+        request |= {key: value for key, value in load.items() if value is not None}
+        version2 = request["proto"] == "v2"
+        settings = {"metadataServiceUri": self._world.uri, "useV2WireProtocol": version2, "throttle": 0}
+        return self._jvm.call(
+            request | {"batch_reads": version2, "client": {**settings, **self._world.client}}
+        )
+
+    def close(self) -> None:
+        self._jvm.close()
 
 
 def _pipe(pipe: IO[bytes] | None) -> IO[bytes]:

@@ -14,10 +14,10 @@ import org.apache.bookkeeper.conf.ClientConfiguration;
 
 /**
  * Puts loads on a cluster with the Java client, as `bkctl bench` does with its own: a JSON object a line on
- * stdin, {"id": N, "op": write|read|tail, "proto": v2|v3, ...}, each in a thread of its own. On stdout {"id": N,
+ * stdin, {"id": N, "op": write|read|tail, "client": SETTINGS, ...}, each in a thread of its own. On stdout {"id": N,
  * "event": "measuring"} when the warm-up is over, then {"id": N, "ok": RESULT} or {"id": N, "error": TEXT}.
  *
- * Arguments: the metadata service URI, then KEY=VALUE settings of the client.
+ * SETTINGS is an object with the client's configuration, which names the cluster. Equal settings share a client.
  */
 public final class Load {
     interface Operation {
@@ -29,15 +29,15 @@ public final class Load {
     public static void main(String[] arguments) throws Exception {
         PrintStream answers = System.out;
         System.setOut(System.err); // loggers write to stdout
-        Map<String, Map<String, Operation>> byProtocol = new HashMap<>();
+        Map<JsonNode, Map<String, Operation>> bySettings = new HashMap<>();
         BufferedReader lines = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = lines.readLine(); line != null; line = lines.readLine()) {
             JsonNode request = JSON.readTree(line);
-            String protocol = request.get("proto").asText();
-            if (!byProtocol.containsKey(protocol)) {
-                byProtocol.put(protocol, connect(arguments, protocol));
+            JsonNode settings = request.get("client");
+            if (!bySettings.containsKey(settings)) {
+                bySettings.put(settings, connect(settings));
             }
-            Map<String, Operation> operations = byProtocol.get(protocol);
+            Map<String, Operation> operations = bySettings.get(settings);
             Thread thread = new Thread(() -> answer(operations, request, answers));
             thread.setDaemon(true);
             thread.start();
@@ -45,14 +45,9 @@ public final class Load {
         Runtime.getRuntime().halt(0);
     }
 
-    private static Map<String, Operation> connect(String[] arguments, String protocol) throws Exception {
+    private static Map<String, Operation> connect(JsonNode settings) throws Exception {
         ClientConfiguration configuration = new ClientConfiguration();
-        configuration.setMetadataServiceUri(arguments[0]);
-        configuration.setUseV2WireProtocol(protocol.equals("v2"));
-        for (int i = 1; i < arguments.length; i++) {
-            String[] setting = arguments[i].split("=", 2);
-            configuration.setProperty(setting[0], setting[1]);
-        }
+        settings.fieldNames().forEachRemaining(key -> configuration.setProperty(key, settings.get(key).asText()));
         BookKeeper client = new BookKeeper(configuration);
         return Map.of(
                 "write", new Writes(client)::run,

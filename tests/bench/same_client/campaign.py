@@ -1,7 +1,8 @@
 """Runs the measurements that a directory lacks.
 
-The clusters of a phase stay up, each with its own client, and take turns at each workload. The speed of a
-virtual machine changes within minutes, so only measurements that are close in time can be compared.
+The clusters of a phase stay up, and take turns at each workload. The speed of a virtual machine changes
+within minutes, so only measurements that are close in time can be compared. One JVM runs the clients of all
+clusters, because two JVMs compile the same code differently, and their speed can then differ by a fifth.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ from bkctl.errors import BkctlError
 from tests.bench.campaign import require_space
 from tests.bench.cells import KIB, Cell
 from tests.bench.checks import checked, delete
-from tests.bench.clients import JavaClient, Row
+from tests.bench.clients import JavaClient, LoadProcess, Row
 from tests.bench.cpu_speed import ProcessorWatch
 from tests.bench.same_client import results
 from tests.bench.same_client.checkouts import Checkout
@@ -68,6 +69,7 @@ def measure(
                 require_space(home)
                 machine["disk_mb_per_s"] = round(disk_mb_per_s(home))
             with contextlib.ExitStack() as stack:
+                jvm = stack.enter_context(contextlib.closing(LoadProcess(apache, home / "client.log")))
                 clusters: dict[str, _Loads] = {}
                 for setup in {each.setup.name: each.setup for each in measurements}.values():
                     contender = replace(setup.contender, name=f"{setup.name}-cold" if cold else setup.name)
@@ -75,9 +77,7 @@ def measure(
                     program = checkouts[setup.side].program if setup.side in checkouts else ()
                     cluster = stack.enter_context(world(contender, apache, uri, home, program))
                     cluster.start(*cluster.bookies)
-                    client = JavaClient(apache, cluster, "v2", home / "client.log")
-                    stack.callback(client.close)
-                    clusters[setup.name] = _Loads(cluster, client, durations)
+                    clusters[setup.name] = _Loads(cluster, JavaClient(jvm, cluster, "v2"), durations)
                     cells = [cell for cell in setup.cells if (cell.kind == "cold") == cold]
                     if cold:
                         clusters[setup.name].prepare_cold(
