@@ -110,6 +110,7 @@ class Bookie:
         self.received_adds = 0  # by `process_adds`
         self._single_adds = 0  # by `add_entry`
         self._stalled_adds = 0  # of both, by `reject_stalled`
+        self.holds_appends = False
         self.read_only = False
         self.high_priority_writes = True  # accept recovery adds while read-only
         # Ledgers about to be garbage-collected. Listing a ledger's entries removes it; see server.gc.ledgers.
@@ -413,12 +414,17 @@ class Bookie:
 
     def hold_appends(self) -> None:
         """Keep new records from the journals until `release_appends`, so that they share a group commit."""
-        for journal in self._journals:
-            journal.hold_appends()
+        if not self.holds_appends:
+            self.holds_appends = True
+            for journal in self._journals:
+                journal.hold_appends()
 
     def release_appends(self) -> None:
-        for journal in self._journals:
-            journal.release_appends()
+        """End the hold, if there is one. Fences, explicit LACs and forces do that to avoid the wait."""
+        if self.holds_appends:
+            self.holds_appends = False
+            for journal in self._journals:
+                journal.release_appends()
 
     def _journal_of(self, ledger_id: int) -> Journal:
         return self._journals[ledger_id % len(self._journals)]
@@ -561,6 +567,7 @@ class Bookie:
             self._fencing[ledger_id] = [then]
             record = journal_format.fence_record(ledger_id)
             self._journal(descriptor, (record,), partial(self._fence_durable, ledger_id, self._now_ns()))
+            self.release_appends()
             self.lac_waiters.wake(ledger_id)
         return descriptor
 
@@ -584,6 +591,7 @@ class Bookie:
         descriptor.directory.set_explicit_lac(descriptor, body)
         record = journal_format.explicit_lac_record(ledger_id, body)
         self._journal(descriptor, (record,) if self._explicit_lac_journaled else (), then)
+        self.release_appends()
         self.raise_lac(descriptor, lac)
 
     def force(self, ledger_id: int, then: Callable[[], None]) -> None:
@@ -598,6 +606,7 @@ class Bookie:
         if descriptor is not None and descriptor.limbo:
             raise LedgerFencedError(f"entries of ledger {ledger_id} may have been lost here")
         self._journal_of(ledger_id).append((), then)
+        self.release_appends()
 
 
 def _nothing() -> None:

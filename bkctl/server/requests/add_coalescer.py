@@ -1,18 +1,20 @@
 """Reads the sockets of steady writers once per interval, so that their adds share one group commit.
 
 Between two intervals the adds wait in the kernel's socket buffers, and nothing wakes the bookie for them.
-`CoalescingPolicy` decides when to do this.
+`CoalescingPolicy` decides when to do this. A *mixed* connection, which also sends other requests, stays with
+the event loop. Its adds are processed on arrival, and the journal's appends are held until the interval ends.
 
 Invariants:
 
 - Only connections that send nothing but adds are polled. Any other request is delayed at most once, by one
   interval, and its connection then stays with the event loop for a while.
 - A polled connection is either read at the end of each interval, or returned to the event loop.
+- Appends are held only while an interval runs, and a fence, explicit LAC or force releases them at once.
 
 A read does not tell when each of its adds arrived. Their latency therefore counts from the middle of the
 interval, which is the mean arrival time of a steady load.
 
-Upstream instead delays its journal (journalMaxGroupWaitMSec), which saves the syncs but not the wake-ups.
+Upstream only delays its journal (journalMaxGroupWaitMSec), which saves the syncs but not the wake-ups.
 """
 
 import asyncio
@@ -26,7 +28,7 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.requests.coalescing_policy import CoalescingPolicy
 
 _POLLED_MAX = 256  # bounds the time for which one interval's reads block the event loop
-_EXEMPT_S = 5.0  # after a request that is not an add
+_MIXED_S = 5.0  # after a request that is not an add
 _INTERVAL_MS_MAX = 2  # a longer interval would save little more
 _BULK_BYTES = 64 << 10  # with this much in one interval, the size of the socket buffer may limit the writer
 _BULK_EXEMPT_S = 0.1  # short, because a steady writer also sends that much after a stall
@@ -37,7 +39,8 @@ class CoalescingState:
     """The coalescer's state for one connection."""
 
     other_request: bool = False  # set by the request processor, and cleared by the coalescer
-    exempt_until_s: float = 0.0
+    mixed_until_s: float = 0.0
+    exempt_until_s: float = 0.0  # after bulk data
     polled_fd: int | None = None  # set while the coalescer reads the socket instead of the event loop
 
 
@@ -72,6 +75,8 @@ class AddCoalescer:
         self._policy = CoalescingPolicy()
         self._statistics = bookie.statistics
         self._interval_began_s = 0.0
+        self._seen_adds = 0  # the bookie's total after the previous socket read
+        self._mixed_adds = 0  # received from mixed connections in this interval
         self._polled: dict[int, CoalescedPeer] = {}  # by file descriptor
         self._poll = select.poll()
         self._call_later = asyncio.get_running_loop().call_later  # the lookup makes a system call
@@ -79,19 +84,25 @@ class AddCoalescer:
     def on_received(self, peer: CoalescedPeer) -> None:
         """Note that the data of one socket read has been processed."""
         state, bookie = peer.coalescing, self._bookie
+        adds, self._seen_adds = bookie.received_adds - self._seen_adds, bookie.received_adds
         if state.polled_fd is not None:
             return
         now_s = self._now_s()
         if state.other_request:
-            state.other_request, state.exempt_until_s = False, now_s + _EXEMPT_S
-        if now_s < state.exempt_until_s:
+            state.other_request, state.mixed_until_s = False, now_s + _MIXED_S
+        mixed = now_s < state.mixed_until_s
+        if now_s < state.exempt_until_s or (mixed and not adds):
             return
         if not self._statistics.coalescing:
-            if not self._policy.should_start(now_s, bookie.received_adds, overlapping=bookie.adds_overlap):
+            overlapping = bookie.adds_overlap
+            if not self._policy.should_start(now_s, self._seen_adds, overlapping=overlapping, mixed=mixed):
                 return
             self._statistics.coalescing, self._interval_began_s = True, now_s
             self._call_later(self._interval_s, self._end_interval)
-        self._take_over(peer)
+        if mixed:
+            self._mixed_adds += adds
+        else:
+            self._take_over(peer)
 
     def release(self, peer: CoalescedPeer) -> None:
         """Stop polling a connection, if it is polled. The caller must update its transport."""
@@ -118,10 +129,13 @@ class AddCoalescer:
 
     def _end_interval(self) -> None:
         bookie, statistics, ready = self._bookie, self._statistics, self._poll.poll(0)
-        now_s, adds_before, several = self._now_s(), bookie.received_adds, len(ready) > 1
+        now_s, adds_before = self._now_s(), bookie.received_adds
+        mixed_adds, self._mixed_adds = self._mixed_adds, 0
+        if bookie.holds_appends:
+            statistics.coalesced_adds += mixed_adds
         statistics.coalescing_wait_ns = round((now_s - self._interval_began_s) / 2 * 1e9)
         self._interval_began_s = now_s
-        if several:
+        if len(ready) > 1:
             bookie.hold_appends()
         try:
             for fd, _events in ready:
@@ -129,12 +143,13 @@ class AddCoalescer:
                 if peer is not None and (not self._read(fd, peer) or peer.coalescing.other_request):
                     self.return_to_loop(peer)
         finally:  # whatever happens, no connection may be left without a reader
-            if several:
-                bookie.release_appends()
+            bookie.release_appends()
             statistics.coalescing_wait_ns = 0
             statistics.coalesced_adds += bookie.received_adds - adds_before
             if self._policy.should_continue(now_s, bookie.received_adds):
                 self._call_later(self._interval_s, self._end_interval)
+                if mixed_adds:
+                    bookie.hold_appends()
             else:
                 self._stop()
 

@@ -38,7 +38,7 @@ class Coalescing:
         self._coalescer._policy, self._coalescer._interval_s = self, 3600
         self._coalescer._now_s = lambda: self.now_s
 
-    def should_start(self, *_: object, overlapping: bool) -> bool:
+    def should_start(self, *_: object, overlapping: bool, mixed: bool) -> bool:
         return self.wanted
 
     def should_continue(self, *_: object) -> bool:
@@ -54,6 +54,20 @@ class Coalescing:
         assert (await wire.ask(add(ledger_id, 0))).rc == 0
         assert self.polled == before + 1
         return wire
+
+    async def mixed_writer(self, ledger_id: int) -> Wire:
+        """Return a connection that has read and added entry 0, in the interval before the current one."""
+        wire = await Wire.to(self.server)
+        await wire.ask(read(ledger_id, 0))
+        assert (await wire.ask(add(ledger_id, 0))).rc == 0
+        await self.end_interval(0)
+        return wire
+
+    async def hold(self, wire: Wire, ledger_id: int, entry_id: int) -> None:
+        """Send an add, and wait until a read shows that it is processed but not acknowledged."""
+        wire.send(add(ledger_id, entry_id).encode() + read(ledger_id, entry_id).encode())
+        assert isinstance(v2.decode_response(await wire.frame()), v2.ReadResponse)
+        assert self.server.bookie.holds_appends
 
     async def readable(self, count: int = 1) -> None:
         """Wait until `count` sockets have data. Meanwhile, the event loop could read them."""
@@ -129,6 +143,60 @@ def test_another_request_is_delayed_once_and_exempts_its_connection(
             assert control.polled == 1
 
     runner.run(scenario())
+
+
+@pytest.mark.parametrize("fs", [OsFs, NativeFs])
+async def test_a_mixed_connection_gets_its_reads_at_once_and_its_adds_share_one_commit(
+    tmp_path: Path, fs: type[OsFs]
+) -> None:
+    async with coalescing(tmp_path, fs=fs()) as control:
+        polled, wire = (
+            [await control.writer(ledger_id) for ledger_id in (8, 9)],
+            await control.mixed_writer(7),
+        )
+        journal, statistics = control.server.journals[0], control.server.statistics
+        groups, coalesced = journal.statistics.groups, statistics.coalesced_adds
+        for entry_id in (1, 2, 3):
+            await control.hold(wire, 7, entry_id)
+        for ledger_id, other in enumerate(polled, 8):
+            other.send(add(ledger_id, 1).encode())
+        await control.end_interval(2)
+        assert [await response(each) for each in [wire] * 3 + polled] == [(n, 0) for n in (1, 2, 3, 1, 1)]
+        assert (journal.statistics.groups, statistics.coalesced_adds) == (groups + 1, coalesced + 5)
+
+
+@pytest.mark.parametrize("reason", ["the policy stops", "no mixed adds"])
+async def test_appends_are_not_held_beyond_the_last_interval(tmp_path: Path, reason: str) -> None:
+    async with coalescing(tmp_path) as control:
+        wire = await control.mixed_writer(7)
+        await control.hold(wire, 7, 1)
+        control.wanted = reason != "the policy stops"
+        await control.end_interval(0)
+        assert await response(wire) == (1, 0)
+        if control.wanted:
+            await wire.ask(fence(8))
+            await control.end_interval(0)
+        assert (await wire.ask(add(7, 2))).rc == 0
+
+
+@pytest.mark.parametrize("operation", [pb.READ_ENTRY, pb.WRITE_LAC, pb.FORCE_LEDGER])
+async def test_a_fence_lac_or_force_releases_the_held_adds(tmp_path: Path, operation: Any) -> None:
+    fields = {
+        pb.READ_ENTRY: {"entryId": 1, "masterKey": KEY, "flag": pb.ReadRequest.FENCE_LEDGER},
+        pb.WRITE_LAC: {"lac": 0, "masterKey": KEY, "body": entry(7, 0)[:20]},
+        pb.FORCE_LEDGER: {},
+    }[operation]
+    async with coalescing(tmp_path) as control:
+        wire, other = await control.mixed_writer(7), await Wire.to(control.server)
+        await control.hold(wire, 7, 1)
+        assert (await other.ask_v3(operation, ledgerId=7, **fields)).status == pb.EOK
+        assert await response(wire) == (1, 0)
+
+
+async def test_reads_alone_do_not_start_coalescing(tmp_path: Path) -> None:
+    async with coalescing(tmp_path) as control:
+        await (await Wire.to(control.server)).ask(fence(7))
+        assert not control.server.statistics.coalescing
 
 
 @pytest.mark.parametrize("operation", [pb.READ_ENTRY, pb.READ_LAC])

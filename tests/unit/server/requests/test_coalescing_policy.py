@@ -22,6 +22,8 @@ def simulate(
     arrival: Callable[[float], tuple[float, int, bool]],
     interval_adds: Callable[[float], int],
     seconds: float = 60,
+    *,
+    mixed: bool = False,
 ) -> Outcome:
     """Run the policy in virtual time.
 
@@ -33,7 +35,7 @@ def simulate(
         gap_s, adds, overlapping = arrival(now_s)
         now_s += gap_s
         outcome.adds += adds
-        coalescing = policy.should_start(now_s, outcome.adds, overlapping=overlapping)
+        coalescing = policy.should_start(now_s, outcome.adds, overlapping=overlapping, mixed=mixed)
         outcome.trials += coalescing
         while coalescing and now_s < seconds:
             outcome.adds += interval_adds(now_s)
@@ -65,9 +67,20 @@ def test_a_steady_load_is_coalesced_nearly_all_the_time(per_s: int) -> None:
     assert simulate(load.arrival, load.interval_adds, 20).coalesced_s > 0.85 * 20
 
 
-def test_a_light_load_is_never_delayed() -> None:
+@pytest.mark.parametrize("mixed", [False, True])
+def test_a_light_load_is_never_delayed(mixed: bool) -> None:
     load = OpenLoop(1000)
-    assert simulate(load.arrival, load.interval_adds).trials == 0
+    assert simulate(load.arrival, load.interval_adds, mixed=mixed).trials == 0
+
+
+@pytest.mark.parametrize(
+    ("mixed", "reads_per_s", "coalesced"), [(True, 1250, True), (True, 500, False), (False, 1250, False)]
+)
+def test_a_steady_load_between_reads_is_coalesced_with_fewer_arrivals(
+    mixed: bool, reads_per_s: int, coalesced: bool
+) -> None:
+    outcome = simulate(lambda _: (1 / reads_per_s, 4, True), lambda _: reads_per_s // 125, 20, mixed=mixed)
+    assert outcome.coalesced_s > 0.85 * 20 if coalesced else outcome.trials == 0
 
 
 def test_a_lone_writer_is_never_delayed_however_fast_the_disk_is() -> None:
