@@ -103,7 +103,7 @@ class DirectoryReads:
         self._enqueue(peer, then, _Job(self._loop, self._complete), partial(load, *arguments))
 
     def submit_compiled(self, peer: object, then: Completion, compiled: CompiledJob) -> None:
-        """Like `submit`, for a compiled job. `then` receives that job as the result."""
+        """Run a compiled job on a read thread, and pass it to `then` as its own result."""
         if not self._watching:
             try:
                 self._loop.add_reader(self._pool.compiled_fd(), self._complete_compiled)
