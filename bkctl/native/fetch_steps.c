@@ -202,7 +202,9 @@ static int respond(Fetch *fetch, int number, int bypass_cache)
     add_response(&fetch->responses, read, records, count);
     if (is_batch(read)) /* a scan would evict everything else, and a thread costs it little */
         return 1;
-    for (int n = bypass_cache ? count : 0; n < found && fetch->epoch == fetch->cache->epoch; n++)
+    /* Most entries are read only once, so a requested one is cached from its second fetch on. */
+    int admitted = is_fetched_again(fetch->cache, read->first) && !bypass_cache;
+    for (int n = admitted ? 0 : count; n < found && fetch->epoch == fetch->cache->epoch; n++)
         cache_entry(fetch->cache, records[n] + SIZE_BYTES, read_u32(records[n]));
     fetch->cache->read_ahead += found - count;
     uint64_t next = hash_ids((Ids){read->first.ledger_id, read->first.entry_id + found});

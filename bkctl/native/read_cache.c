@@ -12,6 +12,8 @@
 /* A slot is 0, or the value of `head` before its record, plus one, followed by TAG_BITS of the hash. */
 enum { SLOT_WAYS = 16, TAG_BITS = 16, RING_BYTES_PER_SLOT = 512, SLOT_SETS_MIN = 64 };
 enum { CHUNK_WAYS = 4, CHUNK_ENTRIES = 32, RING_BYTES_PER_CHUNK_BYTE = 32 };
+/* The filter of fetched entries is cleared when it has as many as there are slots, so at most 1 bit in 16 is set. */
+enum { FETCHED_BYTES_PER_ENTRY = 2 };
 #define HEAD_MAX (UINT64_C(1) << (63 - TAG_BITS))
 
 /* The positions of neighbouring entry ids in one log, with 0 for those that are not cached. */
@@ -95,6 +97,22 @@ void cache_entry(ReadCache *cache, const unsigned char *entry, int64_t entry_byt
     *slot = (cache->head + 1) << TAG_BITS | (uint16_t)hash;
     cache->head += size;
     cache->used_bytes = (long long)(cache->head < capacity ? cache->head : capacity);
+}
+
+int is_fetched_again(ReadCache *cache, Ids ids)
+{
+    if (!cache->fetched_bytes)
+        return 0;
+    uint64_t hash = hash_ids(ids);
+    unsigned char *byte = cache->fetched + (hash >> 3) % cache->fetched_bytes, bit = (unsigned char)(1 << (hash & 7));
+    if (*byte & bit)
+        return 1;
+    if (++cache->fetched_count > cache->fetched_bytes / FETCHED_BYTES_PER_ENTRY) {
+        memset(cache->fetched, 0, cache->fetched_bytes);
+        cache->fetched_count = 1;
+    }
+    *byte |= bit;
+    return 0;
 }
 
 /* -- locations ----------------------------------------------------------------------------------------------- */
@@ -310,7 +328,9 @@ static PyObject *new_cache(PyTypeObject *type, PyObject *arguments, PyObject *ke
     cache->ring = new_ring((size_t)size);
     cache->slots = calloc(cache->slot_sets * SLOT_WAYS, sizeof *cache->slots);
     cache->chunks = calloc(cache->chunk_sets * CHUNK_WAYS + 1, sizeof(Chunk));
-    if (cache->ring && cache->slots && cache->chunks)
+    cache->fetched_bytes = cache->slot_sets * SLOT_WAYS * FETCHED_BYTES_PER_ENTRY;
+    cache->fetched = calloc(cache->fetched_bytes, 1);
+    if (cache->ring && cache->slots && cache->chunks && cache->fetched)
         return (PyObject *)cache;
     Py_DECREF((PyObject *)cache);
     return PyErr_NoMemory();
@@ -324,6 +344,7 @@ static void free_cache(PyObject *self)
         munmap(cache->ring, (size_t)cache->capacity_bytes);
     free(cache->slots);
     free(cache->chunks);
+    free(cache->fetched);
     PyObject_Free(self);
     Py_DECREF(type);
 }

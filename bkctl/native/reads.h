@@ -64,7 +64,8 @@ typedef struct {
     uint64_t head; /* the bytes that were ever appended to the ring */
     uint64_t *slots;
     struct Chunk *chunks;
-    size_t slot_sets, chunk_sets;
+    unsigned char *fetched; /* a bit for the hash of each entry that was fetched recently */
+    size_t slot_sets, chunk_sets, fetched_bytes, fetched_count;
     uint32_t clock, sequential_fetches;
     int64_t recent_bytes;          /* about the largest of the records that were fetched last */
     uint64_t sequences[SEQUENCES]; /* hashes of the ids that sequential readers would fetch next */
@@ -74,6 +75,9 @@ typedef struct {
 const unsigned char *cached_record(const ReadCache *cache, Ids ids);
 void prefetch_records(const ReadCache *cache, const Ids *ids, int count);
 void cache_entry(ReadCache *cache, const unsigned char *entry, int64_t entry_bytes);
+
+/* Note that an entry was fetched, and return whether it probably was before. */
+int is_fetched_again(ReadCache *cache, Ids ids);
 
 /* Return the entry's location, or 0, which does not mean that the entry is missing. */
 int64_t cached_location(ReadCache *cache, Ids ids);

@@ -2,7 +2,8 @@
 
 The compiled class keeps the entries in a ring, and locations in a table of a 32nd of that size. The Python
 class caches no locations, and keeps two generations of entries: when the young one reaches half the size
-limit, it replaces the old one. Like upstream, both evict the oldest entries first.
+limit, it replaces the old one. Like upstream, both evict the oldest entries first. The compiled fetch
+admits a requested entry only if it has fetched it before, so that a single pass needs no memory.
 
 Nothing in the cache is stale, because:
 

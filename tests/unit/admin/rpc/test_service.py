@@ -10,6 +10,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
+from bkctl import native
 from bkctl.admin.rpc.client import AdminClient, connect
 from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.config.bookie import load_bookie_settings
@@ -126,17 +127,19 @@ async def test_reads_from_disk_are_misses_of_the_caches(tmp_path: Path) -> None:
         assert (await wire.ask(add(7, 0))).rc == 0
         await wire.ask(read(7, 0))
         await client.flush()
-        await wire.ask(read(7, 0))  # from disk
+        misses = 2 if native.compiled else 1  # a compiled fetch caches an entry when it sees it again
+        for _ in range(misses):
+            await wire.ask(read(7, 0))  # from disk
         await wire.ask(read(7, 0))  # from the read cache
         stats = await client.stats()
-        assert (stats.write_cache.hits_total, stats.write_cache.misses_total) == (1, 2)
-        assert (stats.read_cache.hits_total, stats.read_cache.misses_total) == (1, 1)
+        assert (stats.write_cache.hits_total, stats.write_cache.misses_total) == (1, misses + 1)
+        assert (stats.read_cache.hits_total, stats.read_cache.misses_total) == (1, misses)
         assert stats.checkpoint.count == 1
         server.storage.directories[0].read_cache.discard((), [7])
         await wire.ask(read(7, 0))
         stats = await client.stats()
-        assert (stats.write_cache.hits_total, stats.write_cache.misses_total) == (1, 3)
-        assert (stats.read_cache.hits_total, stats.read_cache.misses_total) == (1, 2)
+        assert (stats.write_cache.hits_total, stats.write_cache.misses_total) == (1, misses + 2)
+        assert (stats.read_cache.hits_total, stats.read_cache.misses_total) == (1, misses + 1)
 
 
 @pytest.mark.parametrize("interval_ms", [0, 199, 60_001])

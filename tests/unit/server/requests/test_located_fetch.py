@@ -62,12 +62,11 @@ def open_files():
 
 def test_it_gives_the_result_of_a_whole_fetch(disk):
     reads = missed(disk, read(1, 3), v2.BatchReadRequest(0, 1, 1, 9, 4, MIB), read(1, 5))
-    fetch = disk.directory.prepare_fetch(reads, MIB)
-    run(disk, fetch)
-    fetched = disk.directory.finish_fetch(fetch)
-    assert disk.directory.cached_entry(1, 5) == entry_of(1, 5)
     disk.directory._read_ahead.count = 0
-    assert fetched == disk.directory.fetch(reads, MIB)
+    fetched, fetch = disk.directory.fetch(reads, MIB), disk.directory.prepare_fetch(reads, MIB)
+    run(disk, fetch)
+    assert disk.directory.finish_fetch(fetch) == fetched
+    assert disk.directory.cached_entry(1, 5) == entry_of(1, 5)
     assert fetched[2] == 6
 
 
@@ -90,7 +89,9 @@ def test_it_runs_while_another_thread_holds_the_gil(disk):
 
 
 def test_it_keeps_a_deleted_log_open_and_caches_nothing_stale(disk):
-    fetch = disk.directory.prepare_fetch(missed(disk, read(1, 2)), MIB)
+    reads = missed(disk, read(1, 2))
+    disk.directory.fetch(reads, MIB)  # so that the cache would admit the entry
+    fetch = disk.directory.prepare_fetch(reads, MIB)
     disk.delete(1)
     disk.compact()
     disk.add(1, *ENTRY_IDS, mark=1)

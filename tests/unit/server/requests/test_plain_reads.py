@@ -359,6 +359,23 @@ def test_a_range_that_exceeds_the_cache_is_mostly_cached_when_it_is_read_again(t
         assert 60 <= misses < 200
 
 
+def test_an_entry_is_cached_from_its_second_fetch_on_unless_the_first_was_long_ago(disk):
+    def read_all(entry_ids):
+        for entry_id in entry_ids:
+            _, missed = serve(disk, read(1, entry_id).encode())
+            assert not missed or disk.directory.fetch(missed, MIB)[2] == 1
+        return sum(disk.directory.cached_entry(1, entry_id) is not None for entry_id in entry_ids)
+
+    for first in range(0, 2500, 250):
+        disk.add(1, *range(first, first + 250))
+        disk.flush()
+    disk.directory._read_ahead.count = 0
+    assert read_all(range(200)) < 5  # the filter has false positives
+    assert read_all(range(100)) == 100
+    assert read_all(range(200, 2500)) < 2300 / 16
+    assert read_all(range(100, 200)) < 10
+
+
 def test_a_fetch_reports_entries_that_match_no_crc(disk):
     frames = b"".join(Digester(DigestType.CRC32C, b"").pack_adds(1, 0, -1, 0, [b"intact"])[0])
     for ledger_id in (1, 2):
