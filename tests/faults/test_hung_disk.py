@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.client import BookKeeper
-from bkctl.errors import BkctlError
+from bkctl.errors import BkctlError, ReadError
 from bkctl.operations import BookKeeperAdmin
 from bkctl.types import Address
 from tests.support.http_client import http_request
@@ -240,6 +240,19 @@ async def test_other_directories_serve_and_flush_before_the_timeout(disks: Disks
         assert not reads.done()
         disks.thaw()
         await reads
+
+
+async def test_a_read_that_hangs_in_an_open_log_fails_with_its_directory(disks: Disks) -> None:
+    """With the C extension, such a read runs without the GIL."""
+    async with loaded_site(disks) as site:
+        assert await site.channel.batch_read(HUNG_GARBAGE, 0, 5, 1 << 20)
+        disks.hang("ledgers", "/ledgers/current/0.log")
+        reading = asyncio.create_task(site.channel.batch_read(HUNG_GARBAGE, 10, 1, 1 << 20))
+        await site.wait_until_blocked()
+        await site.verify(HEALTHY)
+        await site.check_nothing_waits()
+        with pytest.raises(ReadError):
+            await reading
 
 
 async def test_a_hung_log_affects_nothing(disks: Disks) -> None:
