@@ -95,8 +95,8 @@ static void run(JobQueue *queue, Node *node)
     if (!__atomic_load_n(&job->withdrawn, __ATOMIC_ACQUIRE)) {
         __atomic_store_n(&job->state, JOB_RUNNING, __ATOMIC_RELEASE);
         job->run(job);
-        __atomic_store_n(&job->state, JOB_DONE, __ATOMIC_RELEASE);
     }
+    __atomic_store_n(&job->state, JOB_DONE, __ATOMIC_RELEASE);
     pthread_mutex_lock(&queue->lock);
     int first = !queue->finished.first;
     append(&queue->finished, node);

@@ -129,7 +129,7 @@ static PyObject *finish(PyObject *object, PyObject *unused)
     LocatedFetch *self = (LocatedFetch *)object;
     Fetch *fetch = self->fetch;
     if (state_of(object) != JOB_DONE || !fetch)
-        return PyErr_Format(PyExc_ValueError, "finish: the fetch has not run, or is already finished");
+        return PyErr_Format(PyExc_ValueError, "finish: the fetch is not done, or is already finished");
     self->fetch = NULL;
     PyObject *result = finish_fetch(fetch);
     free_buffers(self);

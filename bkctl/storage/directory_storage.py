@@ -98,7 +98,10 @@ class LocatedFetch(CompiledJob, Protocol):
     """A fetch whose locations are all cached, and whose logs are open; see `prepare_fetch`."""
 
     def finish(self) -> tuple[Fetched, list[bytes]]:
-        """Return the result, and the keys of the entries that match no CRC."""
+        """Return the result, and the keys of the entries that match no CRC.
+
+        A fetch that was withdrawn before it started declines its reads.
+        """
 
 
 class DirectoryStorage(LedgerStates["DirectoryStorage"]):

@@ -127,17 +127,25 @@ def test_it_reports_entries_that_match_no_crc(disk):
     assert disk.directory.corruption.suspect_keys == {entry_key(1, 2)}
 
 
+def test_a_withdrawn_fetch_declines_its_reads(disk):
+    """The event loop can receive it before the error that has caused the withdrawal."""
+    reads = missed(disk, read(1, 2))
+    fetch = disk.directory.prepare_fetch(reads, MIB)
+    fetch.withdraw()
+    run(disk, fetch)
+    assert disk.directory.finish_fetch(fetch) == (1, b"", 0, 0, reads)
+
+
 def test_it_runs_and_finishes_only_once(disk):
-    fetch, withdrawn = (disk.directory.prepare_fetch(missed(disk, read(1, 2)), MIB) for _ in range(2))
-    withdrawn.withdraw()
-    run(disk, withdrawn)
+    fetch = disk.directory.prepare_fetch(missed(disk, read(1, 2)), MIB)
+    with pytest.raises(ValueError, match="is not done"):
+        fetch.finish()
     run(disk, fetch)
     fetch.finish()
-    for each in (fetch, withdrawn):
-        with pytest.raises(ValueError, match="has not run, or is already finished"):
-            each.finish()
-        with pytest.raises(ValueError, match="queued once"):
-            disk.directory.read_pool._queue.put(("outcome", each))
+    with pytest.raises(ValueError, match="already finished"):
+        fetch.finish()
+    with pytest.raises(ValueError, match="queued once"):
+        disk.directory.read_pool._queue.put(("outcome", fetch))
 
 
 @asynccontextmanager
@@ -208,8 +216,7 @@ async def test_an_offline_directory_fails_its_queued_job_without_a_denial(tmp_pa
             assert v2.decode_response(await wire.frame()).rc == ResultCode.EIO.rc
         await asyncio.to_thread(server.storage.close_retired, directory)
         assert not directory.read_pool.busy
-        with pytest.raises(ValueError, match="has not run"):
-            job.compiled.finish()
+        assert directory.finish_fetch(job.compiled)[2] == 0  # it never read the disk
         await eventually_async(lambda: f"{directory.directory}/0.log" not in open_files())
 
 
