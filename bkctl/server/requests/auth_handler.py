@@ -6,7 +6,7 @@ Source: upstream AuthHandler.ServerSideHandler.
 import asyncio
 from typing import cast
 
-from bkctl.errors import UnauthorizedAccessError
+from bkctl.errors import CorruptDataError, UnauthorizedAccessError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.frame import LENGTH_BYTES, V3_FIRST_BYTE
@@ -36,7 +36,7 @@ class AuthHandler:
             return stop
         frame = bytes(view[start:stop])
         body = frame[LENGTH_BYTES:]
-        if body[0] != V3_FIRST_BYTE or peer.version2:
+        if body[0] != V3_FIRST_BYTE:
             peer.version2 = True
             packet = v2.decode_request(body)
             if isinstance(packet, v2.AuthPacket) and self._authenticator.must_await_tls(auth_peer):
@@ -47,8 +47,11 @@ class AuthHandler:
                 reject_v2(peer, packet)
             return stop
         request = v3.decode_request(body)
+        # START_TLS is always a v3 request, and the Java client can send it after a v2 authentication message.
         if request.header.operation == pb.START_TLS:
             return stop if self._v3.handle(peer, body) else start
+        if peer.version2:
+            raise CorruptDataError("a v3 request on a v2 connection")
         if request.header.operation == pb.AUTH and self._authenticator.must_await_tls(auth_peer):
             self._hold(auth_peer, frame, v3.encode_rejection(request, ResultCode.EUA))
         elif request.header.operation == pb.AUTH:

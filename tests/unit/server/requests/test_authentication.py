@@ -156,16 +156,27 @@ async def test_a_second_plaintext_authentication_closes_the_connection(tmp_path,
         assert "attempted without TLS" in caplog.text
 
 
-@pytest.mark.parametrize("version", [2, 3])
-async def test_a_bookie_that_requires_only_tls_reports_disabled_authentication(tmp_path, tls_only, version):
+async def test_no_other_v3_request_may_follow_a_v2_authentication_message(tmp_path, tls_only, caplog):
     async with running_bookie(tmp_path, **tls_only) as server:
         wire = await Wire.to(server)
-        if version == 2:
-            wire.send(wire.v3_frame(pb.START_TLS) + v2.AuthPacket("sasl", b"").encode())
-        else:
-            wire.send(
-                wire.v3_frame(pb.AUTH, authPluginName="sasl", payload=b"") + wire.v3_frame(pb.START_TLS)
-            )
+        wire.send(v2.AuthPacket("sasl", b"").encode() + wire.v3_frame(pb.READ_LAC, ledgerId=1))
+        assert await wire.closed_by_peer()
+        assert "a v3 request on a v2 connection" in caplog.text
+
+
+@pytest.mark.parametrize("tls_first", [False, True])
+@pytest.mark.parametrize("version", [2, 3])
+async def test_a_bookie_that_requires_only_tls_reports_disabled_authentication(
+    tmp_path, tls_only, version, tls_first
+):
+    async with running_bookie(tmp_path, **tls_only) as server:
+        wire = await Wire.to(server)
+        v3_auth, start = (
+            wire.v3_frame(pb.AUTH, authPluginName="sasl", payload=b""),
+            wire.v3_frame(pb.START_TLS),
+        )
+        auth = v2.AuthPacket("sasl", b"").encode() if version == 2 else v3_auth
+        wire.send(start + auth if tls_first else auth + start)
         assert pb.Response.FromString(await wire.frame()).header.operation == pb.START_TLS
         await wire._writer.start_tls(client_context(settings_of(tls_only)), server_hostname="localhost")
         if version == 2:
