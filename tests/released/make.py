@@ -6,8 +6,9 @@
     ledgers.jsonl    what every later release must find there
     offered.json     what programs and scripts could use
     python_api.json  the public names of its Python modules
+    accepted.json    the commands and options that its parser accepted, including hidden ones
 
-With `--python-api` as a third argument, only the last one is written.
+With `--python-api` as a third argument, only the last two are written.
 """
 
 import io
@@ -91,6 +92,7 @@ def main() -> None:
         store = Path(name, "store")
         store.mkdir()
         (pack / "python_api.json").write_bytes(release.run("-m", "tests.released.python_api", cwd=store))
+        (pack / "accepted.json").write_bytes(release.run("-m", "tests.released.accepted", cwd=store))
         if options == ["--python-api"]:
             return
         (pack / "ledgers.jsonl").write_bytes(release.run("-m", "tests.released.fill", version, cwd=store))

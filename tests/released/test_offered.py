@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.released.accepted import accepted
 from tests.released.offered import NEEDS, offered
 from tests.released.stored import HERE, VERSIONS
 
@@ -30,6 +31,16 @@ def test_no_more_must_be_given(version: str, kind: str) -> None:
     new_names = set(TODAY[kind]) - frozen(version, kind)
     more = set(TODAY[kind + NEEDS]) - frozen(version, kind + NEEDS)
     assert [line for line in sorted(more) if name_of(line) not in new_names] == []
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_hidden_commands_and_options_are_still_accepted(version):
+    released, today = json.loads((HERE / version / "accepted.json").read_text()), accepted()
+    assert "bkctl ledger list" in released
+    gone = {
+        command: set(options.split()) - today.get(command, set()) for command, options in released.items()
+    }
+    assert {command: options for command, options in gone.items() if options} == {}
 
 
 def name_of(line: str) -> str:

@@ -25,6 +25,9 @@ def man(
     to: Annotated[
         Path | None, typer.Option("--to", metavar="DIR", help="Write all pages into this directory.")
     ] = None,
+    # A release accepted these two options, although they have no effect on a man page.
+    _no_headers: Annotated[bool, typer.Option("--no-headers", hidden=True)] = False,
+    _query: Annotated[str | None, typer.Option("--query", hidden=True)] = None,
 ) -> None:
     """Show the man page of a command: `bkctl man ledger write`."""
     from bkctl.cli import command_tree
