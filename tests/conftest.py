@@ -21,6 +21,7 @@ from hypothesis import HealthCheck, settings
 from bkctl import native
 from bkctl.metadata.drivers.sqlite import SqliteTree
 from tests.support.ci_selection import CiSelection
+from tests.support.name_server import name_server  # noqa: F401 # a fixture
 from tests.support.virtual_time import InstantLoop
 from tests.support.zookeeper_server import ZooKeeperServer
 

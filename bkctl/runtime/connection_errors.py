@@ -15,10 +15,21 @@ _NUMBERS = re.compile(r"\[Errno (-?\d+)\]")  # asyncio joins the errors of a hos
 _NO_SUCH_HOST = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
 
 
+class NameLookupError(socket.gaierror):
+    """A failed lookup. Its arguments are the error number and the host."""
+
+    def __str__(self) -> str:
+        number, host = self.args
+        if number in (*_NO_SUCH_HOST, socket.EAI_AGAIN):
+            return _words(number, host)
+        return f"host {host} cannot be looked up: {os.strerror(number) if number > 0 else f'error {number}'}"
+
+
 def reason(error: Exception, host: str = "", *, late: str = TIMEOUT_REASON) -> str:
     """Describe a failed connection or request to `host` in one line. `late` is the text for a timeout."""
     if isinstance(error, TimeoutError) and error.errno is None:
-        return late
+        interrupted = error.__context__ and error.__context__.__cause__  # see `resolver.Lookup.wait`
+        return str(interrupted) if isinstance(interrupted, NameLookupError) else late
     if isinstance(error, OSError) and (numbers := _NUMBERS.findall(str(error))):
         return "; ".join(dict.fromkeys(_words(int(number), host) for number in numbers))
     return " ".join(str(error).split()) or type(error).__name__

@@ -246,6 +246,10 @@ class SimLoop(asyncio.AbstractEventLoop):
         self.world.after(int(self._random.random() * 500), lambda: self.post_event(response))
         return future
 
+    async def resolve_host(self, host: str) -> list[str]:
+        """Serve `bkctl.runtime.resolver`. The simulated network routes by name."""
+        return [host]
+
     async def create_connection(  # type: ignore[override]
         self, protocol_factory: Callable[[], Any], host: str, port: int
     ) -> Any:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import UnauthorizedAccessError
 from bkctl.formats.result_code import explain_unauthenticated
+from bkctl.runtime import resolver
 from bkctl.security.credentials import process_access, set_process_access
 from bkctl.types import Address
 
@@ -129,7 +130,7 @@ async def _authenticate(
 
 async def _connect(protocol: asyncio.Protocol, address: Address, keys: "ReloadingContext | None") -> None:
     if keys is None:
-        await asyncio.get_running_loop().create_connection(lambda: protocol, address.host, address.port)
+        await resolver.connect(lambda: protocol, address.host, address.port)
     else:
         from bkctl.client.transport.start_tls import connect_encrypted
 

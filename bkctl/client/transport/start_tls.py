@@ -11,6 +11,7 @@ from typing import cast
 from bkctl.errors import ConnectionFault, CorruptDataError, SecurityError
 from bkctl.formats import start_tls
 from bkctl.formats.result_code import ResultCode
+from bkctl.runtime import resolver
 from bkctl.security.tls import ReloadingContext
 from bkctl.security.tls_stream import TlsStream
 from bkctl.types import Address
@@ -45,8 +46,7 @@ class StartTls(asyncio.Protocol):
     ) -> "StartTls":
         """Open the plaintext connection. Raises OSError if it fails."""
         starting = cls(address.host, keys, protocol)
-        loop = asyncio.get_running_loop()
-        await loop.create_connection(lambda: starting, address.host, address.port)
+        await resolver.connect(lambda: starting, address.host, address.port)
         return starting
 
     async def encrypt(self) -> TlsStream:

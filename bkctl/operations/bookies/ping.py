@@ -16,7 +16,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import measure_ms
 from bkctl.operations.bookies.scratch_ledger import ScratchLedger, scratch_ledger
 from bkctl.operations.progress import ProgressCallback, report_step
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, resolver
 from bkctl.runtime.histogram import Histogram
 from bkctl.types import Address, BookieId, EntryId
 
@@ -195,7 +195,7 @@ async def _connect(address: Address, keys: "ReloadingContext | None") -> "StartT
                 from bkctl.client.transport.start_tls import StartTls
 
                 return await StartTls.open(address, keys)
-            _, writer = await asyncio.open_connection(address.host, address.port)
+            _, writer = await resolver.open_stream(address.host, address.port)
     except (OSError, TimeoutError) as error:
         reason = connection_errors.reason(
             error, address.host, late=connection_errors.within(_TIMEOUT_MS, "connection")
