@@ -49,6 +49,7 @@ from bkctl.errors import (
 from bkctl.formats.entry import Digester
 from bkctl.formats.frame import RESPONSE_BYTES_MAX
 from bkctl.metadata.ledgers import LedgerManager
+from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.tasks import cancel
@@ -320,7 +321,11 @@ class BookKeeper:
 
     async def _retry_store(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run a metadata operation, and retry it for up to `open_timeout_ms` if the store is unavailable."""
-        return await self.metadata.ledgers.retry_policy(self.settings.store_patience_ms).call(operation)
+        try:
+            return await self.metadata.ledgers.retry_policy(self.settings.store_patience_ms).call(operation)
+        except STORE_UNAVAILABLE:
+            self._require_open()
+            raise
 
     # -- opening ---------------------------------------------------------------------------------
 
@@ -349,6 +354,7 @@ class BookKeeper:
             try:
                 metadata = (await self._recover(ledger_id, metadata, digester)).metadata
             except (
+                ClientClosedError,
                 UnauthorizedAccessError,
                 RequestTimeoutError,
                 LedgerRecoveryError,
@@ -393,6 +399,7 @@ class BookKeeper:
     def _reader(
         self, ledger_id: LedgerId, metadata: Versioned[LedgerMetadata], digester: Digester
     ) -> LedgerReader:
+        self._require_open()
         reader = LedgerReader(ledger_id, metadata, digester, **self._shared)
         self._readers.add(reader)
         return reader
@@ -484,13 +491,23 @@ class BookKeeper:
         """Recover a ledger. This client runs at most one recovery per ledger at a time."""
         while (running := self._recoveries.get(ledger_id)) is not None:
             await asyncio.wait([running])
+        self._require_open()
         run = RecoveryRun(ledger_id, digester, fence_only=fence_only, on_progress=on_progress, **self._shared)
         task = asyncio.create_task(run.run(metadata), name=f"recover ledger {ledger_id}")
         self._recoveries[ledger_id] = task
+        caller = asyncio.current_task()
+        assert caller is not None
+        cancellations = caller.cancelling()
         try:
             report = await task
             self.copies.send(ledger_id, run.owed, digester)
             return report
+        except asyncio.CancelledError:
+            if self._closed and caller.cancelling() == cancellations:
+                raise ClientClosedError(
+                    f"ledger {ledger_id}: the client was closed during the recovery"
+                ) from None
+            raise
         finally:
             task.cancel()
             if self._recoveries.get(ledger_id) is task:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any
 
@@ -161,7 +161,7 @@ class RecoveryRun:
             store_timeout_ms=self._settings.store_patience_ms,
         )
         self._timeouts = AddTimeouts(self._settings.add_timeout_ms, machine.behind)
-        self._actions.start(self._check_timeouts())
+        self._start(self._check_timeouts())
         try:
             self._perform(machine.start)
             return await self._outcome, machine
@@ -197,27 +197,44 @@ class RecoveryRun:
 
     # -- actions ---------------------------------------------------------------------------------
 
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        self._actions.start(work).add_done_callback(self._task_ended)
+
+    def _task_ended(self, task: "asyncio.Future[None]") -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._fail(error)
+
+    def _fail(self, error: BaseException) -> None:
+        """End the recovery after an unexpected error, because its next event may never come."""
+        log.error("ledger %d: internal error in its recovery", self._ledger_id, exc_info=error)
+        if not self._outcome.done():
+            failure = UnexpectedConditionError(f"ledger {self._ledger_id}: internal error: {error!r}")
+            self._outcome.set_result(RecoveryAborted(failure))
+
     def _perform(self, step: Callable[..., list[Action]], *arguments: Any) -> None:
         if self._outcome.done():
             return
         try:
-            actions = step(*arguments)
-        except AssertionError as error:
-            log.exception("ledger %d: recovery invariant violated", self._ledger_id)
-            actions = [
-                RecoveryAborted(
-                    UnexpectedConditionError(f"ledger {self._ledger_id}: internal error: {error}")
-                )
-            ]
+            self._execute(step(*arguments))
+        except Exception as error:
+            self._fail(error)
+            return
+        try:
+            self._report()
+        except Exception as error:  # of the caller's `on_progress`
+            if not self._outcome.done():
+                self._outcome.set_exception(error)
+
+    def _execute(self, actions: list[Action]) -> None:
         for action in actions:
             match action:
                 case SendAdds():
                     self._send(action)
                 case ReadForRecovery():
                     for entry_id in action.entry_ids:
-                        self._actions.start(self._read(action, entry_id))
+                        self._start(self._read(action, entry_id))
                 case FenceBookie():
-                    self._actions.start(self._fence(action))
+                    self._start(self._fence(action))
                 case ChooseReplacements():
                     self._actions.choose_replacements(action)
                 case WriteMetadata():
@@ -226,7 +243,6 @@ class RecoveryRun:
                     self._outcome.set_result(action)
                 case _:
                     raise AssertionError(f"not an action of a recovery: {action}")
-        self._report()
 
     def _report(self) -> None:
         progress = RecoveryProgress(self._machine.state.value, self._machine.entries_rewritten)

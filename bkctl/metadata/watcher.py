@@ -11,6 +11,7 @@ from bkctl.metadata.retry import RetryPolicy
 from bkctl.runtime.tasks import cancel
 
 RETRY_DELAY_MS = 200  # the delay after a failed read, as in Apache BookKeeper
+_DEFECT_DELAY_S = 5
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +58,10 @@ async def _watch_loop(tree: MetadataTree, what: str, read: Read) -> None:
         except MetadataStoreError as exc:
             log.debug("reading %s again in %d ms: %s", what, RETRY_DELAY_MS, exc)
             await asyncio.sleep(RETRY_DELAY_MS / 1000)
+            continue
+        except Exception:  # an ended watch would leave its users waiting for a change forever
+            log.exception("internal error while reading %s; trying again", what)
+            await asyncio.sleep(_DEFECT_DELAY_S)
             continue
         await changed.wait()
 

@@ -10,11 +10,11 @@ import mmap
 import ssl
 import threading
 from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from typing import Any, cast
 
 from bkctl.errors import ConnectionFault
+from bkctl.runtime.threads import SerialExecutor
 from bkctl.security.certificate import classify_tls_error, describe_tls_error
 from bkctl.security.faults import ConnectionFaultError
 from bkctl.security.tls import ReloadingContext
@@ -41,13 +41,13 @@ _buffers = _SharedBuffers()
 
 
 @cache
-def _handshake_executor() -> ThreadPoolExecutor:
+def _handshake_executor() -> SerialExecutor:
     """Return the thread for all server-side handshakes.
 
     A handshake takes milliseconds, and unauthenticated clients can start many, so they stay off the event
     loop.
     """
-    return ThreadPoolExecutor(1, "handshakes")
+    return SerialExecutor("handshakes")
 
 
 class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):

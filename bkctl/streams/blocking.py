@@ -8,13 +8,11 @@ with BlockingLogNamespace("sqlite:///var/lib/bkctl/metadata.db") as logs:
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from types import TracebackType
 from typing import Self, TypedDict, Unpack
 
 from bkctl.client.blocking import Closeable, LoopThread
 from bkctl.client.options import ClientOptions
-from bkctl.errors import ClientClosedError
 from bkctl.formats.dlsn import Dlsn
 from bkctl.quorum.add_pipeline import Payload
 from bkctl.streams.namespace import DEFAULT_PATH, LogNamespace
@@ -110,7 +108,7 @@ class BlockingLogWriter:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._loop.wait(self._writer.__aexit__(kind, error, trace))
+        self._loop.exit_context(self._writer.__aexit__(kind, error, trace), error)
 
 
 class BlockingLogReader(Closeable):
@@ -140,8 +138,7 @@ class BlockingLogReader(Closeable):
 
     def close(self) -> None:
         """Close the reader. Running and later iterations raise `ClientClosedError`."""
-        with suppress(ClientClosedError):  # closing the namespace has closed its readers
-            self._loop.wait(self._reader.close())
+        self._loop.release(self._reader.close())
 
 
 class BlockingLogNamespace(Closeable):

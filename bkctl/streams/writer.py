@@ -256,7 +256,10 @@ class LogWriter:
     def _flush_buffer(self) -> None:
         self._flush_scheduled = False
         self._buffer.waiting_bytes_max = 0
-        self._send_waiting()
+        try:
+            self._send_waiting()
+        except Exception as error:  # nothing else would settle the buffered records
+            self._fail(error)
 
     def _send_full(self) -> None:
         """Send the buffered records if they fill an entry, and reopen the buffer for the next one."""
@@ -316,11 +319,15 @@ class LogWriter:
         if error is not None:
             self._fail(error)
             return
-        for outcomes, first, last in self._state.stored(*adding.result()):
-            if last is None:
-                settle_records(outcomes, first)
-            elif not outcomes[0].done():
-                outcomes[0].set_result((first, last))
+        try:
+            for outcomes, first, last in self._state.stored(*adding.result()):
+                if last is None:
+                    settle_records(outcomes, first)
+                elif not outcomes[0].done():
+                    outcomes[0].set_result((first, last))
+        except Exception as defect:
+            self._fail(defect)
+            return
         self._settled.set()
         if self._state.busy:
             self._wake()
@@ -430,7 +437,7 @@ class LogWriter:
                     "stream %s: waiting for the metadata store to reacquire its lock: %s", self.name, error
                 )
                 await asyncio.sleep(_LOCK_RETRY_S)
-            except BkctlError as error:
+            except Exception as error:
                 self._fail(error)
 
     # -- closing -------------------------------------------------------------------------------------

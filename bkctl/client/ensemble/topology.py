@@ -24,6 +24,7 @@ from bkctl.formats.rack_map import Groups
 from bkctl.metadata.rack_mapping import RackMapping
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.threads import in_thread
 from bkctl.types import BookieId
 
 _SCRIPT_TIMEOUT_S = 10
@@ -192,7 +193,7 @@ class RackScript:
         for start in range(0, len(unknown), self._args_max):
             some, started_s = addresses[start : start + self._args_max], asyncio.get_running_loop().time()
             try:
-                reported = (await asyncio.to_thread(self._run, some)).split()
+                reported = (await in_thread(self._run, some)).split()
                 if len(reported) != len(some):
                     raise ValueError(f"it printed {len(reported)} locations for {len(some)} addresses")
             except (OSError, ValueError) as error:

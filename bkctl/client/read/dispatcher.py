@@ -80,11 +80,14 @@ class ReadDispatcher:
     def _dispatch(self) -> None:
         wanted, self._wanted = self._wanted, {}
         self._sequential = False
-        if len(wanted) == 1:
-            ((entry_id, waiters),) = wanted.items()
-            self._sequential = len(waiters) == 1 and self._read_directly(entry_id, waiters[0])
-        if not self._sequential:
-            self._coalesced.begin(wanted)
+        try:
+            if len(wanted) == 1:
+                ((entry_id, waiters),) = wanted.items()
+                self._sequential = len(waiters) == 1 and self._read_directly(entry_id, waiters[0])
+            if not self._sequential:
+                self._coalesced.begin(wanted)
+        except Exception as error:  # the client is closed, or an internal error occurred
+            _set_error(wanted, error)
 
     # -- fallback to the general read path -------------------------------------------------------
 
@@ -115,7 +118,11 @@ class ReadDispatcher:
             for entry_id, futures in waiters.items():
                 self._coalesced.begin({entry_id: futures})
             return
-        for future in chain(*waiters.values()):
-            if not future.done():  # each waiter gets its own exception, if its type allows that
-                own = type(error)(str(error)) if isinstance(error, BookKeeperError) else error
-                future.set_exception(own)
+        _set_error(waiters, error)
+
+
+def _set_error(waiters: Waiters, error: Exception) -> None:
+    for future in chain(*waiters.values()):
+        if not future.done():  # each waiter gets its own exception, if its type allows that
+            own = type(error)(str(error)) if isinstance(error, BookKeeperError) else error
+            future.set_exception(own)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from bkctl.errors import UnauthorizedAccessError
 from bkctl.formats.result_code import explain_unauthenticated
 from bkctl.runtime import resolver
+from bkctl.runtime.threads import in_thread
 from bkctl.security.credentials import process_access, set_process_access
 from bkctl.types import Address
 
@@ -117,7 +118,7 @@ async def _authenticate(
     """Connect and authenticate, and return the handler that holds the connection. Raises as `connect`."""
     from bkctl.client.transport.auth import ClientAuthHandler
 
-    token = await asyncio.to_thread(login.begin)  # Kerberos may block to obtain a ticket
+    token = await in_thread(login.begin)  # Kerberos may block to obtain a ticket
     handler = ClientAuthHandler()
     await _connect(handler, address, keys)
     try:

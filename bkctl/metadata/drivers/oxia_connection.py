@@ -31,6 +31,7 @@ from bkctl.formats import oxia
 from bkctl.formats.message import MAX_MESSAGE_BYTES, Message, Schema, decode, encode
 from bkctl.formats.oxia import Shard, ShardMap
 from bkctl.runtime.text import one_line
+from bkctl.runtime.threads import in_thread
 from bkctl.security.oxia_access import OxiaAccess, TlsKeys
 from bkctl.security.secrets import warn_once
 
@@ -211,11 +212,7 @@ class OxiaConnection:
                     if (data := await anext(responses, None)) is None:
                         return
                     is_small = len(data) <= _DECODED_ON_LOOP_BYTES_MAX
-                    message = (
-                        decode(response, data)
-                        if is_small
-                        else await asyncio.to_thread(decode, response, data)
-                    )
+                    message = decode(response, data) if is_small else await in_thread(decode, response, data)
                 yield message
         finally:
             call.cancel()

@@ -17,7 +17,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -43,6 +43,7 @@ from bkctl.metadata.drivers.sqlite_session import (
     require_session,
 )
 from bkctl.metadata.drivers.validation import check_multi, check_path, check_write
+from bkctl.runtime.threads import SerialExecutor
 
 _POLL_MS = 75  # the maximum delay of an event that another process causes
 _CLOSE_S = 5.0  # afterwards, other processes delete the ephemeral nodes
@@ -209,7 +210,7 @@ class SqliteTree(SessionTree):
         self._create = create
         self._session_id = 0
         self._worker = _Worker(Path(path), session_timeout_ms, self._on_lease_thread)
-        self._executor = ThreadPoolExecutor(1, thread_name_prefix="bkctl-metadata")
+        self._executor = SerialExecutor("bkctl-metadata")
         self._stopped = threading.Event()  # set once `close` no longer waits for the thread
         self._opening = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -385,9 +386,9 @@ class SqliteTree(SessionTree):
     def _on_polled(self, polling: "asyncio.Future[None]") -> None:
         self._next_poll = None
         error = polling.exception()
+        self._schedule_poll()
         if error is not None and not isinstance(error, MetadataStoreError):
             raise error  # a bug, which the event loop logs
-        self._schedule_poll()
 
     def _lose(self, because: str) -> None:
         if self._state is not SessionState.LOST:

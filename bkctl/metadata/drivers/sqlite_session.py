@@ -34,6 +34,7 @@ from bkctl.errors import MetadataLostError, MetadataUnreachableError
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.drivers import sqlite_nodes
 from bkctl.metadata.drivers.sqlite_database import Database
+from bkctl.runtime.threads import try_start
 
 _DEADLINE = struct.Struct("<q")  # nanoseconds of the monotonic clock
 _CLOCK_BYTES_MAX = 256
@@ -87,7 +88,7 @@ class SessionLease:
         self._thread = threading.Thread(
             target=self._renew_periodically, name="bkctl-metadata-lease", daemon=True
         )
-        self._thread.start()
+        self._is_renewed = try_start(self._thread)  # otherwise it lasts for one timeout
 
     @property
     def overdue(self) -> bool:
@@ -97,7 +98,8 @@ class SessionLease:
     def end(self) -> None:
         """Stop renewing and release the lock. The process that deletes the session's row removes the file."""
         self._stopped.set()
-        self._thread.join()
+        if self._is_renewed:
+            self._thread.join()
         os.close(self._fd)
 
     def _renew_periodically(self) -> None:

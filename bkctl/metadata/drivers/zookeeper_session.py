@@ -29,6 +29,7 @@ from bkctl.errors import BadInputError, MetadataAccessError, MetadataLostError, 
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.drivers.session import SessionTree
 from bkctl.metadata.drivers.zookeeper_connection import LoopHandler, Servers
+from bkctl.runtime.threads import try_start
 from bkctl.security.zookeeper_access import OPEN, ZooKeeperAccess
 
 _SLOW_OPEN_S = 3.0  # log a warning if opening takes longer than this
@@ -363,7 +364,8 @@ def _stop(client: KazooClient) -> "asyncio.Future[None]":
         except RuntimeError:
             pass  # the loop is closed, so no caller is waiting
 
-    threading.Thread(target=stop, name="bkctl-zookeeper-stop", daemon=True).start()
+    if not try_start(threading.Thread(target=stop, name="bkctl-zookeeper-stop", daemon=True)):
+        stop()
     return stopped
 
 

@@ -173,11 +173,10 @@ class LedgerOperations(AdminBase):
             BadInputError: The file cannot be read.
             CorruptDataError: The archive is incomplete or corrupt.
         """
-        import asyncio
-
         from bkctl.operations.ledgers.import_ import check_archive
+        from bkctl.runtime.threads import in_thread
 
-        return await asyncio.to_thread(check_archive, source)
+        return await in_thread(check_archive, source)
 
     @changing
     async def import_ledgers(

@@ -1,6 +1,5 @@
 """Exports ledgers with all their entries to an archive, and resumes an export that was interrupted."""
 
-import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
@@ -14,6 +13,7 @@ from bkctl.operations.ledgers.archive import ArchivedLedger, ArchiveWriter
 from bkctl.operations.ledgers.create import UNCLAIMED
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.text import count_of
+from bkctl.runtime.threads import in_thread
 from bkctl.types import EntryId, LedgerId, MetadataState
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ async def _export_ledger(
             async for found, payloads in batches:
                 if payloads:
                     # A pipe may block, and the event loop must keep handling the bookies' responses.
-                    await asyncio.to_thread(writer.add, ledger_id, found.next_entry_id, payloads)
+                    await in_thread(writer.add, ledger_id, found.next_entry_id, payloads)
                 elif existing is None:
                     writer.begin(ledger_id, found.metadata)
                 entries, size = found.metadata.last_entry_id + 1, found.metadata.length

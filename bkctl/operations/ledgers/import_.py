@@ -5,7 +5,6 @@ recognizes an interrupted ledger by this marker and writes it again from its fir
 difference, because the entries are the same.
 """
 
-import asyncio
 import hashlib
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
@@ -28,6 +27,7 @@ from bkctl.operations.ledgers.create import attach_writer
 from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.text import count_of
+from bkctl.runtime.threads import in_thread
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ async def import_ledgers(
     with without_undo(client.metadata), report_step(progress, "ledgers", None) as update:
         archive = read_archive(source)
         # A pipe may block, and the event loop must keep handling the bookies' responses.
-        while (step := await asyncio.to_thread(next, archive, None)) is not None:
+        while (step := await in_thread(next, archive, None)) is not None:
             found, payloads = step
             if not payloads:
                 target = _LedgerImport(client, found, sizes, progress, new_ids=new_ids)

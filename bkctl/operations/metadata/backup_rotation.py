@@ -28,6 +28,7 @@ from bkctl.operations.metadata.backup_file import (
     write_backup,
 )
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.threads import in_thread
 
 _NAME = re.compile(r"metadata-[0-9]{8}T[0-9]{6}\.[0-9]{3}Z-(?P<cluster>[0-9a-f]{8})\.gz(?P<partial>\.part)?")
 _NODES_PER_STEP = 1000
@@ -94,7 +95,7 @@ async def find_expired(
         for done, path in enumerate(older):
             update(done, path.name)
             try:
-                if await asyncio.to_thread(_is_replaceable, path, new):
+                if await in_thread(_is_replaceable, path, new):
                     intact.append(path)
             except NotFoundError:  # a concurrent run has deleted it
                 continue

@@ -55,6 +55,7 @@ from bkctl.metadata.recording_tree import NodeChange
 from bkctl.operations.files import sync_directory
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.operations.progress import ProgressCallback, notify
+from bkctl.runtime.threads import in_thread
 from bkctl.runtime.timestamps import iso_time, now_ms
 
 FORMAT = "bkctl-changes-1"
@@ -181,7 +182,7 @@ class UndoLogWriter:
             with suppress(CorruptDataError):
                 self._instance_id = await read_instance_id(self._tree, self._root)
         try:
-            await asyncio.to_thread(self._append, b"".join(group.lines))
+            await in_thread(self._append, b"".join(group.lines))
             group.error = None
         except OSError as error:
             group.error = error

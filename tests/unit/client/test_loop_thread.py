@@ -60,3 +60,28 @@ def test_another_process_cannot_use_or_stop_the_loop(monkeypatch: pytest.MonkeyP
         loop.close(asyncio.sleep(0))
     assert loop.wait(asyncio.sleep(0, "parent")) == "parent"
     loop.stop()
+
+
+@pytest.mark.fault("F77")
+def test_a_finalizer_on_the_loops_thread_can_close_it() -> None:
+    loop, closed = LoopThread(), threading.Event()
+
+    async def closing() -> None:
+        closed.set()
+
+    loop._loop.call_soon_threadsafe(loop.close, closing())
+    loop._thread.join(60)
+    assert closed.is_set()
+    assert not loop._thread.is_alive()
+
+
+@pytest.mark.fault("F77")
+def test_an_exit_in_a_callback_reaches_the_caller_and_leaves_the_loop_running() -> None:
+    async def callback() -> None:
+        raise SystemExit(3)
+
+    loop = LoopThread()
+    with pytest.raises(SystemExit):
+        loop.wait(callback())
+    assert loop.wait(asyncio.sleep(0, "running")) == "running"
+    loop.stop()

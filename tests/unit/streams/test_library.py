@@ -486,3 +486,19 @@ def test_a_roll_is_postponed_while_too_few_bookies_are_writable() -> None:
         assert await payloads(await logs.reader("s")) == [b"0", b"1", b"2", b"3"]
 
     play(program)
+
+
+@pytest.mark.fault("F77")
+@pytest.mark.parametrize("step", ["entries", "stored"])
+def test_a_defect_in_a_callback_fails_the_writer(step: str) -> None:
+    async def program(logs: LogNamespace) -> None:
+        writer = await logs.writer("s")
+        await writer.write(b"one")
+        with (
+            patch.object(writer_state.WriterState, step, side_effect=ZeroDivisionError),
+            pytest.raises(ConflictError, match="internal error"),
+        ):
+            await writer.write(b"two")
+        assert writer.closed
+
+    play(program)
