@@ -20,6 +20,7 @@ The only per-entry work in Python is the future of an `append`. `append_many` ha
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
@@ -68,6 +69,8 @@ from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
 # A block of entries is packed, sent and resent as a unit.
 BLOCK_ENTRIES_MAX = 1_000
 BLOCK_BYTES_MAX = 512 * 1024  # 128 KiB lowers the throughput of three bookies by a tenth
+
+_HELD_S = 0.25  # how long an ensemble change holds back the acknowledgements that do not need it
 
 log = logging.getLogger(__name__)
 
@@ -130,8 +133,17 @@ class LedgerWriter:
         self._payload_bytes_max = digester.payload_bytes_max(settings.frame_bytes_max)
         self._pending = self._adds.pending
         self._loop = asyncio.get_running_loop()
-        self._actions = ActionRunner(self._adds, ledger_id, ledgers, chooser, self._perform)
-        steps = WriterCallbacks(self._flush, self._send_failed, self._wake_waiters)
+        self._actions = ActionRunner(
+            self._adds,
+            ledger_id,
+            ledgers,
+            chooser,
+            self._perform,
+            crashed=self._crashed,
+            is_optional=lambda: self._adds.change_is_optional,
+        )
+        self._guard = self._actions.guard
+        steps = WriterCallbacks(partial(self._guard, self._flush), self._send_failed, self._wake_waiters)
         self._appends = AppendQueue(self._loop, self._adds.fast_path, digester, turn.joined, steps)
         self._appends.payload_bytes_max = self._payload_bytes_max
         self._channels = LedgerChannels(pool, ledger_id, self, self._appends)
@@ -140,7 +152,14 @@ class LedgerWriter:
         self._monitor = BookieMonitor(
             self._adds,
             BookieRetry(self._adds, chooser, self._channels, settings.lagging_bytes_max),
-            SlowBookies(self._adds, chooser, self._actions, self._perform, settings.slow_bookie_ms),
+            SlowBookies(
+                self._adds,
+                chooser,
+                self._actions,
+                self._perform,
+                settings.slow_bookie_ms,
+                settings.add_timeout_ms,
+            ),
             self._actions,
             rounds,
             settings.add_timeout_ms,
@@ -148,7 +167,9 @@ class LedgerWriter:
             lost=self.channel_lost,
             start_backfill=self._start_backfill,
         )
-        self._quorum_monitor = QuorumMonitor(self._adds, settings.add_quorum_timeout_ms, self._perform)
+        self._quorum_monitor = QuorumMonitor(
+            self._adds, self._actions, settings.add_quorum_timeout_ms, self._perform
+        )
         lac_interval_ms = settings.explicit_lac_interval_ms
         self._explicit_lac = ExplicitLac(self._adds, digester, pool, self._actions, lac_interval_ms)
 
@@ -382,24 +403,23 @@ class LedgerWriter:
         """Handle adds that a bookie has stored. Only the bookie's channel calls this."""
         try:
             acked = self._adds.stored_next(bookie_id, first_entry_id, last_entry_id)
-        except AssertionError as error:
-            self._perform(self._invariant_violated, error)
-            return
-        if acked is None:
-            self._perform(self._adds.stored, bookie_id, first_entry_id, last_entry_id)
-        elif acked >= 0:
-            self._settle(acked)
+            if acked is None:
+                self._perform(self._adds.stored, bookie_id, first_entry_id, last_entry_id)
+            elif acked >= 0:
+                self._settle(acked)
+        except Exception as error:  # as `_guard` does, without its call on this hot path
+            self._crashed(error)
 
     def add_failed(self, bookie_id: BookieId, entry_id: int, error: BookKeeperError) -> None:
         """Handle an add that a bookie has rejected. Only the bookie's channel calls this."""
-        self._perform(self._adds.failed, bookie_id, entry_id, error)
+        self._guard(self._perform, self._adds.failed, bookie_id, entry_id, error)
 
     def channel_lost(self, bookie_id: BookieId, error: BookKeeperError) -> None:
         """Handle a lost connection or a timeout. This is internal to the client."""
         if isinstance(error, ClientClosedError):
-            self._perform(self._adds.abandon, error)
+            self._guard(self._perform, self._adds.abandon, error)
         else:
-            self._perform(self._adds.bookie_failed, bookie_id, error)
+            self._guard(self._perform, self._adds.bookie_failed, bookie_id, error)
 
     # -- actions ---------------------------------------------------------------------------------
 
@@ -408,7 +428,8 @@ class LedgerWriter:
         try:
             actions = step(*arguments)
         except AssertionError as error:
-            actions = self._invariant_violated(error)
+            self._crashed(error)
+            return
         for action in actions:
             match action:
                 case SendAdds():
@@ -424,6 +445,9 @@ class LedgerWriter:
                     self._monitor.timeouts.resent_to(action.resent_to, self._loop.time())
                 case ChooseReplacements():
                     self._actions.choose_replacements(action)
+                    self._actions.call_later(
+                        _HELD_S, self._perform, self._adds.resume_acks, self._adds.ensemble_changes
+                    )
                 case WriteMetadata():
                     self._actions.write_metadata(action)
                 case CloseDone():
@@ -433,12 +457,23 @@ class LedgerWriter:
         if self.closed:
             self._release()
 
-    def _invariant_violated(self, error: AssertionError) -> list[Action]:
-        """Log a violated invariant and abandon this writer, without affecting the rest of the program."""
-        log.error("ledger %d: writer invariant violated", self.ledger_id, exc_info=error)
-        return self._adds.abandon(
-            UnexpectedConditionError(f"ledger {self.ledger_id}: internal error: {error}")
-        )
+    def _crashed(self, cause: BaseException) -> None:
+        """End this writer after an unexpected error, so that no caller waits. The ledger stays open."""
+        error: BkctlError
+        if isinstance(cause, asyncio.CancelledError):  # as when the event loop shuts down
+            error = ClientClosedError(f"ledger {self.ledger_id}: a task of its writer was cancelled")
+        else:
+            log.error("ledger %d: its writer has failed unexpectedly", self.ledger_id, exc_info=cause)
+            error = UnexpectedConditionError(f"ledger {self.ledger_id}: internal error: {cause}")
+            error.__cause__ = cause
+        self._actions.stop()
+        try:
+            self._adds.crashed(error)
+        finally:
+            self._fail_outcomes(error)
+            if not self._closed.done():
+                self._closed.set_result(error)
+            self._release()
 
     def _send(self, action: SendAdds) -> None:
         try:
@@ -452,7 +487,7 @@ class LedgerWriter:
             self._send_failed(error)
 
     def _send_failed(self, error: BookKeeperError) -> None:
-        self._loop.call_soon(self._perform, self._adds.abandon, error)
+        self._loop.call_soon(self._guard, self._perform, self._adds.abandon, error)
 
     def _settle(self, last: EntryId) -> None:
         """Complete the futures of the acknowledged entries up to `last`."""
@@ -476,12 +511,12 @@ class LedgerWriter:
 
     def _release(self) -> None:
         """Stop the timers, detach from the channels and wake all waiters, once the writer has ended."""
+        self._flow_control.wake()
         self._monitor.stop()
         self._quorum_monitor.stop()
         self._explicit_lac.stop()
         self._channels.detach()
         self._start_backfill()
-        self._flow_control.wake()
 
     # -- force and close -------------------------------------------------------------------------
 
@@ -517,7 +552,7 @@ class LedgerWriter:
         self._batcher.flush()
         await self._drained()
         await self._await_replicas()
-        self._perform(self._adds.close)
+        self._guard(self._perform, self._adds.close)
         if self._adds.state is WriterState.WITHDRAWN:
             assert self._adds.error is not None
             raise self._adds.error

@@ -6,7 +6,7 @@ Source: upstream LedgerHandle, PendingAddOp.
 """
 
 import enum
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from bkctl.errors import (
     DuplicateEntryIdError,
@@ -19,6 +19,7 @@ from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.quorum.actions import Action, ForcePoint
 from bkctl.quorum.failed_bookies import FailedBookies
 from bkctl.quorum.fast_path import AddCounts, add_few
+from bkctl.quorum.handover import Handover
 from bkctl.quorum.pending import PendingAdds
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import (
@@ -39,7 +40,7 @@ class WriterState(enum.Enum):
     """The lifecycle state of a ledger's writer; see the diagram in `adds`."""
 
     OPEN = "open"
-    CHANGING = "changing"  # an ensemble change is in progress, and acknowledgements are held back
+    CHANGING = "changing"  # an ensemble change is in progress, which may hold back acknowledgements
     CLOSING = "closing"
     CLOSED = "closed"
     WITHDRAWN = "withdrawn"  # fenced or abandoned, without closing the ledger
@@ -86,6 +87,9 @@ class AddPipeline(AddCounts):
         # Whether every bookie receives the same frames in order, as the fast path requires.
         self._plain = not (advanced or deferred_sync or self._schedule.striped)
         self._failures = FailedBookies(self._schedule)
+        self.handover: Handover | None = None
+        # While adds are acknowledged during an ensemble change, the positions whose responses do not count.
+        self._uncounted: set[BookieIndex] | None = None
         self._pending = PendingAdds(
             self._schedule,
             metadata.value.last_segment.ensemble,
@@ -151,12 +155,16 @@ class AddPipeline(AddCounts):
 
     def _expected(self, bookies: Iterable[BookieId]) -> list[BookieId]:
         """Return those of `bookies` that are in the ensemble and are expected to respond."""
-        if self.state is not WriterState.OPEN:
+        if not self._acknowledging:
             return []
-        not_expected = {None, *self.absent}
+        not_expected = {None, *(self.absent if self.state is _OPEN else self._skipped_indexes())}
         if not self.pending_entries:  # otherwise a pending add may still need the delayed bookies
             not_expected |= self._failures.delayed.keys()
         return [b for b in bookies if self._index_of(b) not in not_expected]
+
+    @property
+    def _acknowledging(self) -> bool:
+        return self.state is _OPEN or (self.state is WriterState.CHANGING and self._uncounted is not None)
 
     @property
     def needs_monitoring(self) -> bool:
@@ -175,8 +183,12 @@ class AddPipeline(AddCounts):
 
     @property
     def skipped_bookies(self) -> set[BookieId]:
-        """The bookies that receive no adds, because they are absent or the next add will replace them."""
-        return {*self.absent.values(), *self._failures.delayed.values()}
+        """The bookies that receive no adds, because they have failed."""
+        return {self.ensemble[index] for index in self._skipped_indexes()}
+
+    def _skipped_indexes(self) -> Collection[BookieIndex]:
+        skipped = self._failures.skipped_indexes()
+        return skipped if self.handover is None else set(skipped) - {self.handover.index}
 
     def _index_of(self, bookie_id: BookieId) -> BookieIndex | None:
         return self._pending.index_of.get(bookie_id)
@@ -209,7 +221,10 @@ class AddPipeline(AddCounts):
         )
         self.length = length
         self.lac_sent = self.last_add_confirmed
-        actions: list[Action] = [*self._pending.push(first, parts, self._failures.skipped_indexes())]
+        actions: list[Action] = [*self._pending.push(first, parts, self._skipped_indexes())]
+        if (handover := self.handover) is not None:
+            sends = self._pending.sends_of(first, handover.index)
+            actions += [send._replace(bookie_id=handover.spare) for send in sends]
         if self._failures.delayed and self.state is _OPEN:
             actions += self._begin_change({})
         return first, actions
@@ -237,20 +252,26 @@ class AddPipeline(AddCounts):
         self.ordinary = False
         if self.missing_replicas.by_bookie and not self._deferred_sync:
             self.missing_replicas.stored(bookie_id, first_entry_id, last_entry_id)
+        if self.handover is not None and bookie_id == self.handover.spare:
+            self.handover.store(first_entry_id, min(last_entry_id, self.last_add_pushed))
+            return self._drain() if self.handover.proposed else self._propose_spare(self.handover)
+        if self._uncounted and self._index_of(bookie_id) in self._uncounted:
+            return []
         more = self._pending.store(bookie_id, first_entry_id, last_entry_id)
-        return self._drain() if more and self.state is _OPEN else []
+        return self._drain() if more and self._acknowledging else []
 
     def _drain(self) -> list[Action]:
         """Acknowledge the entries that have their ack quorum."""
-        assert self.state is _OPEN
-        acked = self._pending.drain()
+        assert self._acknowledging
+        handover = self.handover
+        acked = self._pending.drain(handover.stored_through if handover and handover.proposed else None)
         if acked is None:
             return []
         self._acknowledge(acked.last_entry_id)
         return [acked]
 
     def _acknowledge(self, entry_id: EntryId) -> None:
-        assert self._pending.ensemble == self._stored_ensemble
+        assert self.state is WriterState.CHANGING or self._pending.ensemble == self._stored_ensemble
         if not self._deferred_sync:
             self._confirm(entry_id)
 
@@ -264,9 +285,9 @@ class AddPipeline(AddCounts):
     # entry. These two methods do the work of `add` and `stored` in the common case. Otherwise they do
     # nothing, and the caller falls back to those.
     #
-    # `ordinary` caches that the writer is open, every bookie receives its adds, no replica is missing, and no
-    # response is waiting behind a gap. Anything that may change one of these conditions clears the flag, and
-    # the next response evaluates them again.
+    # `ordinary` caches that the writer is open, exactly its ensemble receives the adds, no replica is
+    # missing, and no response is waiting behind a gap. Anything that may change one of these conditions
+    # clears the flag, and the next response evaluates them again.
 
     def add_next(self, payloads: list[bytes]) -> bytes | None:
         """Add a few payloads that fit a frame, and return the frames to send to every bookie.
@@ -276,7 +297,7 @@ class AddPipeline(AddCounts):
         Returns None, without any effect, if the caller must use `add`.
         """
         if not self.ordinary and (
-            self.state is not _OPEN or not self._plain or self._failures.skipped_indexes()
+            self.state is not _OPEN or not self._plain or self._failures.skipped_indexes() or self.handover
         ):
             return None
         return add_few(self.fast_path, self._digester, payloads)
@@ -287,7 +308,7 @@ class AddPipeline(AddCounts):
         Returns None, without any effect, if the caller must use `stored`.
         """
         if not self.ordinary:
-            if self.state is not _OPEN or not self._plain or self.missing_replicas.by_bookie:
+            if self.state is not _OPEN or not self._plain or self.missing_replicas.by_bookie or self.handover:
                 return None
             assert self._pending.ensemble == self._stored_ensemble  # checked before any state changes
             self.ordinary = not (self._failures.skipped_indexes() or self._pending.acks.has_gap)
@@ -298,6 +319,10 @@ class AddPipeline(AddCounts):
 
     def _begin_change(self, failed: Mapping[BookieIndex, BookieId]) -> list[Action]:
         """Start an ensemble change for these bookies and the delayed ones."""
+        raise NotImplementedError
+
+    def _propose_spare(self, handover: Handover) -> list[Action]:
+        """Start the ensemble change of a handover, whose spare has stored an entry."""
         raise NotImplementedError
 
     # -- force and explicit LAC ------------------------------------------------------------------
@@ -333,7 +358,7 @@ class AddPipeline(AddCounts):
 
     def explicit_lac_due(self) -> EntryId | None:
         """Return the LAC and mark it as sent, or return None if the bookies have already received it."""
-        if self.state is not WriterState.OPEN or self.lac_sent >= self.last_add_confirmed:
+        if not self._acknowledging or self.lac_sent >= self.last_add_confirmed:
             return None
         self.lac_sent = self.last_add_confirmed
         return self.last_add_confirmed

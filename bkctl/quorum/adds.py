@@ -8,8 +8,10 @@
 Invariants:
 
 - An add is assigned its entry ids and its ensemble in one step.
-- Nothing is acknowledged during an ensemble change. The new segment starts at the first unacknowledged entry,
-  so the new ensemble must store the pending entries before they are acknowledged.
+- The new segment of an ensemble change starts at the first unacknowledged entry. Acknowledgements are held
+  back at first, so that the new ensemble receives all entries of that segment.
+- If the change takes long, they resume (`resume_acks`). An entry then needs an ack quorum in every ensemble
+  that the store may hold, so a position that is being replaced does not count, except in a `handover`.
 - The writer uses a new ensemble only after the metadata store has accepted the change.
 - A fenced writer stops, and leaves the metadata to the client that fenced it.
 - Every add has exactly one outcome, and successes are reported in the order of the entry ids.
@@ -38,6 +40,7 @@ from bkctl.errors import (
     WriteError,
     WriteOnReadOnlyBookieError,
 )
+from bkctl.formats.announced_spare import without_spare
 from bkctl.formats.entry import Digester
 from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.quorum.actions import (
@@ -48,6 +51,7 @@ from bkctl.quorum.actions import (
 )
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS, AddPipeline, WriterState
 from bkctl.quorum.ensemble import differing_indexes, with_ensemble
+from bkctl.quorum.handover import Handover
 from bkctl.quorum.metadata_update import MetadataUpdate
 from bkctl.types import (
     BookieId,
@@ -101,6 +105,8 @@ class LedgerAdds(AddPipeline):
         self.ensemble_changes = 0
         self._ensemble_before: tuple[BookieId, ...] = ()  # before the current ensemble change
         self._chosen: Mapping[BookieIndex, BookieId] = {}  # the replacements of that change
+        self._proposed: set[BookieIndex] = set()  # the positions that any of its writes replaces
+        self._first_unacked = self._changes_before = 0  # when that change began
         self._update: MetadataUpdate | None = None  # the metadata write in flight
         self._close_begun = False  # from then on, all metadata writes close the ledger
         self._error: BkctlError | None = None  # why the writer accepts no more adds
@@ -115,6 +121,11 @@ class LedgerAdds(AddPipeline):
             return []
         if isinstance(error, LedgerFencedError):
             return self._withdraw(error)
+        if self.handover is not None and bookie_id in (
+            self.handover.spare,
+            self.ensemble[self.handover.index],
+        ):
+            self.end_handover()
         index = self._index_of(bookie_id)
         if index is None or index in self.absent:
             return []
@@ -145,6 +156,8 @@ class LedgerAdds(AddPipeline):
         """
         index = self._index_of(bookie_id)
         if index is None:
+            if self.handover is not None and bookie_id == self.handover.spare:
+                self.end_handover()
             return []
         if self._deferred_sync:
             if self.last_add_pushed > self.last_add_confirmed:
@@ -163,7 +176,8 @@ class LedgerAdds(AddPipeline):
         assert self.state is WriterState.OPEN
         assert not self.ordinary
         self.state = WriterState.CHANGING
-        self._ensemble_before = self._pending.ensemble
+        self._ensemble_before, self._first_unacked = self._pending.ensemble, self._pending.acked + 1
+        self._changes_before, self.handover = self.ensemble_changes, None
         self._failures.begin_change(failed)
         return self._choose_replacements()
 
@@ -181,7 +195,40 @@ class LedgerAdds(AddPipeline):
         if not chosen:
             return self._change_stored()
         self._chosen = chosen
+        self._proposed.update(chosen)
+        self._discount_replaced()
         return self._write(MetadataUpdate(self._metadata, self._with_replacements))
+
+    def resume_acks(self, attempt: int) -> list[Action]:
+        """Acknowledge the entries that do not need the current ensemble change, because it takes long.
+
+        The new bookies receive those entries later, as missing replicas. `attempt` is the value that
+        `ensemble_changes` had when the caller began to wait.
+        """
+        if (
+            self.state is not WriterState.CHANGING
+            or self._uncounted is not None
+            or attempt <= self._changes_before
+        ):
+            return []
+        self._uncounted = set()
+        self._discount_replaced()
+        return self._drain()
+
+    def _discount_replaced(self) -> None:
+        """Stop counting the positions at which the store holds another bookie, or may come to hold one."""
+        if self._uncounted is not None:
+            replaced = self._proposed | differing_indexes(self.ensemble, self._stored_ensemble)
+            if self.handover is not None:
+                replaced.discard(self.handover.index)
+            self._pending.discard_responses(replaced - self._uncounted)
+            self._uncounted |= replaced
+
+    @property
+    def change_is_optional(self) -> bool:
+        """Whether an ensemble change is in progress, and every entry reaches its ack quorum without it."""
+        is_changing = self.state is WriterState.CHANGING
+        return is_changing and self._schedule.keeps_ack_quorum_without(self._skipped_indexes())
 
     def replacements_unknown(self, error: BkctlError) -> list[Action]:
         """Handle a ChooseReplacements that failed because the bookies could not be listed."""
@@ -200,14 +247,18 @@ class LedgerAdds(AddPipeline):
         if ensemble == before:
             return None
         first = EntryId(self._pending.acked + 1)
-        return metadata.with_segments(with_ensemble(metadata.segments, first, ensemble))
+        return without_spare(metadata).with_segments(with_ensemble(metadata.segments, first, ensemble))
 
     def _change_stored(self) -> list[Action]:
         """Switch to the stored ensemble, or first replace any bookies that failed in the meantime."""
         assert self.state is WriterState.CHANGING
         ensemble = self.metadata.last_segment.ensemble
         if self._failures.has_new_failures(ensemble):
+            self._discount_replaced()
             return self._choose_replacements()
+        self._record_unsent()
+        self.handover = self._uncounted = None
+        self._proposed.clear()
         waiting = self._pending.acked + 1 if self._pending.entries else None
         reinstated = self._failures.end_change(ensemble, waiting)
         if reinstated is None:
@@ -217,6 +268,15 @@ class LedgerAdds(AddPipeline):
             )
         self.state = WriterState.OPEN
         return self._move_to(ensemble, differing_indexes(self._ensemble_before, ensemble) | reinstated)
+
+    def _record_unsent(self) -> None:
+        """Record the entries that were acknowledged during the change as missing on the new bookies."""
+        end, handover = self._pending.acked + 1, self.handover
+        for segment in self.metadata.segments if self._uncounted is not None else ():
+            for index in differing_indexes(self.ensemble, segment.ensemble):
+                bookie_id, first = segment.ensemble[index], max(segment.first_entry_id, self._first_unacked)
+                if handover is None or bookie_id != handover.spare:
+                    self.missing_replicas.add(bookie_id, first, end)
 
     def _move_to(self, ensemble: tuple[BookieId, ...], resend: Collection[BookieIndex]) -> list[Action]:
         """Resend all pending adds to the positions in `resend`, and only then resume acknowledging."""
@@ -244,15 +304,35 @@ class LedgerAdds(AddPipeline):
     def may_replace_slow(self) -> bool:
         """Whether no bookie has failed, and the writer's options permit an ensemble change without need."""
         is_restricted = self._deferred_sync or self._delay_change or self._changes_max is not None
-        return self.state is WriterState.OPEN and not is_restricted and not self._failures.skipped_indexes()
+        is_busy = self.state is not WriterState.OPEN or self.handover is not None
+        return not (is_restricted or is_busy or self._failures.skipped_indexes())
 
-    def replace_slow(self, bookie_id: BookieId, spare: BookieId) -> list[Action]:
-        """Replace a working member of the ensemble with `spare`. This requires `may_replace_slow`."""
+    def replace_slow(
+        self, bookie_id: BookieId, spare: BookieId, announced: Versioned[LedgerMetadata]
+    ) -> list[Action]:
+        """Start the handover from a working member to `spare`. This requires `may_replace_slow`.
+
+        `announced` is the stored metadata that announces the spare.
+        """
         assert self.may_replace_slow
+        assert announced.value.last_segment == self.metadata.last_segment
+        self._learn(announced)
         self.ordinary = False
         index = self._pending.index_of[bookie_id]
-        self._begin_change({index: bookie_id})  # its only action asks for the replacement
-        return self.replacements_chosen({index: spare})
+        self.handover = Handover(self._schedule, index, spare, self._pending.acked)
+        return [send._replace(bookie_id=spare) for send in self._pending.sends_to((index,))]
+
+    def _propose_spare(self, handover: Handover) -> list[Action]:
+        if not self._failures.delayed:  # otherwise the next add starts another change
+            self._begin_change({handover.index: self.ensemble[handover.index]})  # it only asks for a spare
+            self.handover, self._uncounted, handover.proposed = handover, set(), True
+            return self.replacements_chosen({handover.index: handover.spare})
+        return []
+
+    def end_handover(self) -> None:
+        """Stop sending adds to the spare. If it was proposed, its position no longer counts."""
+        self.handover = None
+        self._discount_replaced()
 
     # -- metadata --------------------------------------------------------------------------------
 
@@ -299,6 +379,7 @@ class LedgerAdds(AddPipeline):
         self._learn(update.current)
         if self.state is WriterState.CHANGING:
             return self._change_stored()
+        self._record_unsent()
         if self.state is WriterState.CLOSING:
             return self._closed(None) if self._close_begun else self._start_close()
         return []
@@ -307,6 +388,7 @@ class LedgerAdds(AddPipeline):
         update, self._update = self._update, None
         assert update is not None
         self._learn(update.current)
+        self._record_unsent()
         if self.state is WriterState.CLOSING:
             return self._closed(error)
         return self._withdraw(error) if isinstance(error, LedgerFencedError) else self._give_up(error)
@@ -340,6 +422,13 @@ class LedgerAdds(AddPipeline):
             return self._withdraw(error)
         return []
 
+    def crashed(self, error: BkctlError) -> None:
+        """End the writer at once. Its driver has failed, and itself reports `error` to all callers."""
+        self._update = None
+        if self.state is WriterState.CLOSING:
+            self._closed(error)
+        self.abandon(error)
+
     @property
     def error(self) -> BkctlError | None:
         """The reason why the writer accepts no more adds, or None while it does."""
@@ -359,7 +448,7 @@ class LedgerAdds(AddPipeline):
         return [*actions, *self._start_close()]
 
     def _fail_pending(self, error: BkctlError) -> list[Action]:
-        self._error = error
+        self._error, self.handover = error, None
         self._pending.stop_waiting(self._pending.index_of.values())
         if self._deferred_sync:  # a bookie may lose entries that it acknowledged but did not force
             for bookie_id, first in zip(self.ensemble, self._forced_below, strict=True):
@@ -383,7 +472,7 @@ class LedgerAdds(AddPipeline):
                 f"ledger {self.ledger_id} was closed by another client at entry {metadata.last_entry_id} "
                 f"(length {metadata.length}); this writer's end is entry {last} (length {length})"
             )
-        return metadata.with_closed(last, length)
+        return without_spare(metadata).with_closed(last, length)
 
     def _closed(self, error: BkctlError | None) -> list[Action]:
         assert self.state is WriterState.CLOSING

@@ -208,11 +208,17 @@ class PendingAdds(PendingCounts):
             self.acks.pass_acked(index)
         self._record_missing()
 
-    def drain(self) -> Acked | None:
-        """Acknowledge, in order, the entries that have their ack quorum."""
-        acks = self.acks
+    def discard_responses(self, indexes: Collection[BookieIndex]) -> None:
+        """Discard the responses from these positions, so that only other bookies make up an ack quorum."""
+        self.stop_waiting(indexes)
+        for index in indexes:
+            self.acks.reset(index)
+
+    def drain(self, limit: EntryId | None = None) -> Acked | None:
+        """Acknowledge, in order, the entries that have their ack quorum, optionally only up to `limit`."""
+        acks, last = self.acks, self.last_pushed if limit is None else min(limit, self.last_pushed)
         before = acks.acked
-        while (stored := acks.quorum_stored(self.last_pushed)) > acks.acked and self._settle(stored):
+        while (stored := min(acks.quorum_stored(last), last)) > acks.acked and self._settle(stored):
             pass
         if acks.passed:
             self._record_missing()
@@ -241,8 +247,16 @@ class PendingAdds(PendingCounts):
         self._set_ensemble(ensemble)
         for index in resend:
             self.acks.reset(index)
+        return self.sends_to(resend)
+
+    def sends_to(self, indexes: Collection[BookieIndex]) -> list[SendAdds]:
+        """Return the sends of all pending adds to these positions."""
         blocks = [self._blocks[first].tail(self.acked + 1) for first in sorted(self._blocks)]
-        return [send for i in sorted(resend) for block in blocks for send in self._sends(block, (i,))]
+        return [send for i in sorted(indexes) for block in blocks for send in self._sends(block, (i,))]
+
+    def sends_of(self, first_entry_id: EntryId, index: BookieIndex) -> list[SendAdds]:
+        """Return the sends to one position of the entries that were just pushed at `first_entry_id`."""
+        return self._sends(self._blocks[first_entry_id], (index,))
 
     def fail_all(self, error: BkctlError) -> list[Failed]:
         """Drop all pending adds, and return one Failed for each run of consecutive ids, in order."""

@@ -13,7 +13,7 @@ For all other entries, the metadata decides:
 
 | Ledger in the metadata store | Result of the add |
 |---|---|
-| OPEN, this bookie in its last ensemble | accepted; later adds are not checked |
+| OPEN, this bookie in its last ensemble or announced as its spare | accepted; later adds are not checked |
 | OPEN, this bookie not in its last ensemble | EIO, so that a legitimate writer changes its ensemble |
 | IN_RECOVERY, CLOSED or deleted | EFENCED |
 | no response in time | accepted if the bookie knows all fences (see `fence_lookup`), otherwise EIO |
@@ -32,6 +32,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
+from bkctl.formats.announced_spare import is_announced
 from bkctl.formats.entry import master_key
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, MetadataState
@@ -98,7 +99,7 @@ def decide_verdict(ledger_id: LedgerId, metadata: LedgerMetadata | None, bookie_
     rejection: BookKeeperError | None = None
     if metadata.state is not MetadataState.OPEN:
         rejection = LedgerFencedError(f"ledger {ledger_id} is {metadata.state.name}")
-    elif bookie_id not in metadata.last_segment.ensemble:
+    elif bookie_id not in metadata.last_segment.ensemble and not is_announced(metadata, bookie_id):
         rejection = WriteError(f"{bookie_id} is not in the last ensemble of ledger {ledger_id}")
     finished = tuple(
         (segment.first_entry_id, end, BookieIndex(segment.ensemble.index(bookie_id)))

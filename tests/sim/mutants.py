@@ -351,6 +351,14 @@ def _fast_path_while_changing() -> Iterator[None]:
 
 
 @contextmanager
+def _replaced_bookie_counts() -> Iterator[None]:
+    """Every ensemble change counts as long, because few simulated ones are."""
+    defect = edited(LedgerAdds, "_discount_replaced", ("self._uncounted |= replaced", "pass"))
+    with defect, patch("bkctl.client.writer._HELD_S", 0):
+        yield
+
+
+@contextmanager
 def _unknown_is_success() -> Iterator[None]:
     """A metadata write without a response is treated as successful."""
     write = LedgerManager.write
@@ -394,6 +402,7 @@ MUTANTS = [
     Mutant("M16", "any error counts as a negative response", _any_error_is_negative, None, 2000),
     Mutant("M17", "a close overwrites an end (BOOKKEEPER-584)", _close_overwrites, None, 1000, True),
     Mutant("M18", "responses of a replaced bookie still count", _keeps_acks_of_replaced, None, 1000, True),
+    Mutant("M40", "a replaced bookie counts during a long change", _replaced_bookie_counts, None, 2000),
     Mutant(
         "R01", "replaced before the replicas are durable", _swaps_before_durable, "re-replicated", 500, True
     ),

@@ -1,11 +1,19 @@
-"""A writer leaves one slow bookie, but general overload causes no cascade of ensemble changes."""
+"""A writer leaves one slow bookie, overload causes no cascade of changes, and no change stops the adds."""
 
+from collections import Counter
+from contextlib import contextmanager
 from unittest.mock import patch
 
 import pytest
 
+from bkctl.client import writer
+from bkctl.client.write.slow_bookies import SlowBookies
+from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.slow_limit import SlowBookieLimit
 from tests.sim.bookie_node import BookieNode
+from tests.sim.generator import plan_of
+from tests.sim.mutant import edited
+from tests.sim.mutants import holds
 from tests.sim.plan import parse
 from tests.sim.simulation import run
 from tests.sim.world import MS, S
@@ -79,3 +87,59 @@ def test_a_bottleneck_that_moves_to_each_replacement_causes_no_cascade():
     assert changes() == 2
     with patch.object(SlowBookieLimit, "admit", return_value=True):
         assert changes() > 5
+
+
+@contextmanager
+def _optional_changes():
+    """Let no change hold back acknowledgements, and let writers take a bookie for slow at every check.
+
+    Yields the number of acknowledgements during ensemble changes, with and without a handover.
+    """
+    acks, acknowledge = Counter(), LedgerAdds._acknowledge
+
+    def counted(adds, entry_id):
+        if adds.state.name == "CHANGING":
+            acks["handover" if adds.handover else "failure"] += 1
+        acknowledge(adds, entry_id)
+
+    def check(slow):
+        adds = slow._adds
+        if adds.may_replace_slow and not slow._replacing and adds.ensemble_changes < 3:
+            slow._actions.start(slow._replace(adds.ensemble[adds.admitted % len(adds.ensemble)]))
+
+    with (
+        patch.object(writer, "_HELD_S", 0),
+        patch.object(SlowBookies, "check", check),
+        patch.object(SlowBookieLimit, "admit", return_value=True),
+        patch.object(LedgerAdds, "_acknowledge", counted),
+    ):
+        yield acks
+
+
+@pytest.mark.fault("F79")
+@pytest.mark.parametrize("seeds", [100, pytest.param(3000, marks=pytest.mark.long)])
+def test_acknowledgements_during_ensemble_changes_break_no_invariant(seeds):
+    with _optional_changes() as acks:
+        for seed in range(seeds):
+            run(plan_of(seed))
+    assert acks.keys() == {"handover", "failure"}
+
+
+_DEFECTS = {
+    "earlier responses of a replaced bookie count": (
+        "_discount_replaced",
+        "replaced - self._uncounted",
+        "()",
+    ),
+    "the spare is not awaited": ("_drain", "handover and handover.proposed", "False"),
+    "the new bookie is not backfilled": ("_record_unsent", "add(bookie_id, first, end)", "count(bookie_id)"),
+}
+
+
+@pytest.mark.long
+@pytest.mark.fault("F79")
+@pytest.mark.parametrize("defect", _DEFECTS)
+def test_a_defect_of_an_optional_change_is_found(defect):
+    method, *edit = _DEFECTS[defect]
+    with _optional_changes(), edited(LedgerAdds, method, edit):
+        assert not all(holds(plan_of(seed)) for seed in range(1000))

@@ -1,7 +1,7 @@
 """Runs the asynchronous actions of the replication state machines: metadata writes and bookie selection.
 
-While the metadata store is unavailable, an action waits for it, and so do the state machine's adds. If the
-session expires, the action continues in the next session.
+While the metadata store is unavailable, an action waits for it, and so do the adds that need its result. If
+the session expires, the action continues in the next session.
 
 Source: upstream MetadataUpdateLoop, ZooKeeperClient.
 """
@@ -10,26 +10,30 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.errors import (
     BkctlError,
     MetadataMigratingError,
+    MetadataStoreError,
     MetadataVersionError,
     NoSuchLedgerOnMetadataServerError,
     NotEnoughBookiesError,
 )
+from bkctl.formats.announced_spare import with_spare
 from bkctl.formats.ledger_metadata import is_same_ledger
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.quorum.actions import Action, ChooseReplacements, WriteMetadata
 from bkctl.runtime.tasks import cancel
-from bkctl.types import BookieId, BookieIndex, LedgerId, LedgerMetadata, Versioned
+from bkctl.types import BookieId, BookieIndex, LedgerId, LedgerMetadata, MetadataState, Versioned
 
-# Adds are blocked during an ensemble change. If they can reach their ack quorum without it, they wait only
-# this long for the metadata store, and the writer retries the change later.
+# If adds reach their ack quorum without an ensemble change, the choice of bookies waits only this long for
+# the metadata store, and the writer retries the change later.
 OPTIONAL_CHANGE_TIMEOUT_MS = 1_000
+_WRITE_AGAIN_S = 1.0  # while the store serves reads but completes no write
+_WRITES_WITHOUT_PAUSE = 3
 
 log = logging.getLogger(__name__)
 
@@ -52,7 +56,9 @@ class ActionRunner:
     """Runs a task for each asynchronous action of a state machine, and reports the result to `perform`.
 
     `store_timeout_ms` limits how long a task waits for an unavailable metadata store. None waits
-    indefinitely.
+    indefinitely. `crashed` receives any unexpected error of a task or a timer, including a cancellation from
+    outside, after which the state machine would wait forever. While `is_optional` returns True, a write that
+    the store rejects is repeated.
     """
 
     def __init__(
@@ -64,6 +70,8 @@ class ActionRunner:
         perform: Callable[..., None],
         *,
         store_timeout_ms: float | None = None,
+        crashed: Callable[[BaseException], None] | None = None,
+        is_optional: Callable[[], bool] = lambda: False,
     ) -> None:
         self._machine = machine
         self._ledger_id = ledger_id
@@ -71,7 +79,11 @@ class ActionRunner:
         self._chooser = chooser
         self._perform = perform
         self._store_timeout_ms = store_timeout_ms
+        self._crashed = crashed
+        self._is_optional = is_optional
         self._tasks: set[asyncio.Future[None]] = set()
+        self._stopped = False
+        self._unanswered = 0  # consecutive writes without a response
 
     def write_metadata(self, action: WriteMetadata) -> None:
         """Start a compare-and-set of the ledger's metadata."""
@@ -83,16 +95,62 @@ class ActionRunner:
 
     async def cancel(self) -> None:
         """Cancel the running tasks and wait for them."""
+        self._stopped = True
         await cancel(self._tasks)
 
-    def start(self, work: Awaitable[None]) -> asyncio.Future[None]:
-        """Run `work` in the background until it completes or `cancel` is called."""
+    def stop(self) -> None:
+        """Cancel the running tasks without waiting for them."""
+        self._stopped = True
+        for task in self._tasks:
+            task.cancel()
+
+    def start(
+        self, work: Awaitable[None], expected: tuple[type[BkctlError], ...] = ()
+    ) -> asyncio.Future[None]:
+        """Run `work` in the background until it completes or is cancelled.
+
+        The caller handles the `expected` errors of the returned future.
+        """
         task = asyncio.ensure_future(work)
         if isinstance(task, asyncio.Task):
             task.set_name(f"ledger {self._ledger_id}")
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(partial(self._task_done, expected))
         return task
+
+    def _task_done(self, expected: tuple[type[BkctlError], ...], task: asyncio.Future[None]) -> None:
+        self._tasks.discard(task)
+        if self._crashed is not None and not self._stopped:
+            error = asyncio.CancelledError() if task.cancelled() else task.exception()
+            if error is not None and not isinstance(error, expected):
+                self._crashed(error)
+
+    def guard(self, callback: Callable[..., None], *arguments: Any) -> None:
+        """Run a callback of the event loop, and report its error to `crashed`."""
+        try:
+            callback(*arguments)
+        except Exception as error:
+            if self._crashed is None:
+                raise
+            self._crashed(error)
+
+    def call_later(
+        self, delay_s: float, callback: Callable[..., None], *arguments: Any
+    ) -> asyncio.TimerHandle:
+        """Schedule a callback that runs under `guard`."""
+        return asyncio.get_running_loop().call_later(delay_s, self.guard, callback, *arguments)
+
+    async def announce_spare(self, spare: BookieId) -> Versioned[LedgerMetadata] | None:
+        """Announce a spare in the metadata and return that, or None if the ledger has changed.
+
+        The state machine's own writes may run concurrently, and treat this one as any other conflict. Raises
+        BkctlError.
+        """
+        known, current = self._machine.metadata, await self._ledgers.read(self._ledger_id)
+        is_open = current.value.state is MetadataState.OPEN and is_same_ledger(current.value, known)
+        if not is_open or current.value.last_segment != known.last_segment:
+            return None
+        return await self._ledgers.write(self._ledger_id, with_spare(current.value, spare), current.version)
 
     async def _choose(self, action: ChooseReplacements) -> None:
         machine = self._machine
@@ -102,7 +160,7 @@ class ActionRunner:
             log.warning("ledger %d: no ensemble change: %s", self._ledger_id, error)
             self._perform(machine.replacements_chosen, {})
         except BkctlError as error:
-            if action.dispensable and isinstance(error, STORE_UNAVAILABLE):
+            if action.dispensable and isinstance(error, MetadataStoreError):
                 self._perform(machine.replacements_chosen, {})
             else:
                 self._perform(machine.replacements_unknown, error)
@@ -145,10 +203,14 @@ class ActionRunner:
             *STORE_UNAVAILABLE,
         ) as error:  # conflict or unknown outcome
             log.info("ledger %d: reading its metadata again: %s", self._ledger_id, error)
+            self._unanswered = 0 if isinstance(error, MetadataVersionError) else self._unanswered + 1
+            if self._unanswered >= _WRITES_WITHOUT_PAUSE and self._is_optional():
+                await asyncio.sleep(_WRITE_AGAIN_S)
             self._perform(await self._reread())
         except BkctlError as error:
             self._perform(machine.metadata_failed, error)
         else:
+            self._unanswered = 0
             self._perform(machine.metadata_written, stored.version)
 
     async def _write_after_migration(self, action: WriteMetadata) -> Versioned[LedgerMetadata]:
@@ -159,15 +221,35 @@ class ActionRunner:
                 return await self._ledgers.write(self._ledger_id, action.metadata, action.version)
             except MetadataMigratingError as error:
                 await retry.wait(error)
+            except STORE_UNAVAILABLE:
+                raise
+            except MetadataStoreError as error:
+                await self._wait_if_optional(error)
+
+    async def _wait_if_optional(self, error: MetadataStoreError) -> None:
+        """Pause before a request is repeated, or raise its `error` if the adds depend on it."""
+        if not self._is_optional():
+            raise error
+        log.info("ledger %d: its ensemble change is postponed: %s", self._ledger_id, error)
+        await asyncio.sleep(_WRITE_AGAIN_S)
 
     async def _reread(self) -> Callable[[], list[Action]]:
         """Read the metadata again, and return the event to report to the state machine."""
-        read = partial(self._ledgers.read, self._ledger_id)
         try:
-            current = await self._ledgers.retry_policy(self._store_timeout_ms).call(read)
+            current = await self._read()
         except BkctlError as error:
             return partial(self._machine.metadata_failed, error)
         if not is_same_ledger(current.value, self._machine.metadata):
             replaced = f"ledger {self._ledger_id} was deleted, and another ledger has its id now"
             return partial(self._machine.metadata_failed, NoSuchLedgerOnMetadataServerError(replaced))
         return partial(self._machine.metadata_conflict, current)
+
+    async def _read(self) -> Versioned[LedgerMetadata]:
+        read = partial(self._ledgers.read, self._ledger_id)
+        while True:
+            try:
+                return await self._ledgers.retry_policy(self._store_timeout_ms).call(read)
+            except STORE_UNAVAILABLE:
+                raise
+            except MetadataStoreError as error:
+                await self._wait_if_optional(error)

@@ -86,10 +86,7 @@ class AddBatcher:
         joined = self.joined.copy()
         self.joined.clear()
         for appends in pack_batch(joined, self._blocks):
-            try:
-                appends.steps.flush()
-            except Exception as error:  # an internal error must not affect the other writers
-                self._loop.call_exception_handler({"message": "a writer cannot send", "exception": error})
+            appends.steps.flush()  # an internal error ends only that writer
         blocks, self._blocks = self._blocks, {}
         for block in blocks.values():
             self._send(*block)

@@ -14,7 +14,7 @@ from functools import partial
 
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.transport.pool import BookiePool
-from bkctl.errors import BookKeeperError, ClientClosedError
+from bkctl.errors import BkctlError, ClientClosedError
 from bkctl.formats.entry import Digester
 from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.schedule import RoundRobinSchedule
@@ -39,7 +39,7 @@ class ExplicitLac:
 
     def _schedule(self) -> None:
         if self._interval_s:
-            self._timer = asyncio.get_running_loop().call_later(self._interval_s, self._send_and_schedule)
+            self._timer = self._actions.call_later(self._interval_s, self._send_and_schedule)
 
     def stop(self) -> None:
         """Cancel the periodic updates."""
@@ -89,7 +89,8 @@ class ExplicitLac:
         ledger_id = self._adds.ledger_id
         packet = self._digester.pack_lac(ledger_id, lac)
         channel = self._pool.channel(self._adds.ensemble[index])
-        request = self._actions.start(channel.write_lac(ledger_id, lac, self._digester.master_key, packet))
+        written = channel.write_lac(ledger_id, lac, self._digester.master_key, packet)
+        request = self._actions.start(written, expected=(BkctlError,))
         request.add_done_callback(partial(_log_failure, ledger_id, lac))
         return request
 
@@ -99,7 +100,7 @@ def _error_of(request: asyncio.Future[None]) -> BaseException | None:
 
 
 def _log_failure(ledger_id: LedgerId, lac: EntryId, request: asyncio.Future[None]) -> None:
-    try:
-        request.cancelled() or request.result()
-    except BookKeeperError as error:  # readers learn the LAC from a later update
+    if not request.cancelled() and (
+        error := request.exception()
+    ):  # readers learn the LAC from a later update
         log.info("ledger %d: explicit LAC %d: %s", ledger_id, lac, error)

@@ -14,8 +14,10 @@ from dataclasses import dataclass, field
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.errors import BkctlError
+from bkctl.quorum.add_pipeline import ACCEPTING_ADDS
 from bkctl.quorum.adds import LedgerAdds
-from bkctl.types import BookieId
+from bkctl.quorum.handover import Handover
+from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId
 
 _SLOW_FACTOR = 4  # relative to the median of the other bookies
 _SCORE_MAX = 6  # a slow sample adds 1 to a bookie's score
@@ -37,7 +39,10 @@ class _Sample:
 
 
 class SlowBookies:
-    """Samples the adds of one writer. Delays below `slow_ms` are ignored, and 0 disables the sampling."""
+    """Samples the adds of one writer. Delays below `slow_ms` are ignored, and 0 disables the sampling.
+
+    A spare has `add_timeout_ms` to store its first entry.
+    """
 
     def __init__(
         self,
@@ -46,16 +51,19 @@ class SlowBookies:
         actions: ActionRunner,
         perform: Callable[..., None],
         slow_ms: int,
+        add_timeout_ms: int,
     ) -> None:
         self._adds = adds
         self._chooser = chooser
         self._actions = actions
         self._perform = perform
         self._slow_s = slow_ms / 1000
+        self._add_timeout_s = add_timeout_ms / 1000
         self._loop = asyncio.get_running_loop()
         self._scores: dict[BookieId, int] = {}
         self._suspects: set[BookieId] = set()  # the next batch for one of these becomes a sample
         self._sampling = False
+        self._replacing = False
         self._paused_until_s = 0.0
 
     def check(self) -> None:
@@ -63,7 +71,7 @@ class SlowBookies:
         adds = self._adds
         if not (self._slow_s and (adds.pending_entries or self._scores)) or self._sampling:
             return
-        if adds.may_replace_slow and self._loop.time() >= self._paused_until_s:
+        if adds.may_replace_slow and not self._replacing and self._loop.time() >= self._paused_until_s:
             self._scores = {b: score for b, score in self._scores.items() if b in adds.ensemble}
             self._suspects = {*self._scores, *adds.behind(adds.admitted)}
 
@@ -71,7 +79,7 @@ class SlowBookies:
         """Start a requested sample. Call this just before a batch is sent."""
         if self._suspects and not self._sampling:
             self._sampling = True
-            self._loop.call_soon(self._start)
+            self._loop.call_soon(self._actions.guard, self._start)
 
     def _start(self) -> None:
         adds = self._adds
@@ -82,7 +90,7 @@ class SlowBookies:
             self._sampling = adds.watched = False
         else:
             sample = _Sample(self._loop.time(), adds.admitted, adds.last_add_pushed, bookies)
-            self._loop.call_later(self._slow_s / _SLOW_FACTOR, self._poll, sample)
+            self._actions.call_later(self._slow_s / _SLOW_FACTOR, self._poll, sample)
 
     def _poll(self, sample: _Sample) -> None:
         adds, elapsed_s = self._adds, self._loop.time() - sample.sent_s
@@ -95,7 +103,7 @@ class SlowBookies:
         if len(sample.took_s) > median and elapsed_s >= _SLOW_FACTOR * sample.took_s[median]:
             self._score(sample, waiting)
         else:
-            self._loop.call_later(max(elapsed_s, self._slow_s / _SLOW_FACTOR), self._poll, sample)
+            self._actions.call_later(max(elapsed_s, self._slow_s / _SLOW_FACTOR), self._poll, sample)
 
     def _end(self) -> None:
         self._sampling = False
@@ -114,15 +122,36 @@ class SlowBookies:
                 self._scores[bookie_id] = score
 
     async def _replace(self, bookie_id: BookieId) -> None:
-        """Choose the replacement while adds continue, so that nothing changes if there is none."""
+        """Choose and announce a spare while adds continue, so that nothing changes if either step fails."""
         adds, metadata = self._adds, self._adds.metadata
         if bookie_id not in metadata.last_segment.ensemble:
             return
+        self._replacing = True
         try:
             spare = await self._chooser.replacement_for_slow(metadata, bookie_id)
+            if spare is None or not adds.may_replace_slow:
+                return
+            announced = await self._actions.announce_spare(spare)
         except BkctlError as error:
             log.debug("ledger %d: cannot replace the slow bookie %s: %s", adds.ledger_id, bookie_id, error)
             return
-        if spare is not None and adds.may_replace_slow and adds.metadata is metadata:
+        finally:
+            self._replacing = False
+        if announced is not None and adds.may_replace_slow and adds.metadata is metadata:
             log.warning("ledger %d: replacing the slow bookie %s with %s", adds.ledger_id, bookie_id, spare)
-            self._perform(adds.replace_slow, bookie_id, spare)
+            self._perform(adds.replace_slow, bookie_id, spare, announced)
+            if adds.handover is not None:
+                self._watch_spare(adds.handover, INVALID_ENTRY_ID)
+
+    def _watch_spare(self, handover: Handover, acked_before: EntryId) -> None:
+        """Give up a spare that has failed, or that lacks an entry which was acknowledged a timeout ago."""
+        adds = self._adds
+        if handover.proposed:
+            return
+        if adds.handover is handover and handover.stored_through >= acked_before:
+            self._actions.call_later(self._add_timeout_s, self._watch_spare, handover, adds.last_acked)
+        elif adds.state in ACCEPTING_ADDS:
+            if adds.handover is handover:
+                adds.end_handover()
+            self._chooser.report_failure(handover.spare)
+            log.warning("ledger %d: the spare bookie %s has stored no entry", adds.ledger_id, handover.spare)

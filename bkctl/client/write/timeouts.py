@@ -6,6 +6,7 @@ All writers of a client share one timer for the checks of their bookies.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 
 from bkctl.client.ensemble.actions import ActionRunner
@@ -148,7 +149,7 @@ class BookieMonitor:
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._rounds.join(self._check)
+            self._rounds.join(partial(self._actions.guard, self._check))
 
     def stop(self) -> None:
         self._stopped = True
@@ -172,8 +173,11 @@ class BookieMonitor:
 class QuorumMonitor:
     """Fails the writer if an add waits longer than `timeout_ms` for its ack quorum. 0 disables this."""
 
-    def __init__(self, adds: LedgerAdds, timeout_ms: int, perform: Callable[..., None]) -> None:
+    def __init__(
+        self, adds: LedgerAdds, actions: ActionRunner, timeout_ms: int, perform: Callable[..., None]
+    ) -> None:
         self._adds = adds
+        self._actions = actions
         self._perform = perform
         self._oldest = QuorumTimeout(timeout_ms)
         self._loop = asyncio.get_running_loop()
@@ -189,4 +193,4 @@ class QuorumMonitor:
         if self._oldest.overdue(self._adds.last_add_pushed, self._adds.last_acked, self._loop.time()):
             self._perform(self._adds.quorum_timed_out)
         if self._adds.state in ACCEPTING_ADDS:
-            self._timer = self._loop.call_later(self._oldest.interval_s, self._check)
+            self._timer = self._actions.call_later(self._oldest.interval_s, self._check)

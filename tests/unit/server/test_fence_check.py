@@ -19,6 +19,7 @@ from bkctl.errors import (
 )
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
+from bkctl.formats.announced_spare import with_spare
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
@@ -54,6 +55,14 @@ OPEN = LedgerMetadata(1, 1, 1, (Segment(EntryId(0), (ME,)),))
 IN_RECOVERY = replace(OPEN, state=MetadataState.IN_RECOVERY)
 CLOSED = OPEN.with_closed(EntryId(3), 30)
 MOVED_AWAY = OPEN.with_segments((Segment(EntryId(0), (ME,)), Segment(EntryId(2), (OTHER,))))
+
+
+def test_only_the_announced_spare_of_an_open_ledger_accepts_adds_outside_the_ensemble():
+    announced = with_spare(OPEN, OTHER)
+    assert decide_verdict(LedgerId(7), announced, OTHER).rejection is None
+    assert isinstance(decide_verdict(LedgerId(7), announced, THIRD).rejection, WriteError)
+    fenced = decide_verdict(LedgerId(7), with_spare(IN_RECOVERY, OTHER), OTHER)
+    assert isinstance(fenced.rejection, LedgerFencedError)
 
 
 class Cluster:

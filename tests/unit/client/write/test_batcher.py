@@ -78,15 +78,11 @@ async def test_a_defect_in_one_writer_stops_no_other() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client:
         broken, *others = await _ledgers(client, 3)
-        told: list[Any] = []
-        asyncio.get_running_loop().set_exception_handler(
-            lambda _loop, context: told.append(context["exception"])
-        )
         broken._adds.ordinary = False
         with patch.object(broken._adds, "add_next", side_effect=ZeroDivisionError):
             futures = [ledger.append(b"second") for ledger in (broken, *others)]
             assert await asyncio.gather(*futures[1:]) == [1, 1]
-        assert [type(error) for error in told] == [ZeroDivisionError]
+        assert isinstance(futures[0].exception().__cause__, ZeroDivisionError)
 
 
 @pytest.mark.parametrize("write_quorum_size", [2, 3])
