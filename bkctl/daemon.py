@@ -164,10 +164,9 @@ async def _serve(
         administration = AdminComponent(settings, [recovery.write] if recovery else ())
         server = BookieServer(settings, store, NativeFs(), administration, peers)
         administration.events, reporter = events, EventReporter(server, events)
-        _monitor_security(server)
         if replaying is not None:
             server.replaying = replaying
-        starting = asyncio.ensure_future(server.start())
+        starting = asyncio.ensure_future(_start(server))
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
         if not starting.done():
             log.warning("interrupted during startup; the next startup begins again")
@@ -246,13 +245,15 @@ def _warn_temporary_directories(settings: BookieSettings) -> None:
         )
 
 
-def _monitor_security(server: "BookieServer") -> None:
+async def _start(server: "BookieServer") -> None:
     from bkctl.security.monitor import SecurityMonitor
-    from bkctl.server.identity import bookie_address
+    from bkctl.server.identity import wait_for_own_host
 
     settings = server.settings
-    host = bookie_address(settings, settings.port).host if settings.tls else ""
+    server.host = await wait_for_own_host(settings)
+    host = server.host if settings.tls else ""
     server.security = SecurityMonitor(settings, server.keys, lambda: own_client_warning(settings, host))
+    await server.start()
 
 
 def _autorecovery_metrics(settings: BookieSettings) -> "AutorecoveryMetrics | None":

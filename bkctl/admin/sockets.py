@@ -5,18 +5,21 @@ import socket
 from collections.abc import Callable
 from typing import cast
 
-_USER_TIMEOUT_MS = 60_000
+from bkctl.runtime import resolver
+from bkctl.runtime.keepalive import enable_keepalive
+
+SILENCE_S = 60
 
 
-def create_listening_socket(host: str, port: int) -> socket.socket:
-    """Create a listening socket. Raises OSError.
+async def create_listening_socket(host: str, port: int) -> socket.socket:
+    """Create a listening socket. An empty `host` stands for all IPv4 addresses. Raises OSError.
 
-    On Linux, an accepted connection is dropped if the peer accepts no response data for a minute.
+    An accepted connection is dropped if its peer is unreachable, or accepts no response data, for a minute.
     """
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    sock = socket.create_server((host, port), family=family, backlog=128)
-    if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux; accepted connections inherit it
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _USER_TIMEOUT_MS)
+    address = min(await resolver.resolve(host), key=lambda each: ":" in each) if host else ""  # IPv4 first
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    sock = socket.create_server((address, port), family=family, backlog=128)
+    enable_keepalive(sock, SILENCE_S)  # accepted connections inherit it
     return sock
 
 

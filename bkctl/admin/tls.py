@@ -5,8 +5,11 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
 
+from bkctl.admin.sockets import SILENCE_S
 from bkctl.config.security import SecuritySettings
 from bkctl.errors import SecurityError
+from bkctl.runtime import resolver
+from bkctl.runtime.keepalive import enable_keepalive
 from bkctl.security.presented import https_settings
 from bkctl.security.tls import ReloadingContext
 from bkctl.security.tls_stream import TlsStream
@@ -16,6 +19,7 @@ if TYPE_CHECKING:
     from bkctl.admin.endpoint import AdminEndpoint
 
 HANDSHAKE_TIMEOUT_S = 10.0
+_CONNECT_TIMEOUT_S = 15.0
 _HANDSHAKE = 0x16  # the first byte of a TLS handshake record
 _WAITING_MAX = 256
 _PLAINTEXT_RESPONSE = (
@@ -125,10 +129,10 @@ async def connect_tls(protocol: asyncio.Protocol, endpoint: "AdminEndpoint", pro
         if not ready.done():
             ready.set_result(reason)
 
-    transport, _ = await loop.create_connection(
-        asyncio.Protocol, endpoint.address.host, endpoint.address.port
-    )
+    async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+        transport, _ = await resolver.connect(asyncio.Protocol, endpoint.address.host, endpoint.address.port)
     try:
+        enable_keepalive(transport.get_extra_info("socket"), SILENCE_S)
         keys = endpoint.keys
         keys.context.set_alpn_protocols(protocols)
         stream = TlsStream(

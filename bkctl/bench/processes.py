@@ -173,12 +173,12 @@ def _listeners() -> dict[int, list[tuple[str, int]]]:
 
 def _process_at(address: Address, listeners: dict[int, list[tuple[str, int]]]) -> "psutil.Process | None":
     """Return the process that listens at `address`, if the address is local."""
-    import socket
-
     import psutil
 
+    from bkctl.runtime import resolver
+
     try:
-        wanted = {str(found[4][0]) for found in socket.getaddrinfo(address.host, address.port)}
+        wanted = set(resolver.resolve_blocking(address.host))
     except OSError:
         return None
     own = {found.address.split("%")[0] for found in _flat(psutil.net_if_addrs().values())}

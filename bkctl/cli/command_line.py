@@ -41,7 +41,11 @@ def _run(arguments: Sequence[str], options: GlobalOptions) -> int:
     except (KeyboardInterrupt, click.Abort):
         return ExitCode.INTERRUPTED
     except TimeoutError:
+        from bkctl.runtime.resolver import describe_stalled
+
         message = f"timed out after {options.timeout_s:g} s (--timeout)" if options.timeout_s else "timed out"
+        if lookup := describe_stalled():
+            message += f"; {lookup}"
         return _report(message, ExitCode.TIMED_OUT, "TimeoutError", options)
     except BkctlError as error:
         return _report(f"{error}{next_step(error)}", exit_code_of(error), type(error).__name__, options)

@@ -56,6 +56,8 @@ class BookieSettings(SecuritySettings):
     """The port for clients. 0 picks a free port."""
     advertised_address: str = _setting("advertisedAddress", "")
     """The host that clients connect to. Empty: this machine's address."""
+    address_wait_s: int = _setting("bkctl.addressWaitSeconds", 60, low=0)
+    """The seconds for which a starting bookie waits until its own host name resolves."""
     host: str = _setting("bkctl.host", "")
     """A name for this machine, if it runs several bookies. Bookies with the same name
     [never get two replicas of an entry](../admin/placement.md#hosts). Empty: bookies with the same address

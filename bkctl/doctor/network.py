@@ -12,6 +12,7 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BookieStartError
+from bkctl.runtime import resolver
 from bkctl.runtime.connection_errors import not_responding
 from bkctl.server.advertised_address import detect_host, ip_of
 from bkctl.server.identity import listening_endpoint
@@ -96,10 +97,9 @@ def is_own_address(address: str) -> bool:
 
 def _resolved(host: str) -> tuple[str, ...]:
     try:
-        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        return tuple(resolver.resolve_blocking(host))
     except OSError:
         return ()
-    return tuple(dict.fromkeys(str(entry[4][0]) for entry in found))
 
 
 def _port(settings: BookieSettings, users: set[int]) -> tuple[PortState, str]:

@@ -1,7 +1,7 @@
 """Finds out from their registrations which bookies share a host."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Protocol
 
@@ -11,6 +11,8 @@ from bkctl.formats.service_info import HOST_PROPERTY, BookieServiceInfo
 from bkctl.metadata.api import Watcher, WatchEvent
 from bkctl.placement.hosts import Hosts
 from bkctl.types import BookieId
+
+_LAST_HOST_S = 600  # long enough for a restart; later, another machine may have the address
 
 
 class _Registrations(Protocol):
@@ -26,8 +28,8 @@ class _Registrations(Protocol):
 class HostDirectory:
     """Caches the host of each bookie until its registration changes.
 
-    An unregistered bookie keeps its last known host. If this session has never seen it, only an id of the
-    form `host:port` reveals the host.
+    An unregistered bookie keeps its last known host for ten minutes. After that, or if this session has never
+    seen it, only an id of the form `host:port` reveals the host.
     """
 
     def __init__(self, registration: _Registrations) -> None:
@@ -35,6 +37,7 @@ class HostDirectory:
         self._addresses: dict[BookieId, str] = {}
         self._declared: dict[BookieId, str] = {}
         self._current: set[BookieId] = set()  # their registrations are watched
+        self._expiry_s: dict[BookieId, float] = {}  # of the hosts whose registration has changed since
         self._reading = asyncio.Lock()
 
     async def read(self, bookie_ids: Iterable[BookieId], gone: Iterable[BookieId] = ()) -> Hosts:
@@ -43,11 +46,7 @@ class HostDirectory:
         Raises MetadataStoreError.
         """
         wanted = dict.fromkeys(bookie_ids)
-        async with self._reading:  # concurrent ledger creations share the reads
-            if stale := [bookie_id for bookie_id in wanted if bookie_id not in self._current]:
-                for result in await asyncio.gather(*map(self._look_up, stale), return_exceptions=True):
-                    if result is not None:
-                        raise result
+        await self._refresh(wanted)
         addresses, declared = {}, {}
         for bookie_id in (*wanted, *gone):
             if bookie_id in self._addresses:
@@ -62,6 +61,26 @@ class HostDirectory:
     async def read_all(self) -> Hosts:
         """Return the hosts of all bookies that have a cookie or are writable. Raises MetadataStoreError."""
         return await self.read([*await self._registration.all(), *await self._registration.writable()])
+
+    async def address_of(self, bookie_id: BookieId) -> str:
+        """Return the name or IP address that a bookie has registered, or "". Raises MetadataStoreError."""
+        await self._refresh([bookie_id])
+        return self._addresses.get(bookie_id, "")
+
+    async def registered(self, bookie_ids: Collection[BookieId]) -> list[BookieId]:
+        """Return those of the bookies that are registered. Raises MetadataStoreError."""
+        await self._refresh(bookie_ids)
+        return [bookie_id for bookie_id in bookie_ids if bookie_id in self._current]
+
+    async def _refresh(self, bookie_ids: Iterable[BookieId]) -> None:
+        async with self._reading:  # concurrent ledger creations share the reads
+            if stale := [bookie_id for bookie_id in bookie_ids if bookie_id not in self._current]:
+                for result in await asyncio.gather(*map(self._look_up, stale), return_exceptions=True):
+                    if result is not None:
+                        raise result
+        now_s = asyncio.get_running_loop().time()
+        for bookie_id in [each for each, expiry_s in self._expiry_s.items() if expiry_s <= now_s]:
+            del self._expiry_s[bookie_id], self._addresses[bookie_id], self._declared[bookie_id]
 
     async def _look_up(self, bookie_id: BookieId) -> None:
         self._current.add(bookie_id)  # first, so that a change during the read resets it
@@ -78,6 +97,9 @@ class HostDirectory:
         if (address := info.bookie_rpc_address) is not None:
             self._addresses[bookie_id] = address.host
             self._declared[bookie_id] = info.properties.get(HOST_PROPERTY, "")
+            self._expiry_s.pop(bookie_id, None)
 
     def _changed(self, bookie_id: BookieId, _event: WatchEvent) -> None:
         self._current.discard(bookie_id)
+        if bookie_id in self._addresses:
+            self._expiry_s.setdefault(bookie_id, asyncio.get_running_loop().time() + _LAST_HOST_S)

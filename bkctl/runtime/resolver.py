@@ -14,6 +14,7 @@ import os
 import socket
 import ssl
 import threading
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -27,6 +28,7 @@ ProtocolType = TypeVar("ProtocolType", bound=asyncio.BaseProtocol)
 
 TIMEOUT_S = 30.0  # enough for a search list whose first name server is down
 _THREADS_MAX = 128  # a lookup waits for a thread only while this many others are in progress
+_STALLED_S = 1.0
 _TRY_AGAIN = 2  # of netdb.h
 
 _Query = Callable[[str], list[str]]
@@ -36,16 +38,22 @@ class Lookup:
     """One call of the C library's resolver, for which several threads and event loops can wait."""
 
     def __init__(self, query: _Query, host: str) -> None:
+        self._started_s = time.monotonic()
         self._query = query
         self._host = host
         self._found: list[str] = []
-        self._error_number = socket.EAI_AGAIN  # also reported if the caller stops waiting
+        self._error_number = socket.EAI_NONAME
         self._done = threading.Event()
         self._waiting: set[asyncio.Future[None]] = set()
 
+    @property
+    def is_done(self) -> bool:
+        return self._done.is_set()
+
     def result(self, timeout_s: float) -> list[str]:
         """Block for up to `timeout_s`, and return what was found. Raises NameLookupError."""
-        self._done.wait(timeout_s)
+        if not self._done.wait(timeout_s):
+            raise NameLookupError(socket.EAI_AGAIN, self._host)
         if not self._found:
             raise NameLookupError(self._error_number, self._host)
         return list(self._found)
@@ -56,7 +64,7 @@ class Lookup:
         self._waiting.add(woken)
         timer = woken.get_loop().call_later(timeout_s, _wake, woken)
         try:
-            if not self._done.is_set():
+            if not self.is_done:
                 await woken
         except asyncio.CancelledError as cancelled:
             # If the caller's timeout has expired, `connection_errors.reason` reports this cause.
@@ -74,7 +82,7 @@ class Lookup:
         except OSError as error:
             self._error_number = error.errno or socket.EAI_NONAME
         except Exception:  # Python rejects malformed names with several exception types
-            self._error_number = socket.EAI_NONAME
+            return
 
     def _finish(self) -> None:
         self._done.set()
@@ -123,6 +131,10 @@ class _Threads:
             self._queue.pop()
         self._perform(key)  # without any thread, blocking the caller is the only way to get a result
         return lookup
+
+    def in_progress(self) -> list[Lookup]:
+        with self._changed:
+            return list(self._lookups.values())
 
     def _work(self) -> None:
         while True:
@@ -193,6 +205,17 @@ def resolve_blocking(host: str, timeout_s: float = TIMEOUT_S) -> list[str]:
 def start_resolving(name: str) -> Lookup:
     """Start looking up the IP addresses of a host name."""
     return _threads.submit(_query_addresses, name)
+
+
+def describe_stalled(host: str | None = None) -> str:
+    """Describe an overdue lookup of `host`, or else of any host, as the likely cause of a timeout.
+
+    The result is "" if there is none.
+    """
+    for lookup in _threads.in_progress():
+        if host in (None, lookup._host) and time.monotonic() - lookup._started_s >= _STALLED_S:
+            return str(NameLookupError(socket.EAI_AGAIN, lookup._host))
+    return ""
 
 
 async def reverse(address: str, timeout_s: float = TIMEOUT_S) -> str:

@@ -3,7 +3,8 @@
 Source: upstream ZooKeeper's SaslServerPrincipal; the JDK's InetAddress.
 """
 
-import socket
+import math
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -56,18 +57,28 @@ def kerberos_for_zookeeper(settings: "AccessSettings", options: Mapping[str, str
     return ZooKeeperKerberos(tuple(sorted(options.items())), service, host, settings.zk_canonical)
 
 
-_names: dict[tuple[str, str], str] = {}  # cached, so that a session can reconnect while DNS is unavailable
+_NAME_VALID_S = 300
+_LOOKUP_S = 5  # the caller is the thread that reconnects the session
+_names: dict[tuple[str, str], tuple[str, float]] = {}  # with the time of the lookup
 
 
 def _canonical(host: str, address: str) -> str:
-    """Return the forward-confirmed reverse DNS name of `address`, or `host` if there is none."""
-    if (host, address) not in _names:
-        try:
-            name, _ = socket.getnameinfo((address, 0), socket.NI_NAMEREQD)
-            found = {each[4][0] for each in socket.getaddrinfo(name, None)}
-        except (OSError, UnicodeError):
-            return host
-        if address not in found:
-            return host
-        _names[host, address] = name
-    return _names[host, address]
+    """Return the forward-confirmed reverse DNS name of `address`, or `host` if there is none.
+
+    The previous name outlasts failed lookups, so that a session can reconnect while DNS is unavailable.
+    """
+    from bkctl.runtime import resolver
+
+    name, found_s = _names.get((host, address), (host, -math.inf))
+    if time.monotonic() - found_s < _NAME_VALID_S:
+        return name
+    try:
+        found = resolver.reverse_blocking(address, _LOOKUP_S)
+        is_confirmed = address in resolver.resolve_blocking(found, _LOOKUP_S)
+    except OSError:
+        return name
+    if not is_confirmed:
+        _names.pop((host, address), None)
+        return host
+    _names[host, address] = found, time.monotonic()
+    return found

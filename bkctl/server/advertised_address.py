@@ -11,8 +11,13 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BookieExitCode, BookieStartError, CorruptDataError
 from bkctl.formats import cookie as cookie_format
+from bkctl.runtime import resolver
 
 _ANY_INTERFACE = "default"  # upstream treats this name as "not set"
+
+
+class UnresolvedHostError(BookieStartError):
+    """A lookup of the bookie's own name or address failed. It may succeed once the record is published."""
 
 
 def detect_host(settings: BookieSettings) -> str:
@@ -60,16 +65,16 @@ def ip_of(host: str) -> str:
     try:
         return _resolved(host)[0]
     except OSError as error:
-        raise BookieStartError(
-            f"the address {host} does not resolve: {error}; set advertisedAddress",
+        raise UnresolvedHostError(
+            f"the address {host} does not resolve: {error}; publish its DNS record, or set advertisedAddress"
+            " to a name that has one",
             BookieExitCode.CONFIGURATION,
         ) from error
 
 
 def _resolved(host: str) -> list[str]:
     """Resolve a host to all its addresses, IPv4 first. Raises OSError."""
-    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    return [str(each[4][0]) for each in sorted(found, key=lambda each: each[0] != socket.AF_INET)]
+    return sorted(resolver.resolve_blocking(host), key=lambda address: ":" in address)
 
 
 def _machine_ip(settings: BookieSettings) -> str:
@@ -98,14 +103,14 @@ def _addresses(interface: str, family: socket.AddressFamily) -> list[str]:
 def _name_of(ip: str) -> str:
     """Return the address's host name, if that resolves back to it. Raises BookieStartError otherwise."""
     try:
-        name = socket.gethostbyaddr(ip)[0]
+        name = resolver.reverse_blocking(ip)
         if ip in _resolved(name):
             return name
         found = f"{ip} has the name {name}, which resolves to another address"
-    except OSError:
-        found = f"{ip} has no name"
+    except OSError as error:
+        found = f"{ip} has no name ({error})"
     advice = "correct /etc/hosts or the name server, or set advertisedAddress"
-    raise BookieStartError(f"useHostNameAsBookieID=true: {found}; {advice}", BookieExitCode.CONFIGURATION)
+    raise UnresolvedHostError(f"useHostNameAsBookieID=true: {found}; {advice}", BookieExitCode.CONFIGURATION)
 
 
 def _advertised_name(name: str, settings: BookieSettings) -> str:
@@ -131,6 +136,6 @@ def _compatible_hosts(settings: BookieSettings) -> Iterator[str]:
             yield ip  # any address counts, so that adding or removing others does not rename the bookie
             if settings.use_host_name:
                 with suppress(OSError):
-                    yield _advertised_name(socket.gethostbyaddr(ip)[0], settings)
+                    yield _advertised_name(resolver.reverse_blocking(ip), settings)
     elif settings.use_host_name:
-        yield _advertised_name(socket.getfqdn(), settings)
+        yield _advertised_name(resolver.qualified_name_blocking(), settings)

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import fcntl
 import ipaddress
+import logging
 import os
 import socket
 from collections.abc import Iterator, Sequence
@@ -23,7 +24,7 @@ from bkctl.formats.directory_label import LABEL_NAME
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.connection_errors import reason
-from bkctl.server.advertised_address import detect_host, ip_of, listening_ip
+from bkctl.server.advertised_address import UnresolvedHostError, detect_host, ip_of, listening_ip
 from bkctl.server.mounts import require_mounted
 from bkctl.storage.fs import Fs, write_file
 from bkctl.storage.storage_class import CHANGING_NAME
@@ -32,6 +33,9 @@ from bkctl.types import Address, BookieId
 
 _VERSION = "VERSION"
 _OLD_LAYOUT = (_VERSION, ".txn", ".idx", ".log")
+_LOOKUP_INTERVAL_S = 1.0
+
+log = logging.getLogger(__name__)
 
 
 def bookie_address(settings: BookieSettings, port: int) -> Address:
@@ -51,6 +55,25 @@ def bookie_address(settings: BookieSettings, port: int) -> Address:
             BookieExitCode.CONFIGURATION,
         )
     return Address(host, port)
+
+
+async def wait_for_own_host(settings: BookieSettings) -> str:
+    """Return the host to advertise, and wait for it to resolve, because a new pod's record can appear late.
+
+    Raises BookieStartError as `bookie_address` does, but for a failed lookup only after the configured wait.
+    """
+    loop = asyncio.get_running_loop()
+    deadline_s, has_failed = loop.time() + settings.address_wait_s, False
+    while True:
+        try:
+            return (await asyncio.to_thread(bookie_address, settings, settings.port)).host
+        except UnresolvedHostError as error:
+            if (left_s := deadline_s - loop.time()) <= 0:
+                raise
+            if not has_failed:
+                log.warning("waiting up to %.0f s (bkctl.addressWaitSeconds), because %s", left_s, error)
+            has_failed = True
+        await asyncio.sleep(min(_LOOKUP_INTERVAL_S, left_s))
 
 
 def listening_host(settings: BookieSettings) -> str:

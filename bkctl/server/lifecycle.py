@@ -166,6 +166,7 @@ class BookieServer:
         self.crashed = False  # the previous run did not shut down cleanly
         self.on_change: Callable[[], object] = lambda: None  # the mode or a directory may have changed
         self.replaying: ReplayCallback = ReplayLog()
+        self.host = ""  # the host to advertise, if the process has already resolved it
         self.keys = bookie_tls_context(settings)
         self.security: SecurityMonitor | None = None  # set by the process that owns the internal client
         self.authenticator = create_authenticator(settings)
@@ -220,7 +221,8 @@ class BookieServer:
         self._exits.callback(sock.close)
         rejecting = await reject_connections(sock)
         self._exits.callback(rejecting.close)
-        self.address = bookie_address(settings, sock.getsockname()[1])
+        port = sock.getsockname()[1]
+        self.address = Address(self.host, port) if self.host else bookie_address(settings, port)
         self.bookie_id = bookie_id_of(settings, self.address)
         integrity, stale_ledgers = await self._open_directories()
         loop = asyncio.get_running_loop()

@@ -53,5 +53,5 @@ def name_server(monkeypatch):
     monkeypatch.setattr(socket, "gethostbyaddr", server.gethostbyaddr)
     yield server
     server.release()
-    for lookup in list(resolver._threads._lookups.values()):  # the next test must not share them
+    for lookup in resolver._threads.in_progress():  # the next test must not share them
         lookup._done.wait()

@@ -25,7 +25,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.service_info import HTTP, BookieServiceInfo
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, resolver
 from bkctl.security.certificate import describe_tls_error, is_hostname_mismatch
 from bkctl.types import Address, BookieId
 
@@ -217,7 +217,7 @@ async def _connect(
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Open a connection. With HTTPS, the certificate must be valid for `name` or one of `others`."""
     address, context = endpoint.address, endpoint.context
-    connect = partial(asyncio.open_connection, address.host, address.port, limit=RESPONSE_BYTES_MAX)
+    connect = partial(resolver.open_stream, address.host, address.port, limit=RESPONSE_BYTES_MAX)
     if context is None:
         return await connect()
     try:

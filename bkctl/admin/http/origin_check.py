@@ -11,6 +11,9 @@ import socket
 from collections.abc import Collection
 from urllib.parse import urlsplit
 
+from bkctl.runtime import resolver
+
+_LOOKUP_S = 2
 _RESERVED = ("local", "localhost", "internal", "svc")  # top-level domains that are never public
 
 
@@ -18,12 +21,14 @@ class OriginCheck:
     """Validates the Host and Origin headers of a request. `names` are additional names of this host."""
 
     def __init__(self, names: Collection[str]) -> None:
-        own = (socket.gethostname(), socket.getfqdn(), *names)
+        own = (socket.gethostname(), *names)
         self._names = {name.lower().rstrip(".") for name in own}
 
-    def rejection_reason(self, host: str, origin: str | None) -> str:
+    async def rejection_reason(self, host: str, origin: str | None) -> str:
         """Return why a request with these headers must be rejected, or "" if it is acceptable."""
         name = _name_of(host)
+        if not self._is_allowed(name):  # only then, so that a start does not wait for a name server
+            self._names.add((await resolver.qualified_name(_LOOKUP_S)).lower().rstrip("."))
         if not self._is_allowed(name):
             return f"Host {host[:200]!r} is not a name of this bookie; add it to bkctl.httpHosts to allow it"
         if origin is not None and urlsplit(origin).netloc.lower() != host.lower():

@@ -95,7 +95,7 @@ class HttpServer:
         Raises BookieStartError, whose message includes `keys`, the names of the host and port settings.
         """
         try:
-            sock = create_listening_socket(host, port)
+            sock = await create_listening_socket(host, port)
         except OSError as error:
             raise BookieStartError(
                 f"HTTP cannot listen at {host}:{port}: {connection_errors.reason(error)}; change {keys}",
@@ -137,7 +137,9 @@ class HttpServer:
         if self._requests >= _REQUESTS_MAX:
             return web.Response(status=503, text="too many concurrent requests; try again later")
         if request.path.rstrip("/") not in _PROBE_PATHS and (
-            rejection := self._origin_check.rejection_reason(request.host, request.headers.get("Origin"))
+            rejection := await self._origin_check.rejection_reason(
+                request.host, request.headers.get("Origin")
+            )
         ):
             return web.Response(status=403, text=rejection)
         if (

@@ -10,7 +10,8 @@ import it inside the function that needs it.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from types import TracebackType
 from typing import Any
 
@@ -18,6 +19,7 @@ import grpc.aio
 
 from bkctl.admin.endpoint import AdminEndpoint, find_endpoint
 from bkctl.admin.rpc import stubs
+from bkctl.admin.rpc.channel import AdminChannel, completes_within
 from bkctl.admin.rpc.scrub_messages import decode_scrub_status
 from bkctl.admin.rpc.tunnel import Tunnel
 from bkctl.admin.v1 import admin_pb2 as pb
@@ -26,20 +28,19 @@ from bkctl.errors import BkctlError, BookieHandleNotAvailableError, NotFoundErro
 from bkctl.formats.scrub import ScrubStatus
 from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.metadata.registration import RegistrationClient
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, resolver
 from bkctl.types import Address, BookieId
 
 _CALL_S = 5.0
-_STEPS = 5  # a call's timeout is measured in this many steps; see `_wait`
 _DIRECTORY_S = 3600.0  # it may wait for a hung disk, or scan all ledger metadata
 _FLUSH_S = 600.0
-_RESPONSE_BYTES_MAX = 4 << 20
 
 
 class AdminClient:
     """A connection to one admin service. The first call connects, and a call after a failure reconnects.
 
-    Every call may raise the following errors.
+    A connection on which the service responds to nothing for 30 s is closed, which also fails streams and
+    long calls. Every call may raise the following errors.
 
     Raises:
         BookieHandleNotAvailableError: the service is unreachable, or did not respond within `timeout_s`.
@@ -57,8 +58,9 @@ class AdminClient:
         self._timeout_s = timeout_s
         self._tunnel = Tunnel(self._endpoint) if self._endpoint.encrypted else None
         self._opening = asyncio.Lock()
-        self._channel: Any = None
-        self._calls: dict[str, Callable[..., Any]] = {}
+        self._tunnel_target = ""
+        self._channel: AdminChannel | None = None
+        self._is_closed = False
         self._metadata: tuple[tuple[str, str], ...] = ()
 
     async def __aenter__(self) -> "AdminClient":
@@ -70,28 +72,37 @@ class AdminClient:
         await self.close()
 
     async def close(self) -> None:
+        self._is_closed = True
         if self._channel is not None:
             await self._channel.close()
         if self._tunnel is not None:
             await self._tunnel.close()
 
-    async def _open(self) -> None:
-        async with self._opening:
-            if self._channel is not None:
-                return
-            host, port = self.address.host, self.address.port
-            target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-            if self._tunnel is not None:
-                target = await self._tunnel.open()
-            self._metadata = tuple((name.lower(), text) for name, text in self._endpoint.headers.items())
-            options = [
-                ("grpc.enable_http_proxy", 0),
-                # By default, a new channel can inherit another one's connection or its reconnect backoff.
-                ("grpc.use_local_subchannel_pool", 1),
-                ("grpc.max_receive_message_length", _RESPONSE_BYTES_MAX),
-            ]
-            self._channel = grpc.aio.insecure_channel(target, options)
-            self._calls = stubs.create_stubs(self._channel)
+    async def _open(self) -> AdminChannel:
+        """Return the channel. After a lost connection, resolve the name again and create a new one."""
+        if self._channel is not None and not self._channel.is_lost:
+            return self._channel
+        self._metadata = tuple((name.lower(), text) for name, text in self._endpoint.headers.items())
+        target = await self._target()
+        if (former := self._channel) is not None and former.is_lost:
+            self._channel = None
+            await former.close()
+        if self._is_closed:
+            raise BookieHandleNotAvailableError(f"{self._where}: the client was closed")
+        if self._channel is None:  # otherwise a concurrent call has created it
+            self._channel = AdminChannel(target, str(self.address))
+        return self._channel
+
+    async def _target(self) -> str:
+        if self._tunnel is not None:  # it resolves the name for each connection
+            async with self._opening:
+                self._tunnel_target = self._tunnel_target or await self._tunnel.open()
+            return self._tunnel_target
+        try:
+            addresses = await resolver.resolve(self.address.host, self._timeout_s)
+        except OSError as error:
+            raise BookieHandleNotAvailableError(f"{self._where}: {error}") from error
+        return resolver.grpc_target(addresses, self.address.port)
 
     async def describe(self) -> pb.Description:
         """Return the bookie's identity, mode, directories, settings and endpoints."""
@@ -201,14 +212,14 @@ class AdminClient:
         """Return whether the gRPC health service reports the bookie as serving (and not stopping)."""
         from grpc_health.v1 import health_pb2
 
-        await self._open()
-        check = self._channel.unary_unary(
+        channel = await self._open()
+        check = channel.grpc.unary_unary(
             "/grpc.health.v1.Health/Check",
             health_pb2.HealthCheckRequest.SerializeToString,
             health_pb2.HealthCheckResponse.FromString,
         )
         call = check(health_pb2.HealthCheckRequest(), metadata=self._metadata)
-        response = await self._response_of(call, self._timeout_s)
+        response = await self._response_of(channel, call, self._timeout_s)
         return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
 
     async def set_log_level(self, level: str) -> str:
@@ -226,37 +237,28 @@ class AdminClient:
         return self._stream("watch_stats", pb.WatchStatsRequest(interval_ms=interval_ms, once=once))
 
     async def _call(self, name: str, request: Any, timeout_s: float | None = None) -> Any:
-        await self._open()
-        call = self._calls[name](request, metadata=self._metadata)
-        return await self._response_of(call, timeout_s or self._timeout_s)
+        channel = await self._open()
+        call = channel.calls[name](request, metadata=self._metadata)
+        return await self._response_of(channel, call, timeout_s or self._timeout_s)
 
-    async def _response_of(self, call: Any, timeout_s: float) -> Any:
+    async def _response_of(self, channel: AdminChannel, call: Any, timeout_s: float) -> Any:
+        with self._translated(), channel.using(call):
+            if not await completes_within(call, timeout_s):
+                raise TimeoutError
+            response = await call
+            channel.has_response = True
+            return response
+
+    @contextmanager
+    def _translated(self) -> Iterator[None]:
         try:
-            await self._wait(call, timeout_s)
-            return await call
+            yield
         except grpc.aio.AioRpcError as error:
             raise self._error_of(error) from error
-        finally:
-            call.cancel()
-
-    async def _wait(self, call: Any, timeout_s: float) -> None:
-        """Wait for a call to complete. Raises BookieHandleNotAvailableError on a timeout.
-
-        The timeout restarts if this process stalls, because that delay is not the service's fault.
-        """
-        done, loop = asyncio.Event(), asyncio.get_running_loop()
-        call.add_done_callback(lambda _: done.set())
-        step_s, left = timeout_s / _STEPS, _STEPS
-        while left:
-            started_s = loop.time()
-            try:
-                async with asyncio.timeout(step_s):
-                    await done.wait()
-                return
-            except TimeoutError:
-                stalled = loop.time() - started_s > 2 * step_s
-                left = _STEPS if stalled else left - 1
-        raise BookieHandleNotAvailableError(f"{self._where}: {connection_errors.TIMEOUT_REASON}")
+        except TimeoutError:
+            reason = resolver.describe_stalled(self.address.host) or connection_errors.TIMEOUT_REASON
+            reason = "the client was closed" if self._is_closed else reason
+            raise BookieHandleNotAvailableError(f"{self._where}: {reason}") from None
 
     def _error_of(self, error: grpc.aio.AioRpcError) -> BkctlError:
         tunnel_error = None if self._tunnel is None else self._tunnel.last_error
@@ -266,15 +268,12 @@ class AdminClient:
         return kind(f"{self._where}: {connection_errors.reason(tunnel_error, self.address.host)}")
 
     async def _stream(self, name: str, request: Any) -> AsyncIterator[Any]:
-        await self._open()
-        call = self._calls[name](request, metadata=self._metadata)
-        try:
+        channel = await self._open()
+        call = channel.calls[name](request, metadata=self._metadata)
+        with self._translated(), channel.using(call):
             async for response in call:
+                channel.has_response = True
                 yield response
-        except grpc.aio.AioRpcError as error:
-            raise self._error_of(error) from error
-        finally:
-            call.cancel()
 
 
 async def connect(

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING
 from bkctl.admin.authorizer import Authorizer, Caller, identify_caller
 from bkctl.admin.sockets import RelayProtocol, create_listening_socket
 from bkctl.errors import BookieExitCode, BookieStartError
+from bkctl.runtime import resolver
+from bkctl.runtime.connection_errors import NameLookupError
 from bkctl.runtime.tasks import cancel
 from bkctl.server.fd_limit import open_files_max, with_fd_reserve
 
@@ -49,7 +51,11 @@ class LazyListener:
     async def open(self, host: str, port: int) -> int:
         """Start listening and return the bound port. Port 0 selects a free one. Raises BookieStartError."""
         try:
-            sock = create_listening_socket(host, port)
+            sock = await create_listening_socket(host, port)
+        except NameLookupError as error:
+            raise BookieStartError(
+                f"the admin service cannot listen: {error}; correct bkctl.adminHost", BookieExitCode.SERVER
+            ) from error
         except OSError as error:
             raise BookieStartError(
                 f"the admin service cannot listen at {host}:{port}: the port is in use, or the host is not "
@@ -113,10 +119,7 @@ class LazyListener:
     async def _relay(self, caller: "RelayProtocol") -> None:
         try:
             server = await self._started()
-            loop = asyncio.get_running_loop()
-            transport, inner = await loop.create_connection(
-                lambda: RelayProtocol(self._relays), *server.address
-            )
+            transport, inner = await resolver.connect(lambda: RelayProtocol(self._relays), *server.address)
             port: int = transport.get_extra_info("sockname")[1]
             self._callers[port] = identify_caller(caller.transport)
             inner.forget = lambda: self._callers.pop(port, None)

@@ -61,7 +61,6 @@ _ERROR_BY_STATUS = {status: error for error, status in _STATUS_BY_ERROR.items()}
 
 # The wording of gRPC's error details.
 _NOT_CONNECTED = re.compile(r"remote host: (?:connect: )?(.+?)(?: \(\d+\))?$")
-_NOT_RESOLVED = re.compile(r"(?:errors resolving|resolution failed for) (\[[^]]*]|[^:\s]+)")
 
 
 def create_handlers(service: object) -> grpc.GenericRpcHandler:
@@ -110,8 +109,6 @@ def translate_error(failure: grpc.aio.AioRpcError, where: str) -> BkctlError:
 
 def _reason(details: str) -> str:
     """Convert gRPC's description of a connection failure to that of `bkctl.runtime.connection_errors`."""
-    if unknown := _NOT_RESOLVED.search(details):
-        return f"unknown host {unknown[1]}"
     if failure := _NOT_CONNECTED.search(details):
         return failure[1][:1].lower() + failure[1][1:]
     return details

@@ -10,7 +10,7 @@ import os
 import re
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import aclosing, contextmanager, suppress
+from contextlib import aclosing, contextmanager
 from typing import Any, TypeVar
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's socket messages duplicate bkctl's errors
@@ -28,8 +28,10 @@ from bkctl.errors import (
     NoClusterError,
 )
 from bkctl.formats import oxia
-from bkctl.formats.message import MAX_MESSAGE_BYTES, Message, Schema, decode, encode
+from bkctl.formats.message import Message, Schema, decode, encode
 from bkctl.formats.oxia import Shard, ShardMap
+from bkctl.metadata.drivers.oxia_channel import OxiaChannel
+from bkctl.runtime import connection_errors
 from bkctl.runtime.text import one_line
 from bkctl.runtime.threads import in_thread
 from bkctl.security.oxia_access import OxiaAccess, TlsKeys
@@ -42,19 +44,6 @@ _COMPLETION_S = 0.05
 _SYNC = {"deletes": [{"key": "/bkctl-sync", "expected_version_id": 1 << 62}]}  # it never matches
 _TLS_PREFIX = "tls://"
 _TLS_REJECTED = re.compile(r"CERTIFICATE_VERIFY_FAILED|WRONG_VERSION_NUMBER|[Vv]erification [Cc]heck failed")
-_OPTIONS = (
-    ("grpc.enable_http_proxy", 0),
-    ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
-    ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 1_000),
-    ("grpc.dns_min_time_between_resolutions_ms", 1_000),  # a restarted pod has a new address
-    # Only pings reveal a dead peer on an idle stream. Oxia allows one every 5 s.
-    ("grpc.keepalive_time_ms", 10_000),
-    ("grpc.keepalive_timeout_ms", 10_000),
-    ("grpc.http2.ping_timeout_ms", 10_000),
-    ("grpc.http2.max_pings_without_data", 0),
-)
 
 T = TypeVar("T")
 
@@ -85,8 +74,8 @@ class OxiaConnection:
         self._access = access
         self._timeout_s = timeout_ms / 1000
         self._service = oxia.SERVICES[0]
-        self._channels: dict[str, Any] = {}
-        self._replaced: list[Any] = []
+        self._channels: dict[str, OxiaChannel] = {}
+        self._replaced: list[OxiaChannel] = []
         self._write_streams: dict[Shard, _WriteStream] = {}
         self._token = access.token()
         self._keys = access.tls_keys() if access.tls else None
@@ -179,8 +168,8 @@ class OxiaConnection:
 
     async def retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat an idempotent `attempt` while it raises MetadataUnreachableError, up to the timeout."""
-        pause_s, reason = RETRY_S, "no response"
-        with suppress(TimeoutError):
+        pause_s, reason = RETRY_S, ""
+        try:
             async with asyncio.timeout(self._timeout_s):
                 while True:
                     try:
@@ -189,6 +178,8 @@ class OxiaConnection:
                         reason = str(error)
                     await asyncio.sleep(pause_s)
                     pause_s = min(2 * pause_s, RETRY_S_MAX)
+        except TimeoutError as error:
+            reason = reason or connection_errors.reason(error, late="no response")
         raise MetadataUnreachableError(
             f"Oxia at {self.address} did not respond within {self._timeout_s:g} s: {reason}"
         )
@@ -196,14 +187,14 @@ class OxiaConnection:
     async def call(self, shard: Shard, method: str, request: bytes, response: Schema) -> Message:
         """Send one request to a shard's leader, and return its response."""
         with self._translated():
-            send = self._channel(shard.leader).unary_unary(f"/{self._service}/{method}")
+            send = (await self._channel(shard.leader)).unary_unary(f"/{self._service}/{method}")
             return decode(response, await send(request, metadata=self._headers()))
 
     async def stream(
         self, address: str, method: str, request: bytes, response: Schema
     ) -> AsyncGenerator[Message, None]:
         """Yield the responses to one request. The iteration ends normally only if they are complete."""
-        send = self._channel(address).unary_stream(f"/{self._service}/{method}")
+        send = (await self._channel(address)).unary_stream(f"/{self._service}/{method}")
         call = send(request, metadata=self._headers())
         responses = aiter(call)  # unlike `call.read`, it never stops early because the status has arrived
         try:
@@ -220,8 +211,10 @@ class OxiaConnection:
 
     async def require_leader(self, shard: Shard) -> None:
         """Raise MetadataUnreachableError unless the leader is connected. Nothing has been sent yet."""
-        channel = self._channel(shard.leader)
-        while (state := channel.get_state(try_to_connect=True)) is not grpc.ChannelConnectivity.READY:
+        while True:
+            state = (await self._channel(shard.leader)).get_state(try_to_connect=True)
+            if state is grpc.ChannelConnectivity.READY:
+                return
             if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE or self._is_closed:
                 raise MetadataUnreachableError(f"cannot connect to {shard.leader}")
             await asyncio.sleep(RETRY_S / 4)
@@ -230,9 +223,10 @@ class OxiaConnection:
 
     async def write(self, shard: Shard, request: Message) -> Message:
         """Send a write request, and return its response. The outcome of one that fails is unknown."""
+        channel = await self._channel(shard.leader)
         stream = self._write_streams.get(shard)
         if stream is None or stream.reader.done():
-            send = self._channel(shard.leader).stream_stream(f"/{self._service}/WriteStream")
+            send = channel.stream_stream(f"/{self._service}/WriteStream")
             headers = (*self._headers(), ("namespace", self.namespace), ("shard-id", str(shard.id)))
             stream = self._write_streams[shard] = _WriteStream(send, headers)
         try:
@@ -256,29 +250,22 @@ class OxiaConnection:
 
     # -- channels and credentials ----------------------------------------------------------------
 
-    def _channel(self, address: str) -> Any:
+    async def _channel(self, address: str) -> Any:
         if self._is_closed:
             raise MetadataLostError("the metadata session was closed")
         if not address:
             raise MetadataUnreachableError("a shard has no leader")
         channel = self._channels.get(address)
         is_tls = self._access.tls or address.startswith(_TLS_PREFIX)
-        if channel is not None:
-            is_failing = is_tls and channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
-            if not (is_failing and self._renew_keys()):
-                return channel
+        if channel is not None and is_tls and channel.is_failing and self._renew_keys():
             self._replaced += self._channels.values()
             self._channels.clear()
-        # Names are not resolved first, because a server may check the authority. The scheme keeps gRPC from
-        # reading a host name as one of its own schemes.
-        target = f"dns:///{address.removeprefix(_TLS_PREFIX)}"
-        if is_tls:
-            keys = self._keys = self._keys or self._access.tls_keys()
-            channel = grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(*keys), _OPTIONS)
-        else:
-            channel = grpc.aio.insecure_channel(target, _OPTIONS)
-        self._channels[address] = channel
-        return channel
+        if address not in self._channels:
+            if is_tls:
+                self._keys = self._keys or self._access.tls_keys()
+            authority = address.removeprefix(_TLS_PREFIX)
+            self._channels[address] = OxiaChannel(authority, self._keys if is_tls else None)
+        return await self._channels[address].get()
 
     def _renew_keys(self) -> bool:
         """Read the TLS keys again if that is due, and return whether they have changed."""

@@ -13,12 +13,10 @@ Source: kazoo's handlers/threading.py and protocol/connection.py; ConnectRespons
 """
 
 import asyncio
-import ipaddress
 import logging
 import socket
 import ssl
 import struct
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
@@ -27,7 +25,8 @@ from kazoo.exceptions import ConnectionDropped
 from kazoo.handlers.threading import SequentialThreadingHandler
 
 from bkctl.errors import BookKeeperError, UnauthorizedAccessError
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, resolver
+from bkctl.runtime.connection_errors import NameLookupError
 from bkctl.security.sasl import SaslClient
 from bkctl.security.zookeeper_access import OPEN, ZooKeeperAccess, describe_zookeeper_tls_error
 
@@ -39,6 +38,7 @@ log = logging.getLogger(__name__)
 _CONNECT = _FIRST_ATTEMPT = 0.25
 _PARTIAL_RESPONSE = 0.25  # fraction of the session timeout for which a server may stall within a response
 _LOOK_UP = 0.25  # fraction of the session timeout for which a slow lookup may delay other servers
+_REFRESH_S = 0.2  # the same limit for a name that has addresses from an earlier lookup
 # A connection is dropped once both fractions of the session timeout have passed: since the last response, and
 # since the next request. The second one keeps a stall of this process from counting against the server.
 _SINCE_RESPONSE, _SINCE_REQUEST = 2 / 3, 1 / 3
@@ -67,8 +67,8 @@ class Servers:
         self._configured = tuple(configured)
         self._wait_s = session_s * _LOOK_UP
         self._addresses: dict[str, tuple[str, ...]] = {}
-        self._resolving: set[str] = set()  # names with a lookup in flight
-        self._resolved = threading.Condition()
+        self._lookups: dict[str, resolver.Lookup] = {}  # their results are not yet in `_addresses`
+        self._failures: dict[str, str] = {}
         self._count = len(self._configured)
 
     def __len__(self) -> int:
@@ -76,51 +76,42 @@ class Servers:
         return self._count
 
     def __iter__(self) -> Iterator[tuple[str, int]]:
-        with self._resolved:
-            for host in {host for host, _ in self._configured} - self._resolving:
-                if _is_address(host):
-                    self._addresses[host] = (host,)
-                else:
-                    self._resolving.add(host)
-                    # Use a daemon thread, because a lookup cannot be cancelled and must not block the exit.
-                    threading.Thread(target=self._look_up, args=(host,), daemon=True).start()
-            self._resolved.wait_for(lambda: self._resolving <= self._addresses.keys(), self._wait_s)
-            found = [
-                (each, port) for host, port in self._configured for each in self._addresses.get(host, ())
-            ]
+        hosts = dict.fromkeys(host for host, _ in self._configured)
+        for host in hosts:
+            if host in self._lookups and self._lookups[host].is_done:
+                self._collect(host, 0)
+            if resolver.is_address(host):
+                self._addresses[host] = (host,)
+            else:
+                self._lookups[host] = resolver.start_resolving(host)
+        started_s = time.monotonic()
+        for host in list(self._lookups):
+            wait_s = min(self._wait_s, _REFRESH_S) if host in self._addresses else self._wait_s
+            self._collect(host, max(started_s + wait_s - time.monotonic(), 0))
+        found = [(each, port) for host, port in self._configured for each in self._addresses.get(host, ())]
         self._count = max(len(found), 1)
         return iter(found)
 
     def name_of(self, address: str) -> str:
         """Return the configured host name that resolved to `address`."""
-        with self._resolved:
-            return next((name for name, found in self._addresses.items() if address in found), address)
+        return next((name for name, found in self._addresses.items() if address in found), address)
 
     @property
-    def unresolved(self) -> list[str]:
-        """The names that have never resolved."""
-        return [host for host, _ in self._configured if host not in self._addresses]
+    def lookup_failures(self) -> list[str]:
+        """The reason for each name that has never resolved. Any thread may read this."""
+        return [
+            self._failures.get(host) or str(NameLookupError(socket.EAI_AGAIN, host))
+            for host, _ in self._configured
+            if host not in self._addresses and not resolver.is_address(host)
+        ]
 
-    def _look_up(self, host: str) -> None:
-        addresses: tuple[str, ...] = ()
+    def _collect(self, host: str, timeout_s: float) -> None:
         try:
-            found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-            addresses = tuple(dict.fromkeys(str(each[4][0]) for each in found))
-        except (OSError, UnicodeError):
-            pass
-        with self._resolved:
-            if addresses:
-                self._addresses[host] = addresses
-            self._resolving.discard(host)
-            self._resolved.notify_all()
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
+            self._addresses[host] = tuple(self._lookups[host].result(timeout_s))
+        except NameLookupError as error:
+            self._failures[host] = str(error)
+        else:
+            del self._lookups[host]
 
 
 def _peek(connection: socket.socket) -> bytes:

@@ -12,11 +12,11 @@ import logging
 import re
 import struct
 from collections.abc import Sequence
-from contextlib import closing
 
 from bkctl.errors import BkctlError
 from bkctl.metadata.api import Node, Stat
 from bkctl.metadata.drivers.zookeeper_connection import Peer
+from bkctl.runtime import resolver
 from bkctl.security.zookeeper_access import ZooKeeperAccess
 
 NODES_MIN = 16  # in the first request; fewer nodes are not worth a request for the server's version
@@ -41,12 +41,14 @@ async def supports_multi_read(peer: Peer, access: ZooKeeperAccess, timeout_s: fl
     try:
         async with asyncio.timeout(timeout_s):
             context = None if access.context is None else access.context()
-            reader, writer = await asyncio.open_connection(
+            reader, writer = await resolver.open_stream(
                 peer.address, peer.port, ssl=context, server_hostname=None if context is None else peer.name
             )
-            with closing(writer):
+            try:
                 writer.write(b"srvr")
                 line = await reader.readline()
+            finally:
+                writer.transport.abort()  # `close` would wait for an unresponsive server's TLS shutdown
     except (OSError, ValueError, BkctlError) as error:  # ValueError: the line is too long
         line = repr(error).encode()
     found = _VERSION.match(line)

@@ -47,7 +47,7 @@ _log.setLevel(logging.ERROR)  # it warns about every broken connection, which th
 
 def _reasons(client: KazooClient) -> str:
     """Describe why no server has accepted `client` so far."""
-    unknown = [f"unknown host {name}" for name in client.hosts.unresolved]
+    unknown = client.hosts.lookup_failures
     reasons = dict.fromkeys([*unknown, *client.handler.unreachable.values(), client.handler.last_error])
     return "".join(f"; {reason}" for reason in reasons if reason)
 

@@ -76,13 +76,14 @@ async def test_http_connections_are_limited_and_a_body_must_come(tmp_path: Path)
                 other.close()
 
 
-def test_a_client_that_does_not_read_its_response_is_disconnected() -> None:
+async def test_a_client_that_does_not_read_its_response_is_disconnected() -> None:
     with (
-        patch.object(sockets, "_USER_TIMEOUT_MS", 100),
-        sockets.create_listening_socket("127.0.0.1", 0) as door,
+        patch.object(sockets, "SILENCE_S", 1),
+        await sockets.create_listening_socket("127.0.0.1", 0) as door,
         socket.create_connection(door.getsockname()),
         door.accept()[0] as answering,
     ):
+        assert answering.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         answering.settimeout(60)
         with pytest.raises(TimeoutError) as error:
             answering.sendall(bytes(64 << 20))

@@ -12,7 +12,7 @@ import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.ensemble.bookie_info import BookieInfoReader
-from bkctl.client.ensemble.topology import RackScript
+from bkctl.client.ensemble.rack_script import RackScript
 from bkctl.client.factory import client_settings, configure_process
 from bkctl.client.settings import ClientSettings
 from bkctl.config.bookie import load_bookie_settings

@@ -187,13 +187,13 @@ def test_a_server_s_kerberos_key_has_the_host_that_java_s_client_finds(
     names = {"10.0.0.1": "zk1.example.com", "10.0.0.2": "elsewhere.example.com"}
     addresses = {"zk1.example.com": "10.0.0.1", "elsewhere.example.com": "10.9.9.9"}
 
-    def name_of(address: tuple[str, int], _flags: int) -> tuple[str, str]:
-        if address[0] not in names:
-            raise socket.gaierror
-        return names[address[0]], "0"
+    def name_of(address):
+        if address not in names:
+            raise socket.herror
+        return names[address], [], [address]
 
-    monkeypatch.setattr(socket, "getnameinfo", name_of)
-    monkeypatch.setattr(socket, "getaddrinfo", lambda name, _port: [(0, 0, 0, "", (addresses[name], 0))])
+    monkeypatch.setattr(socket, "gethostbyaddr", name_of)
+    monkeypatch.setattr(socket, "getaddrinfo", lambda name, *_, **__: [(0, 0, 0, "", (addresses[name], 0))])
     found = ZooKeeperKerberos((), "zookeeper", "", canonical=True)
     assert found.host_of("zk", "10.0.0.1") == "zk1.example.com"
     assert found.host_of("zk", "10.0.0.2") == "zk"  # the name has another address

@@ -91,27 +91,21 @@ async def test_a_name_lookup_that_hangs_leaves_time_for_the_next_server(
             await tree.close()
 
 
-def test_servers_stay_where_they_were_while_names_are_not_answered(monkeypatch: pytest.MonkeyPatch) -> None:
-    end, found = threading.Event(), [(0, 0, 0, "", ("10.0.0.1", 0))]
-
-    def look_up(*_: Any, **__: Any) -> Any:
-        return found
-
-    def hang(*_: Any, **__: Any) -> Any:
-        end.wait(60)
-        return [(0, 0, 0, "", ("10.0.0.2", 0))]
-
-    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+@pytest.mark.fault("F73")
+def test_servers_stay_where_they_were_while_names_are_not_answered(name_server, monkeypatch):
+    name_server.records["zk1.example"] = ["10.0.0.1"]
     servers = Servers([("zk1.example", 2181)], 1e6)
     assert list(servers) == [("10.0.0.1", 2181)]
-    monkeypatch.setattr(socket, "getaddrinfo", hang)
+    name_server.hung.add("zk1.example")
     assert list(servers) == [("10.0.0.1", 2181)]
-    end.set()
-    for thread in threading.enumerate():
-        if "_look_up" in thread.name:
-            thread.join()
-    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    name_server.records["zk1.example"] = ["10.0.0.2"]
+    name_server.release()
+    monkeypatch.setattr(zookeeper_connection, "_REFRESH_S", 60)
     assert list(servers) == [("10.0.0.2", 2181)]
+    name_server.records["zk1.example"] = ["10.0.0.3"]
+    assert list(servers) == [("10.0.0.3", 2181)]
+    del name_server.records["zk1.example"]
+    assert list(servers) == [("10.0.0.3", 2181)]
 
 
 async def test_a_name_that_does_not_resolve_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

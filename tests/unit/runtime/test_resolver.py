@@ -1,11 +1,13 @@
 """Name lookups honour deadlines, do not delay each other or an exit, and are never cached."""
 
+import ast
 import asyncio
 import socket
 import subprocess
 import sys
 import textwrap
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -141,3 +143,38 @@ def test_a_program_resolves_and_exits(situation):
     command = [sys.executable, "-c", PROLOGUE + textwrap.dedent(PROGRAMS[situation])]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (0, "192.0.2.1\n", "")
+
+
+LOOKUPS = {
+    *("getaddrinfo", "gethostbyname", "gethostbyname_ex", "gethostbyaddr", "getfqdn", "getnameinfo"),
+    *("create_connection", "open_connection", "sock_connect", "connect_ex", "create_datagram_endpoint"),
+    *("create_server", "start_server", "TCPSite", "run_app", "insecure_channel", "secure_channel"),
+    *("urlopen", "HTTPConnection", "HTTPSConnection", "ClientSession", "KazooClient"),
+}
+GIVEN_ADDRESSES = {  # calls that receive only IP addresses or sockets
+    "admin/http/server.py": {"create_server"},
+    "admin/rpc/channel.py": {"insecure_channel"},
+    "admin/rpc/lazy_listener.py": {"create_server"},
+    "admin/sockets.py": {"create_server"},
+    "metadata/drivers/oxia_channel.py": {"insecure_channel", "secure_channel"},
+    "metadata/drivers/zookeeper_connection.py": {"create_connection"},
+    "metadata/drivers/zookeeper_session.py": {"KazooClient"},
+    "server/identity.py": {"create_server"},
+    "server/requests/listener.py": {"create_server"},
+    "tui/web.py": {"TCPSite"},
+}
+
+
+def test_no_other_module_looks_up_names():
+    package, found = Path(resolver.__file__).parents[1], {}
+    for path in package.rglob("*.py"):
+        text = path.read_text()
+        if path.samefile(resolver.__file__) or not any(name in text for name in LOOKUPS):
+            continue
+        nodes = list(ast.walk(ast.parse(text)))
+        used = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+        imported = {node.name for node in nodes if isinstance(node, ast.alias)}
+        called = {getattr(node.func, "id", "") for node in nodes if isinstance(node, ast.Call)}
+        if names := LOOKUPS & (used | imported & called):
+            found[str(path.relative_to(package))] = names
+    assert found == GIVEN_ADDRESSES

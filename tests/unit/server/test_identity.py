@@ -3,6 +3,7 @@
 import asyncio
 import re
 import socket
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,8 +13,16 @@ import pytest
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.errors import BadInputError, BookieStartError
 from bkctl.metadata.drivers.memory import MemoryStore
-from bkctl.server.identity import bookie_address, bookie_id_of, listening_host, lock_directories
+from bkctl.runtime import resolver
+from bkctl.server.identity import (
+    bookie_address,
+    bookie_id_of,
+    listening_host,
+    lock_directories,
+    wait_for_own_host,
+)
 from tests.support.embedded_bookie import running_bookie
+from tests.support.polling import eventually_async
 
 NO_IPV6 = not socket.has_dualstack_ipv6()
 
@@ -77,7 +86,7 @@ async def test_a_bookie_keeps_the_longest_of_the_names_of_its_machine(
     """That one was its id before it was the first name, as for Apache's bookie."""
     async with running_bookie(tmp_path, bookieId="", advertisedAddress="localhost"):
         pass
-    monkeypatch.setattr(socket, "getfqdn", lambda: "localhost")
+    monkeypatch.setattr(resolver, "qualified_name_blocking", lambda: "localhost")
     monkeypatch.setattr(socket, "gethostname", lambda: "short")
     knows(monkeypatch, {"localhost": "127.0.0.1", "short": "127.0.0.1"}, name="short")
     by_name = {"useHostNameAsBookieID": "true"}
@@ -224,3 +233,19 @@ async def test_the_refusal_of_an_added_directory_names_the_command(tmp_path: Pat
     with pytest.raises(BookieStartError, match="run 'bkctl bookie expand'"):
         async with running_bookie(tmp_path, metadata=metadata, **wider):  # type: ignore[arg-type]
             pass
+
+
+@pytest.mark.fault("F73")
+async def test_a_starting_bookie_waits_for_its_name(name_server, monkeypatch, caplog):
+    monkeypatch.setattr("bkctl.server.identity._LOOKUP_INTERVAL_S", 0.01)
+    settings = load_bookie_settings(None, {"advertisedAddress": "pod"})
+    with pytest.raises(BookieStartError, match="the address pod does not resolve: unknown host pod"):
+        await wait_for_own_host(replace(settings, address_wait_s=0))
+    waiting = asyncio.create_task(wait_for_own_host(settings))
+    await eventually_async(lambda: name_server.queries["pod"] > 3)
+    name_server.records["pod"] = ["192.0.2.1"]
+    assert await waiting == "pod"
+    assert caplog.text.count("(bkctl.addressWaitSeconds), because the address pod does not resolve") == 1
+    name_server.records["pod"] = ["127.0.0.1"]
+    with pytest.raises(BookieStartError, match="a loopback address"):  # waiting would not help
+        await wait_for_own_host(replace(settings, address_wait_s=3600))

@@ -1,6 +1,5 @@
 """Implements the shell commands listbookies, bookieinfo, cookie_get and whatisinstanceid."""
 
-import socket
 from typing import TYPE_CHECKING, Annotated, Any
 
 import click
@@ -78,18 +77,16 @@ async def _bookie_text(bookie_id: BookieId, address: Address | None) -> str:
 
 async def _ip_and_name(host: str) -> tuple[str | None, str]:
     """Resolve a host to its address and name. An address without a name serves as its own name."""
-    import asyncio
+    from bkctl.runtime import resolver
 
-    loop = asyncio.get_running_loop()
     try:
-        found = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        ip = min(await resolver.resolve(host), key=lambda address: ":" in address)  # IPv4 first
     except OSError:
         return None, host
-    ip = str(next((a for family, _, _, _, (a, *_) in found if family == socket.AF_INET), found[0][4][0]))
     if ip != host:
         return ip, host
     try:
-        return ip, (await loop.getnameinfo((ip, 0)))[0]
+        return ip, await resolver.reverse(ip)
     except OSError:
         return ip, ip
 

@@ -2,10 +2,13 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from bkctl.admin.rpc.channel import AdminChannel
 from bkctl.admin.rpc.client import AdminClient
 from bkctl.errors import BookieHandleNotAvailableError
 from bkctl.types import Address
@@ -23,8 +26,8 @@ class Call(asyncio.Future[Any]):
 
 def client_with(call: Callable[..., Any]) -> AdminClient:
     client = AdminClient(Address("127.0.0.1", 1), timeout_s=5)
-    client._channel = object()
-    client._calls = {"get_gc_status": call}
+    using = partial(AdminChannel.using, SimpleNamespace(_call_count=0))
+    client._channel = SimpleNamespace(is_lost=False, calls={"get_gc_status": call}, using=using)
     return client
 
 

@@ -16,8 +16,6 @@ FAILED = "failed to connect to all addresses; last error: UNKNOWN: ipv4:127.0.0.
     [
         (f"{FAILED} remote host: Connection refused", "connection refused"),
         (f"{FAILED} remote host: connect: Connection refused (111)", "connection refused"),  # grpcio 1.70
-        ("errors resolving b9:3181: [field:hostname lookup error: not found]", "unknown host b9"),
-        ("DNS resolution failed for b9:3181: C-ares status is not ARES_SUCCESS", "unknown host b9"),
         ("Socket closed", "Socket closed"),
     ],
 )
