@@ -40,7 +40,10 @@ _encode_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class Head(NamedTuple):
-    """The first line of a backup, which identifies the cluster."""
+    """The first line of a backup, which identifies the cluster.
+
+    `order_ms` replaces `taken` in the order of a rotation. It is set only if the clock has gone back.
+    """
 
     taken: str
     root: str
@@ -48,6 +51,7 @@ class Head(NamedTuple):
     instance_id: str | None
     metadata_uri: str
     namespaces: tuple[str, ...] | None = None
+    order_ms: int | None = None
 
 
 class StoredNode(NamedTuple):
@@ -92,7 +96,7 @@ def generates_ledger_ids(root: str, manager: ManagerType, path: str) -> bool:
 def head_line(head: Head) -> bytes:
     return _line(
         {"format": FORMAT_WITH_STREAMS if head.namespaces else FORMAT}
-        | head._asdict()
+        | {key: value for key, value in head._asdict().items() if (key, value) != ("order_ms", None)}
         | {"manager": head.manager.value}
     )
 
@@ -123,9 +127,10 @@ def parse_head(line: bytes) -> Head:
         taken, uri = _text(fields["taken"]), _text(fields["metadata_uri"])
         listed = fields.get("namespaces")
         namespaces = None if listed is None else tuple(map(_text, listed))
-        head = Head(
-            taken, root, manager, None if instance_id is None else _text(instance_id), uri, namespaces
-        )
+        instance_id = None if instance_id is None else _text(instance_id)
+        if type(order_ms := fields.get("order_ms")) not in (int, type(None)):
+            raise TypeError("order_ms is not an integer")
+        head = Head(taken, root, manager, instance_id, uri, namespaces, order_ms)
     except (KeyError, TypeError, ValueError) as error:
         raise CorruptDataError(f"its first line has a missing or invalid field: {str(error)[:100]}") from None
     for path in (root, *(namespaces or ())):

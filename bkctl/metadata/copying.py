@@ -15,9 +15,9 @@ from bkctl.formats.ledger_id import ID_PREFIX, SEQUENCE_END
 from bkctl.formats.log_binding import decode_binding, encode_binding
 from bkctl.formats.metadata_backup import StoredNode, in_namespace, order
 from bkctl.metadata.api import CreateOp, DeleteOp, MetadataTree, Op, SetOp
+from bkctl.runtime.timestamps import SKEW_MS
 
 AT_ONCE = 128
-
 _IDS_AT_ONCE = 500  # a transaction is limited to 1 MiB
 # Assumed limits on the ids issued since a backup: a rate per second, and a multiple of the earlier count.
 _IDS_PER_S, _IDS_GROWTH = 10, 10
@@ -80,6 +80,8 @@ def estimate_issued_ids(before: int, taken: str, now_s: float) -> int:
     try:
         passed_s = now_s - datetime.fromisoformat(taken).timestamp()
     except ValueError:
+        passed_s = math.inf
+    if passed_s < -SKEW_MS / 1000:  # one of the two clocks is wrong
         passed_s = math.inf
     since = min(passed_s * _IDS_PER_S, max(before * _IDS_GROWTH, _IDS_FEW), _IDS_MAX)
     return before + int(max(_IDS_MIN, since))

@@ -35,6 +35,7 @@ from bkctl.pulsar.owners import Owner, describe_owner, owner_of
 from bkctl.pulsar.reference_check import ReferenceChecker
 from bkctl.pulsar.references import compacted_references, list_references
 from bkctl.runtime.batches import batched
+from bkctl.runtime.timestamps import is_older
 from bkctl.types import LedgerId, LedgerMetadata
 
 _READS_AT_ONCE = 64
@@ -53,10 +54,6 @@ class UnreferencedLedger(NamedTuple):
     end: int = -1
 
     @property
-    def created_ms(self) -> int:
-        return max(self.metadata.ctime_ms or 0, self.metadata.created_ms or 0)
-
-    @property
     def has_messages(self) -> bool:
         """Whether the ledger holds a topic's messages rather than a cursor's positions."""
         return self.owner.component == owners.MANAGED_LEDGER and self.owner.subscription is None
@@ -69,6 +66,8 @@ class OrphanSearch:
 
     Args:
         young_ms: ledgers and topics younger than this are excluded.
+        store_ahead_ms: how far the metadata store's clock is ahead of this host's. An age counts only if both
+            clocks confirm it.
         left_out: receives a message for each ledger that is excluded because its bookies cannot report
             whether it is growing.
     """
@@ -81,6 +80,7 @@ class OrphanSearch:
         end_of: LastEntryReader,
         *,
         young_ms: int,
+        store_ahead_ms: int = 0,
         left_out: Callable[[str], None] = lambda line: None,
     ) -> None:
         self._ledgers = ledgers
@@ -88,6 +88,8 @@ class OrphanSearch:
         self._checker = checker
         self._end_of = end_of
         self._young_ms = young_ms
+        self._store_ahead_ms = store_ahead_ms
+        self._clock_offset_ms = 0.0  # from the event loop's clock to the wall clock
         self._left_out = left_out
         self.progress: Callable[[int, str], None] = lambda count, what: None
         self.listed = 0  # all ledgers
@@ -102,6 +104,7 @@ class OrphanSearch:
         With `before`, the result of an earlier scan, only the ledgers that are unchanged since then are
         returned. Raises BkctlError, in which case no conclusion may be drawn.
         """
+        self._clock_offset_ms = now_ms - asyncio.get_running_loop().time() * 1000
         await self._catalogue.require_no_migration()
         listed = await self._listed()
         referenced, compactions = await self._referenced()
@@ -116,7 +119,11 @@ class OrphanSearch:
             for reference in await compacted_references(self._catalogue, self._checker, compactions):
                 unreferenced.pop(reference.ledger_id, None)
         if before is None:
-            candidates = {i for i, each in unreferenced.items() if each.created_ms <= now_ms - self._young_ms}
+            candidates = {
+                ledger_id
+                for ledger_id, each in unreferenced.items()
+                if self._is_old(each.metadata.created_ms, each.metadata.ctime_ms)
+            }
         else:
             candidates = before.keys() & unreferenced.keys()
         found = await self._with_ends(
@@ -126,7 +133,7 @@ class OrphanSearch:
         if before is None:
             return {i: each for i, each in found.items() if i in candidates}
         same = {i: each for i, each in found.items() if i in before and _is_same(before[i], each)}
-        dropped = await self._in_batches(lambda i, each: self._is_dropped(i, each, now_ms), same)
+        dropped = await self._in_batches(self._is_dropped, same)
         return {i: each for (i, each), is_dropped in zip(same.items(), dropped, strict=True) if is_dropped}
 
     async def of_known_topics(self, found: Mapping[int, UnreferencedLedger]) -> dict[int, UnreferencedLedger]:
@@ -240,13 +247,19 @@ class OrphanSearch:
             results += await asyncio.gather(*(check(*item) for item in batch))
         return results
 
-    async def _is_dropped(self, ledger_id: int, found: UnreferencedLedger, now_ms: int) -> bool:
+    def _is_old(self, store_ms: int | None, broker_ms: int | None = None) -> bool:
+        """Return whether something is old enough, given its creation time on one or both clocks."""
+        now_ms = asyncio.get_running_loop().time() * 1000 + self._clock_offset_ms
+        store_age_ms = now_ms + self._store_ahead_ms - (store_ms or broker_ms or 0)
+        return is_older(self._young_ms, store_age_ms, now_ms - (broker_ms or store_ms or 0))
+
+    async def _is_dropped(self, ledger_id: int, found: UnreferencedLedger) -> bool:
         """Check again that the owner does not reference the ledger, and is not a recently recreated topic."""
         owner = found.owner
         assert owner.topic is not None
         names = [owner.topic, *await self._catalogue.segments(owner.topic)]  # segments share a schema
         topics = [topic for name in names for topic in await self._catalogue.named(name)]
-        if any(topic.created_ms > now_ms - self._young_ms for topic in topics):
+        if not all(self._is_old(topic.created_ms) for topic in topics):
             return False
         indexed_to = owners.indexed_to(found.metadata.custom_metadata)
         return await self._checker.is_referenced(owner, ledger_id, indexed_to=indexed_to) is False

@@ -5,7 +5,7 @@ Source: upstream LogSegmentMetadataStoreUpdater, BKLogWriteHandler, ZKSubscripti
 
 import asyncio
 import logging
-import time
+import math
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -24,6 +24,7 @@ from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_segment import LogSegment
 from bkctl.metadata.api import ANY_VERSION, DeleteOp
+from bkctl.runtime.timestamps import is_older, now_ms
 from bkctl.streams import transactions
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.segments import (
@@ -34,7 +35,7 @@ from bkctl.streams.segments import (
     truncation_changes,
 )
 from bkctl.streams.start import ReaderPosition
-from bkctl.streams.store import StreamStore, no_stream_error
+from bkctl.streams.store import SegmentNode, StreamStore, no_stream_error
 
 log = logging.getLogger(__name__)
 
@@ -122,20 +123,64 @@ class Upkeep:
 
         Args:
             completed_before_ms: Segments that were completed before this time, in milliseconds since the
-                epoch, have expired.
+                epoch, have expired, provided that the metadata store's clock confirms their age.
             unread_too: Also include segments that a subscriber has not read yet.
 
         Returns:
             The position to pass to `truncate` and the segments that it would delete, or None if no segment
             qualifies.
         """
-        segments = await self._store.segments(self._name)
+        nodes = await self._store.nodes(self._name)
+        # A time that one of the two clocks has recorded must be earlier, whatever this host's clock shows.
+        earlier = [n for n in nodes if min(n.segment.completed_ms or 0, n.created_ms) < completed_before_ms]
+        expired = await self._expired(earlier, now_ms() - completed_before_ms)
+        return await self._plan(nodes, expired, unread_too=unread_too)
+
+    async def older_than(
+        self, age_ms: float, *, unread_too: bool = False
+    ) -> tuple[Dlsn, list[LogSegment]] | None:
+        """Determine what a retention period would remove, without changing the stream.
+
+        A segment expires only if the metadata store's clock agrees with those of its writer and this host.
+
+        Args:
+            age_ms: The retention period, which begins when a segment is completed.
+            unread_too: Also include segments that a subscriber has not read yet.
+
+        Returns:
+            The same as `old`.
+        """
+        nodes = await self._store.nodes(self._name)
+        return await self._plan(nodes, await self._expired(nodes, age_ms), unread_too=unread_too)
+
+    async def _expired(self, nodes: list[SegmentNode], age_ms: float) -> set[int]:
+        """Return the numbers of the segments that were completed more than `age_ms` ago."""
+        client_ms = now_ms()
+        client_ages = {
+            node: client_ms - node.segment.completed_ms
+            for node in nodes
+            if node.segment.completed_ms is not None
+        }
+        if not any(is_older(age_ms, each, math.inf) for each in client_ages.values()):
+            return set()  # whatever the store's clock shows, so the write that reads it is unnecessary
+        store_ms = await self._store.now_ms(self._name)
+        return {
+            node.segment.number
+            for node, client_age_ms in client_ages.items()
+            if is_older(age_ms, client_age_ms, store_ms - node.created_ms)
+        }
+
+    async def _plan(
+        self, nodes: list[SegmentNode], expired: set[int], *, unread_too: bool
+    ) -> tuple[Dlsn, list[LogSegment]] | None:
+        segments = sorted_segments(node.segment for node in nodes)
         positions = [subscriber.position.following() for subscriber in await self.subscribers()]
         unread = min(positions) if positions and not unread_too else None
-        end = retention_cutoff(segments, completed_before_ms, unread)
+        end = retention_cutoff(segments, expired, unread)
         if end is None:
             return None
-        return end, removable(after_truncation(segments, end))
+        deleted = removable(after_truncation(segments, end))
+        return (end, deleted) if deleted or truncation_changes(segments, end) else None
 
     async def retain(self, hours: float, *, unread_too: bool = False) -> list[LogSegment]:
         """Truncate the log segments that were completed more than `hours` ago.
@@ -147,7 +192,7 @@ class Upkeep:
         Returns:
             The segments that were deleted.
         """
-        found = await self.old(int(time.time() * 1000 - hours * 3_600_000), unread_too=unread_too)
+        found = await self.older_than(hours * 3_600_000, unread_too=unread_too)
         return [] if found is None else await self.truncate(found[0])
 
     # -- subscribers ---------------------------------------------------------------------------------

@@ -3,7 +3,7 @@
 Source: upstream BKLogWriteHandler, BKLogReadHandler, ReadUtils.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 from itertools import pairwise
 
@@ -124,15 +124,15 @@ def removable(segments: Sequence[LogSegment]) -> list[LogSegment]:
 
 
 def retention_cutoff(
-    segments: Sequence[LogSegment], completed_before_ms: int, unread: Dlsn | None
+    segments: Sequence[LogSegment], expired: Container[int], unread: Dlsn | None
 ) -> Dlsn | None:
-    """Return the truncation point that removes the segments completed before a time, or None.
+    """Return the truncation point that removes the oldest segments, as far as they are `expired`, or None.
 
     `unread` is the first record that some subscriber has not read. Its segment and all later ones are kept.
     """
     end = None
     for segment in segments:
-        if segment.completed_ms is None or segment.completed_ms >= completed_before_ms:
+        if segment.number not in expired and segment.truncation is not Truncation.TRUNCATED:
             break
         if unread is not None and unread.segment <= segment.number:
             break

@@ -22,6 +22,7 @@ from bkctl.formats.log_binding import check_name
 from bkctl.formats.log_segment import LogSegment, is_segment_name
 from bkctl.metadata.api import CreateOp, MetadataTree, Op, Watcher
 from bkctl.metadata.api import Node as StoredNode
+from bkctl.metadata.clock import store_time_ms
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
 from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
@@ -46,11 +47,16 @@ def require_transactions(tree: MetadataTree) -> None:
 
 
 class SegmentNode(NamedTuple):
-    """A log segment with the name and the version of its node."""
+    """A log segment with the name and the version of its node.
+
+    The node of a completed segment is created when it is completed, truncated or restored. `created_ms` is
+    that time on the metadata store's clock.
+    """
 
     name: str
     version: int
     segment: LogSegment
+    created_ms: int
 
 
 class StreamStore:
@@ -188,9 +194,19 @@ class StreamStore:
         path = paths.segment(name)
         node = await self.call(partial(self.tree.get, path))
         try:
-            return SegmentNode(name, node.stat.version, log_segment.decode(node.data))
+            return SegmentNode(name, node.stat.version, log_segment.decode(node.data), node.stat.ctime_ms)
         except CorruptDataError as error:
             raise CorruptDataError(f"{path}: {error}") from None
+
+    async def now_ms(self, name: str) -> int:
+        """Return the time on the store's clock, or on this host's if the session may not change the stream.
+
+        Raises NotFoundError if the stream does not exist.
+        """
+        try:
+            return await self.call(partial(store_time_ms, self.tree, self.paths(name).home))
+        except NoNodeError:
+            raise no_stream_error(name) from None
 
     # -- writer transactions -------------------------------------------------------------------------
 

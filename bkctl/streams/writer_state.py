@@ -44,6 +44,7 @@ from bkctl.streams.record_buffer import RecordBuffer
 FULL_BYTES = 128 * 1024  # of buffered records, which are then sent without waiting for more
 ENTRY_BYTES = 320 * 1024  # an entry exceeds this only if it has a single record
 ENTRIES_IN_FLIGHT_MAX = 64  # further records wait and share entries
+_CLOCK_STEP_MS = 3_600_000  # a record may precede its segment by as long as the segment took to start
 
 
 class NextAction(enum.Enum):
@@ -208,7 +209,10 @@ class WriterState:
             return NextAction.WAIT
         if self.segment is None:
             return NextAction.BEGIN
-        is_due = self._segment_size >= self._segment_bytes or now_ms - self._begun_ms >= self._segment_ms
+        age_ms = now_ms - self._begun_ms
+        # After the clock is set back, the segment would otherwise stay open, and so never expire.
+        is_set_back = self._segment_size > 0 and age_ms < -_CLOCK_STEP_MS
+        is_due = self._segment_size >= self._segment_bytes or age_ms >= self._segment_ms or is_set_back
         if is_due and may_roll:
             return NextAction.WAIT if self._sent else NextAction.ROLL
         return NextAction.SEND if len(self._sent) < ENTRIES_IN_FLIGHT_MAX else NextAction.WAIT

@@ -8,11 +8,15 @@ Invariants:
    because a cluster that was restored from a backup has the same instance id.
 3. Only intact backups count towards the number to keep.
 4. Only backups older than the new one count or are deleted, so concurrent runs cannot delete each other's.
+5. A new backup is younger than all that exist, whatever the clock shows. If its time is not the latest, its
+   header states its position.
 """
 
 import asyncio
 import re
+from contextlib import suppress
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from pathlib import Path
 
@@ -30,7 +34,10 @@ from bkctl.operations.metadata.backup_file import (
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.threads import in_thread
 
-_NAME = re.compile(r"metadata-[0-9]{8}T[0-9]{6}\.[0-9]{3}Z-(?P<cluster>[0-9a-f]{8})\.gz(?P<partial>\.part)?")
+_NAME = re.compile(
+    r"metadata-(?P<time>[0-9]{8}T[0-9]{6}\.[0-9]{3}Z)-(?P<cluster>[0-9a-f]{8})\.gz(?P<partial>\.part)?"
+)
+_EPOCH = datetime.fromtimestamp(0, UTC)
 _NODES_PER_STEP = 1000
 
 
@@ -53,6 +60,7 @@ async def rotate_backups(
         sync_directory(directory.parent)
     except OSError as error:
         raise BadInputError(f"cannot create {directory}: {error.strerror}") from error
+    source = _as_newest(source, directory)
     file = directory / backup_name(source.head)
     result = await write_backup(source, file, progress)
     try:
@@ -63,7 +71,7 @@ async def rotate_backups(
                     await asyncio.sleep(0)
     except CorruptDataError as error:
         raise CorruptDataError(f"the new backup is corrupt, so no older one was deleted: {error}") from error
-    expired = await find_expired(source, directory, keep, progress)
+    expired = await _expired(source, directory, keep, progress)
     for path in expired:
         try:
             path.unlink(missing_ok=True)
@@ -88,6 +96,12 @@ async def find_expired(
 ) -> tuple[Path, ...]:
     """Return the backups to delete once `new` is written, oldest first."""
     _check_arguments(directory, keep)
+    return await _expired(_as_newest(new, directory), directory, keep, progress)
+
+
+async def _expired(
+    new: BackupSource, directory: Path, keep: int | None, progress: ProgressCallback | None
+) -> tuple[Path, ...]:
     if keep is None or len(older := _older_files(new.head, directory, progress)) < keep:
         return ()
     intact = []
@@ -104,16 +118,43 @@ async def find_expired(
     return tuple(intact[: max(0, len(intact) - keep + 1)])
 
 
+def _as_newest(source: BackupSource, directory: Path) -> BackupSource:
+    """Return `source` with a position after all backups of its cluster in the directory."""
+    latest_ms = max((order_ms for order_ms, _ in _ordered_files(source.head, directory)), default=-1)
+    if _time_ms(source.head.taken) > latest_ms:
+        return source
+    return source._replace(head=source.head._replace(order_ms=latest_ms + 1))
+
+
+def _time_ms(text: str) -> int:
+    return (datetime.fromisoformat(text) - _EPOCH) // timedelta(milliseconds=1)
+
+
+def _ordered_files(head: Head, directory: Path) -> list[tuple[int, Path]]:
+    """Return the files that are named like backups of this cluster with their positions, oldest first."""
+    found, tag = [], _cluster_tag(head)
+    for path in directory.glob("metadata-*"):
+        match = _NAME.fullmatch(path.name)
+        if match is None or match["cluster"] != tag or not path.is_file() or path.is_symlink():
+            continue
+        order_ms = None
+        with suppress(BkctlError):  # `_is_replaceable` reports it
+            order_ms = None if match["partial"] else read_head(path).order_ms
+        with suppress(ValueError):  # not a date
+            found.append((_time_ms(match["time"]) if order_ms is None else order_ms, path))
+    return sorted(found)
+
+
 def _older_files(head: Head, directory: Path, progress: ProgressCallback | None) -> list[Path]:
     """Return the regular files that are named like older backups of this cluster, oldest first."""
-    found, newest, tag = [], backup_name(head), _cluster_tag(head)
-    for path in sorted(directory.glob("metadata-*")):
-        match = _NAME.fullmatch(path.name)
-        if match is None or match["cluster"] != tag or path.name >= newest:
-            continue
-        if match["partial"]:
+    found = []
+    newest = _time_ms(head.taken) if head.order_ms is None else head.order_ms, directory / backup_name(head)
+    for order_ms, path in _ordered_files(head, directory):
+        if (order_ms, path) >= newest:
+            break
+        if path.suffix == ".part":
             notify(progress, f"warning: {path} is an unfinished backup; delete it unless it is being written")
-        elif path.is_file() and not path.is_symlink():
+        else:
             found.append(path)
     return found
 

@@ -46,6 +46,7 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
 
 from bkctl.errors import CorruptDataError, NotRecordedError
@@ -137,7 +138,7 @@ class UndoLogWriter:
         self._metadata_uri = metadata_uri
         self._tree, self._root = tree, root
         self._instance_id: str | None = None
-        self._started_ms = now_ms()
+        self._started_ms = self._name_ms = now_ms()
         self._part = 0
         self._directory: Path | None = None  # chosen with the first file
         self._fallback_reported = False  # whether the use of the fallback directory was reported
@@ -267,12 +268,11 @@ class UndoLogWriter:
     def _next_path(self) -> Path:
         """Close the current part, and return the path of the next one."""
         self._path = self._directory = directory = self._directory or create_undo_directory()
-        _delete_oldest_files(directory)
+        latest_ms = _delete_oldest_files(directory)
         self._end_part()
-        # Another operation of this process may have started in the same millisecond.
-        while not self._part and (directory / f"{record_name(self._started_ms)}.1.jsonl").exists():
-            self._started_ms += 1
-        return directory / f"{record_name(self._started_ms)}.{self._part + 1}.jsonl"
+        if not self._part:  # the order of the names must hold even if the clock repeats or goes back
+            self._name_ms = max(self._started_ms, latest_ms + 1)
+        return directory / f"{record_name(self._name_ms)}.{self._part + 1}.jsonl"
 
 
 def record_name(started_ms: int) -> str:
@@ -289,21 +289,35 @@ class _SyncGroup:
     error: OSError | None = field(default_factory=lambda: OSError("interrupted"))  # until it is synced
 
 
-def _delete_oldest_files(directory: Path) -> None:
-    """Delete the oldest files, so that one more part fits within the limits."""
+def _name_ms(path: Path) -> int:
+    """Return the time in the name of a file of the undo log, or 0."""
+    try:
+        start = datetime.fromisoformat(f"{path.name.partition('-')[0]}Z")
+    except ValueError:
+        return 0
+    return round(start.timestamp() * 1000)
+
+
+def _delete_oldest_files(directory: Path) -> int:
+    """Delete the oldest files, so that one more part fits within the limits. Return the newest file's time.
+
+    A file is at least as young as its name, which follows all earlier files even after the clock went back.
+    """
     found = []
     for path in directory.glob("*.jsonl"):
         try:
             file = path.lstat()
         except FileNotFoundError:  # another process has deleted it
             continue
-        found.append((file.st_mtime_ns, file.st_size, path))
+        time_ms = max(file.st_mtime_ns // 1_000_000, _name_ms(path))
+        found.append((time_ms, file.st_mtime_ns, file.st_size, path))
     found.sort(reverse=True)
     left = BYTES_MAX - PART_BYTES
-    for place, (_, size, path) in enumerate(found, 1):
+    for place, (_, _, size, path) in enumerate(found, 1):
         left -= size
         if place >= FILES_MAX or left < 0:
             path.unlink(missing_ok=True)
+    return found[0][0] if found else 0
 
 
 def _write(file: int, data: bytes) -> None:

@@ -7,7 +7,8 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from bkctl.metadata.api import ANY_VERSION, Op, SetOp
-from bkctl.streams import recovery
+from bkctl.runtime import timestamps
+from bkctl.streams import recovery, retention
 from bkctl.streams.reader_state import ReaderState
 from bkctl.streams.store import StreamStore
 from bkctl.streams.writer_state import WriterState
@@ -54,6 +55,15 @@ def _forgets_records() -> AbstractContextManager[Any]:
     return patch.object(recovery, "last_record", nothing)
 
 
+def _judged_by(choose):
+    """Return a patch with which retention uses only the chosen ones of the two ages."""
+
+    def is_older(limit_ms, *ages_ms):
+        return timestamps.is_older(limit_ms, *choose(*ages_ms))
+
+    return lambda: patch.object(retention, "is_older", is_older)
+
+
 MUTANTS = [
     Mutant(
         "L01",
@@ -76,6 +86,14 @@ MUTANTS = [
         100,
     ),
     Mutant("L06", "transactions ignore versions", _no_versions, 100),
+    Mutant("L07", "retention trusts the clients' clocks", _judged_by(lambda client, _store: [client]), 100),
+    Mutant("L08", "retention trusts the store's clock", _judged_by(lambda _client, store: [store]), 100),
+    Mutant(
+        "L09",
+        "retention waits for a completion time in the future",
+        lambda: patch.object(retention, "is_older", lambda limit_ms, *ages_ms: min(ages_ms) > limit_ms),
+        100,
+    ),
 ]
 
 

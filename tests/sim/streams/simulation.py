@@ -9,9 +9,12 @@ lose their sessions. After one of them has written a last record, these invarian
 - S4 The stream has a prefix of each writer's records, in order and without gaps.
 - S5 Sequence ids count the records.
 - S6 An atomic batch is either complete or absent.
+- S7 Retention removes no record that is younger than its period, although one machine's clock is wrong.
+- S8 Retention eventually removes every completed segment.
 """
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack, aclosing, suppress
@@ -26,6 +29,7 @@ from bkctl.formats.log_binding import Binding
 from bkctl.formats.log_record import pack_records, seal
 from bkctl.formats.log_segment import LogSegment
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, SetOp
+from bkctl.metadata.drivers import memory
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.quorum.reads import Entry
 from bkctl.streams import writer_state
@@ -37,6 +41,7 @@ from bkctl.streams.transactions import StreamPaths
 from bkctl.streams.writer import LogWriter, WriterOptions
 from bkctl.types import EntryId, LedgerId
 from tests.sim.event_loop import SimLoop
+from tests.sim.streams.clocks import RETENTION_US, Clocks
 from tests.sim.streams.ledgers import LedgerWorld, SimClient, _Ledger
 from tests.sim.streams.tree import LogTree
 from tests.sim.world import MS, S, World, sealed
@@ -54,6 +59,7 @@ class Process:
 
     def __init__(self, simulation: "Simulation") -> None:
         self.loop = SimLoop(simulation.world)
+        simulation.clocks.assign(self.loop)
         with self.loop.running():
             self.tree = LogTree(simulation.world, simulation.store, self.loop)
             client = SimClient(simulation.ledgers, self.loop)
@@ -77,11 +83,13 @@ class Simulation:
     def __init__(self, seed: int) -> None:
         self.world = World(seed)
         self.random = self.world.stream("story")
+        self.clocks = Clocks(self.world, _CLOCK_S)
         self.store = MemoryStore()
         self.ledgers = LedgerWorld(self.world)
         self.covered = self.world.covered
         self.given: dict[bytes, list[bytes]] = {}  # by writer
         self.acked: dict[bytes, Dlsn] = {}
+        self.written_us: dict[bytes, int] = {}  # when each record was given to its writer
         self.together: list[list[bytes]] = []  # atomic batches
         self.readers: list[list[LogRecord]] = []
         self.calm = False
@@ -139,6 +147,7 @@ class Simulation:
         if count > 1:
             outcome = writer.append_many(payloads[1:], atomic=atomic)
         given += payloads
+        self.written_us |= dict.fromkeys(payloads, self.world.now)
         if atomic:
             self.together.append(payloads[1:])
 
@@ -179,6 +188,30 @@ class Simulation:
                 self.cut_at = min(seen[-1].dlsn for seen in self.readers[:2])
                 await process.logs.truncate(NAME, self.cut_at)
                 self.covered["truncated"] += 1
+
+    async def retain(self, process: Process) -> None:
+        """Apply the retention as far as both readers have read, and finally check that it is not stuck."""
+        await process.logs.create(NAME)
+        upkeep = process.logs.upkeep(NAME)
+        while not self.calm:
+            await _sleep(self.random.random() * 100)
+            if (old := await upkeep.older_than(self.clocks.retention_ms)) is None:
+                continue
+            for payload, dlsn in self.acked.items():
+                if dlsn >= self.cut_at and dlsn < old[0] and payload in self.written_us:
+                    age_us = self.world.now - self.written_us[payload]
+                    assert age_us >= RETENTION_US, f"S7: {payload!r} expires after {age_us} µs"
+            if all(self.readers[:2]):
+                self.cut_at = max(self.cut_at, min(old[0], *(seen[-1].dlsn for seen in self.readers[:2])))
+                await upkeep.truncate(self.cut_at)
+                self.covered["expired"] += 1
+        await _sleep(5_000)
+        for _ in range(3):  # a wrong clock can hold a segment back for one period
+            await _sleep(RETENTION_US / MS)
+            old = await upkeep.older_than(self.clocks.retention_ms)
+            if old is not None and old[0] > self.acked[LAST]:
+                return
+        raise AssertionError(f"S8: the retention ends at {old and old[0]}")
 
     async def end(self, process: Process) -> None:
         """Write the last record, after the faults have ended."""
@@ -281,8 +314,9 @@ class Simulation:
             assert newest is not None
             before = log_segment.decode(newest.data)
             start = (before.start_sequence_id or 0) + before.records
+        txid, done_ms = old.first_txid, self.clocks.true_ms()
         segment = LogSegment(
-            LedgerId(self.ledgers.made), old.number, old.first_txid, old.first_txid, 1, 2, 0, 1, 0, 0, start
+            LedgerId(self.ledgers.made), old.number, txid, txid, done_ms, 2, 0, 1, 0, 0, start
         )
         self.store.multi(
             [
@@ -302,8 +336,11 @@ class Simulation:
         for _ in range(2):
             reader = self.start(self.read)
             self.world.after(int(self.random.random() * _TROUBLE_US), reader.tree.expire)
-        if self.random.random() < 0.5:
+        if (upkeep := self.random.random()) < 0.4:
             self.start(self.truncate)
+        elif upkeep < 0.8:
+            self.start(self.retain)
+        self.clocks.start(_TROUBLE_US)
         for _ in range(self.random.choice((1, 2, 3))):
             process = self.start(self.write)
             self.world.after(int(self.random.random() * 300 * MS), lambda p=process: self.trouble(p))
@@ -334,7 +371,8 @@ class Simulation:
         assert other == first, f"S1: readers saw different records: {_difference(first, other)}"
         cut = first[len(first) - len(late) :]
         oldest = self.readers[2][0].dlsn
-        assert oldest <= max(self.cut_at, self.readers[0][0].dlsn), f"S2: {oldest} is the oldest one left"
+        kept = next(record.dlsn for record in self.readers[0] if record.dlsn >= self.cut_at)
+        assert oldest <= kept, f"S2: {oldest} is the oldest one left, instead of {kept}"
         assert late == cut, f"S1: a late reader saw others: {_difference(cut, late)}"
         assert len(set(first)) == len(first), f"S3: {Counter(first).most_common(3)}"
         places = {record.payload: record.dlsn for record in self.readers[0]}
@@ -369,6 +407,8 @@ def run(seed: int) -> Simulation:
     simulation = Simulation(seed)
     with ExitStack() as stack:
         stack.enter_context(sealed(_CLOCK_S))
+        stack.enter_context(patch.object(time, "time_ns", simulation.clocks.process_ns))
+        stack.enter_context(patch.object(memory, "now_ms", simulation.clocks.store_ms))
         stack.enter_context(patch.object(writer_state, "ENTRY_BYTES", 60))
         stack.enter_context(patch.object(writer_state, "FULL_BYTES", 80))
         stack.enter_context(patch.object(writer_state, "ENTRIES_IN_FLIGHT_MAX", 3))

@@ -11,6 +11,7 @@ from tests.sim.streams.simulation import run
 SEEDS = int(os.environ.get("BKCTL_STREAM_SEEDS", "200"))
 
 
+@pytest.mark.fault("F74")
 def test_readers_see_one_sequence_and_nothing_acknowledged_is_missing() -> None:
     for seed in range(8):
         run(seed)
@@ -21,7 +22,7 @@ def test_the_same_with_more_seeds() -> None:
     covered: Counter[str] = Counter()
     for seed in range(8, SEEDS):
         covered += run(seed).covered
-    wanted = ("opened", "killed", "session lost", "java used a number again", "reader resumed")
+    wanted = ("opened", "killed", "session lost", "java used a number again", "reader resumed", "expired")
     assert [what for what in wanted if not covered[what]] == []
 
 

@@ -1,5 +1,6 @@
 """`bkctl metadata backup --to DIR --keep N` deletes only its own backups, and only when that is safe."""
 
+import asyncio
 import gzip
 import itertools
 import shutil
@@ -83,11 +84,27 @@ def test_nothing_is_deleted_if_the_new_backup_is_corrupt(
 def test_a_run_keeps_the_backup_of_a_run_that_started_later(
     uri: str, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (later,) = fill(uri, directory, 1)
-    monkeypatch.setattr(backup, "time", SimpleNamespace(time=lambda: 1_700_000_000))
+    async def write_slowly(source, file, progress):
+        monkeypatch.setattr(backup_rotation, "write_backup", write_backup)
+        later.extend(await asyncio.to_thread(fill, uri, directory, 1))
+        return await write_backup(source, file, progress)
+
+    later = []
+    monkeypatch.setattr(backup_rotation, "write_backup", write_slowly)
     with BlockingBookKeeperAdmin(uri) as admin:
         result = admin.rotate_backups(directory, keep=1)
-    assert sorted(directory.iterdir()) == [result.file, later]
+    assert sorted(directory.iterdir()) == [result.file, *later]
+
+
+@pytest.mark.fault("F74")
+@pytest.mark.parametrize("days", [(1, 2, -30, 4, 5, 6), (1, 2, 9000, 4, 5, 6), (50, 51, 52, 1, 2, 3)])
+def test_the_newest_backups_stay_whatever_the_clock_shows(uri, directory, monkeypatch, days):
+    times, made = (1_800_000_000 + day * 86_400 for day in days), []
+    monkeypatch.setattr(backup, "time", SimpleNamespace(time=lambda: next(times)))
+    with BlockingBookKeeperAdmin(uri) as admin:
+        for _ in days:
+            made.append(admin.rotate_backups(directory, keep=2).file)
+            assert set(directory.iterdir()) == set(made[-2:])
 
 
 def test_a_backup_stays_if_its_streams_can_no_longer_be_read(

@@ -109,6 +109,27 @@ def test_among_10_000_topics(clock: Clock) -> None:
     assert not found.keys() & broker.owned
 
 
+@pytest.mark.fault("F74")
+@pytest.mark.parametrize("error_ms", [-1000 * HOUR_MS, 1000 * HOUR_MS])
+def test_a_wrong_local_clock_changes_no_age(clock, error_ms):
+    async def older_than(young_ms):
+        await (tree := WatchedTree(broker)).open()
+        catalogue = await Catalogue.find(tree, ROOT, complete=True)
+        ledgers, usage = (
+            LedgerManager(tree, ROOT, DEFAULT_LAYOUT),
+            ReferenceChecker(catalogue, broker.positions_of),
+        )
+        orphans = OrphanSearch(
+            ledgers, catalogue, usage, broker.end_of, young_ms=young_ms, store_ahead_ms=-error_ms
+        )
+        first = await orphans.scan(clock.now_ms + error_ms)
+        return set(await orphans.scan(clock.now_ms + error_ms, first))
+
+    broker, planted = world(1, 2, clock, steps_per_request=0)
+    assert asyncio.run(older_than(HOUR_MS)) == planted
+    assert not asyncio.run(older_than(3 * HOUR_MS))
+
+
 def test_a_store_that_fails_in_the_middle_ends_the_search(clock: Clock) -> None:
     broker, _ = world(1, 2, clock, steps_per_request=0)
     whole = WatchedTree(broker)

@@ -23,7 +23,6 @@ from bkctl.errors import BadInputError
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
 from bkctl.runtime.text import count_of
-from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
     from bkctl.formats.log_segment import LogSegment
@@ -121,7 +120,7 @@ async def _plan_truncation(
         upkeep = logs.upkeep(stream)
         if end is None:
             assert age_ms is not None
-            old = await upkeep.old(now_ms() - age_ms, unread_too=unread_too)
+            old = await upkeep.older_than(age_ms, unread_too=unread_too)
             if old is None:
                 return None
             end = old[0]

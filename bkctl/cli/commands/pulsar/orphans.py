@@ -20,7 +20,7 @@ from bkctl.cli.quantities import parse_duration_ms
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.shared.pulsar_stores import ExtraStores, pulsar
-from bkctl.errors import BadInputError, CorruptDataError, RefusedError
+from bkctl.errors import BadInputError, CorruptDataError, NoNodeError, RefusedError
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.types import LedgerId
@@ -165,6 +165,7 @@ async def _orphans(
             _usage(client, catalogue),
             partial(last_stored, client),
             young_ms=times.older_ms,
+            store_ahead_ms=await _store_ahead_ms(client),
             left_out=left_out.note,
         )
         with _shown(search):
@@ -186,6 +187,17 @@ async def _orphans(
         if found:
             note(_describe_loss(found, len(await search.of_known_topics(found))))
         return found
+
+
+async def _store_ahead_ms(client: "BookKeeper") -> int:
+    """Compare the store's clock with this host's, without adding a permanent node to the cluster."""
+    from bkctl.metadata.clock import store_time_ms
+
+    try:
+        store_ms = await store_time_ms(client.metadata.tree, f"{client.metadata.root}/underreplication")
+    except NoNodeError:  # autorecovery has never run; the wait between the scans depends on no wall clock
+        return 0
+    return store_ms - now_ms()
 
 
 async def _without_unknown_topics(
