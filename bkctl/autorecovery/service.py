@@ -1,4 +1,4 @@
-"""Assembles and runs autorecovery, an auditor and a replication worker, standalone or inside a bookie."""
+"""Assembles and runs autorecovery, standalone or inside a bookie: auditor, gap check and worker."""
 
 import asyncio
 import logging
@@ -17,6 +17,7 @@ from bkctl.autorecovery.auditor.ledger_check import AllLedgersCheck
 from bkctl.autorecovery.auditor.placement_check import PlacementCheck
 from bkctl.autorecovery.auditor.schedule import CheckSchedule
 from bkctl.autorecovery.components import replication_components
+from bkctl.autorecovery.gap_check.check import GapCheck
 from bkctl.autorecovery.maintenance_keeper import keep_maintenance
 from bkctl.autorecovery.metrics import AutorecoveryMetrics
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
@@ -69,14 +70,16 @@ async def run_autorecovery(
         store.warn_if_experimental()
         store.migration.join(f"autorecovery {name}")
         await store.migration.wait_until_writable(f"autorecovery {name}")
-        placement = Placement(client.chooser)
+        placement, throttle = Placement(client.chooser), ReplicationThrottle(settings.replication_bytes_per_s)
         parts = replication_components(
             client,
-            ReplicationThrottle(settings.replication_bytes_per_s),
+            throttle,
             read_share=settings.check_percent / 100,
             placement=placement if settings.repair_placement else None,
         )
         _, checker, bookie_check, fragment_replicator = await opened.enter_async_context(parts)
+        # The gap check has components of its own, because it must not read entries to detect corruption.
+        gap_parts = await opened.enter_async_context(replication_components(client, throttle))
         delay_s = min(max(0, settings.lost_bookie_delay_s), _DELAY_S_MAX)
         checks = _checks(settings, client, bookie_check, checker, placement)
         auditor = Auditor(
@@ -106,6 +109,7 @@ async def run_autorecovery(
                 if beside is not None:
                     group.create_task(beside(store))
                 group.create_task(store.migration.run_unless_migrating(auditor.run))
+                group.create_task(store.migration.run_unless_migrating(GapCheck(gap_parts).run))
                 group.create_task(store.migration.run_unless_migrating(worker.run))
                 group.create_task(store.migration.run_unless_migrating(partial(keep_maintenance, store)))
         except ExceptionGroup as errors:

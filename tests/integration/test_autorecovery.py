@@ -193,3 +193,31 @@ def test_an_operator_verifies_markers_and_replicates_single_ledgers(tmp_path: Pa
         restored = items(uri, "autorecovery", "replicate", first, second)
         assert [row["state"] for row in restored] == ["restored", "restored"]
         assert not items(uri, "ledger", "list", "--bookie", "bookie-3")
+
+
+@pytest.mark.fault("F78")
+def test_missed_entries_are_restored_although_no_auditor_saw_the_absence(tmp_path):
+    uri = f"sqlite://{tmp_path}/metadata.db"
+    without_periodic_check = "auditorPeriodicCheckInterval=0"
+
+    async def write(absent):
+        """Close one ledger, leave one open, and recover one, while the bookie is down."""
+        async with await BookKeeper.connect(uri) as client:
+            ledgers = closed, unclosed, recovered = [await client.create_ledger() for _ in range(3)]
+            absent.kill()
+            for ledger in ledgers:
+                await ledger.append_many(ENTRIES[:20])
+            await closed.close()
+            await unclosed.publish_last_add_confirmed()
+            await recovered.abort()
+            await client.recover_ledger(recovered.ledger_id)
+            return [str(ledger.ledger_id) for ledger in ledgers]
+
+    with bookies(uri, tmp_path, 3) as started:
+        ledger_ids = asyncio.run(write(started[0]))
+        started[0].start()
+        verify = ("ledger", "verify", *ledger_ids, "-u", uri)
+        assert bkctl(*verify).returncode != 0
+        with autorecovery(uri, tmp_path / "autorecovery", without_periodic_check):
+            eventually(lambda: bkctl(*verify).returncode == 0, "every replica is there", 90)
+        assert [ledger["state"] for ledger in items(uri, "ledger", "list")] == ["CLOSED", "OPEN", "CLOSED"]

@@ -3,7 +3,8 @@
 Invariants:
 
 1. A bookie counts as lost only if it is not registered after all ledgers were read, and a direct lookup
-   confirms that. A bookie that is in maintenance at that time is not lost.
+   confirms that. A bookie that is in maintenance at that time is not lost. If it registers again while its
+   ledgers are being marked, the remaining ones are not marked.
 2. A marker is removed when its ledger does not exist, or when every bookie of the ledger is registered and
    has all its entries. If a bookie leaves meanwhile, the marker is created again.
 
@@ -73,11 +74,11 @@ class BookieCheck:
             return self._registered
 
     async def mark(
-        self, spared: Collection[BookieId], on_reserved: Callable[[BookieId], None] = lambda _: None
+        self, spared: Collection[BookieId], on_skipped: Callable[[BookieId], None] = lambda _: None
     ) -> int:
         """Mark each ledger that names a lost bookie other than `spared`. Return how many are new.
 
-        `on_reserved` receives each bookie that is skipped because it is in maintenance.
+        `on_skipped` receives each bookie that is skipped because it is in maintenance or has returned.
         """
         registered = await self.registered()
         lacking: dict[BookieId, array[int]] = {}
@@ -94,7 +95,7 @@ class BookieCheck:
             return 0
         if lacking:
             for bookie_id in lacking.keys() & await self._client.metadata.maintenance.excused():
-                on_reserved(bookie_id)
+                on_skipped(bookie_id)
                 del lacking[bookie_id]
         for bookie_id, of_bookie in list(lacking.items()):
             if bookie_id not in spared and bookie_id not in registered and await self._is_gone(bookie_id):
@@ -105,7 +106,20 @@ class BookieCheck:
                 )
             else:
                 del lacking[bookie_id]
-        return await self.mark_underreplicated(_by_ledger(lacking))
+        count, lost = 0, set(lacking)
+        for number, batch in enumerate(batched(_by_ledger(lacking), _WRITES_AT_ONCE)):
+            if number and (back := lost & await self.registered()):
+                log.info("no more ledgers are marked for %s, which has returned", ", ".join(sorted(back)))
+                for bookie_id in back:
+                    on_skipped(bookie_id)
+                if not (lost := lost - back):
+                    break
+            count += await self.mark_underreplicated(
+                (ledger_id, still_lost)
+                for ledger_id, bookie_ids in batch
+                if (still_lost := [bookie_id for bookie_id in bookie_ids if bookie_id in lost])
+            )
+        return count
 
     async def _is_gone(self, bookie_id: BookieId) -> bool:
         try:

@@ -5,7 +5,8 @@ Invariants:
 1. Replicas and metadata change only as `fragment_replicator` describes.
 2. A writer is fenced only if it is idle, and if a replacement for the lost bookie exists.
 3. With `honour_maintenance`, the fragments of a bookie in maintenance wait, and the ledger keeps its marker.
-   That excuses only its absence: a loss that the running bookie reports is repaired.
+   That excuses only its absence: a loss that the running bookie reports is repaired. The same holds for
+   the recovery delay, if the ledger was marked only for bookies that are running.
 4. A bookie that does not know what it has is left to restore its entries, unless it rejects them.
 
 After a crash at any step the ledger has at least as many replicas as before, and another worker starts again.
@@ -20,7 +21,7 @@ from collections import Counter
 from dataclasses import replace
 from itertools import groupby
 
-from bkctl.autorecovery.auditor.bookie_check import BookieCheck
+from bkctl.autorecovery.auditor.bookie_check import BookieCheck, ledger_bookies
 from bkctl.autorecovery.worker.fragment_replicator import (
     FragmentReplicator,
     OpenFragmentRejectedError,
@@ -32,6 +33,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, DataUnknownError, MetadataStoreError, ReadError
 from bkctl.replicas.checker import LedgerCheckResult, UnknownReplicasError
 from bkctl.replicas.fragments import LedgerFragment
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
 
 _ROUNDS_MAX = 5  # while other processes change the ledger
@@ -78,7 +80,7 @@ class LedgerReplicator:
             fragments = [f.as_gone() if f.bookie_id in rejecting else f for f in found.fragments]
             found = replace(found, fragments=fragments)
             if self._honour_maintenance and found.fragments:
-                excused = await self._client.metadata.maintenance.excused() - found.offline - rejecting
+                excused = await self._excused(ledger_id, found, rejecting)
                 due = [f for f in fragments if not f.gone or f.bookie_id not in excused]
                 found = replace(found, fragments=due)
                 if not found.fragments:
@@ -100,6 +102,21 @@ class LedgerReplicator:
             if at_end and (wait_s := await self.close_if_idle(ledger_id, found, at_end)):
                 return wait_s
         raise ReadError("the ledger's metadata keeps changing; try again later")
+
+    async def _excused(
+        self, ledger_id: LedgerId, found: LedgerCheckResult, rejecting: set[BookieId]
+    ) -> set[BookieId]:
+        """Return the absent bookies that must not be replaced yet."""
+        store, marks = self._client.metadata, self._client.metadata.underreplication
+        absent = {f.bookie_id for f in found.fragments if f.gone} - found.offline - rejecting
+        marker = await marks.read_marker(ledger_id) if absent else None
+        present = ledger_bookies(found.metadata) - absent
+        if marker is not None and marker.replicas and present.issuperset(marker.replicas):
+            # The auditor adds a bookie to the marker once it counts as lost.
+            delay_ms = 1000 * (await marks.lost_bookie_delay_s() or 0)
+            if 0 <= now_ms() - (marker.ctime_ms or 0) < delay_ms:
+                return absent
+        return absent & await store.maintenance.excused()
 
     async def _check(self, ledger_id: LedgerId, rejecting: set[BookieId]) -> LedgerCheckResult | None:
         """Settle the ledger. A bookie that neither lists nor accepts its entries lacks all of them.

@@ -1,7 +1,8 @@
 """Simulations in which operators take replicas out of service, beside live writers and each other.
 
-Two more invariants hold here. No permitted operation makes an acknowledged entry unreadable or ends a writer
-(I24), and every possible repair finishes (I25). A fault excuses the operations that were checked before it.
+Three more invariants hold here. No permitted operation makes an acknowledged entry unreadable or ends a
+writer (I24), every possible repair finishes (I25), and a bookie receives the entries that it has missed
+(I15). A fault excuses the operations that were checked before it.
 """
 
 import asyncio
@@ -43,11 +44,13 @@ class _Checked(NamedTuple):
 
 class MaintenanceSimulation(Simulation):
     grace_s = 5.0
+    check_interval_s = 0  # no repair may depend on a periodic check
     ledger_directories = 2
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._faults = 0
+        self._has_missed_adds = False
         self._checks: dict[object, _Checked] = {}  # the last one of each command
         self._streaming: set[str] = set()
         self._remote: list[Process] = []  # these outlive the commands that started them
@@ -112,6 +115,20 @@ class MaintenanceSimulation(Simulation):
     def do_abandon(self, name: str) -> None:
         if name in self._writers:
             self._writers[name][0].kill()
+
+    def do_exit(self, name: str) -> None:
+        """Close the writer's client and exit, which leaves the ledger open."""
+        self._streaming.discard(name)
+        if name in self._writers and not (process := self._writers[name][0]).over:
+            self._call(process, self._exit(name))
+
+    async def _exit(self, name: str) -> None:
+        await self._clients[name].close()
+        self.world.after(0, self._writers[name][0].kill)
+
+    def do_recover(self, name: str) -> None:
+        self._streaming.discard(name)  # its writer is fenced
+        super().do_recover(name)
 
     # -- restarts ------------------------------------------------------------------------------------
 
@@ -220,6 +237,35 @@ class MaintenanceSimulation(Simulation):
         self._faults += 1
         super().do_lose(word)
 
+    def do_partition(self, word: str, name: str) -> None:
+        """Partition a bookie from the writer of a ledger and from recoveries, but from nothing else."""
+        for bookie in self._bookies(word):
+            self._fault("bookie partitioned")
+            self.machines.partitions |= {frozenset((bookie.name, n)) for n in (f"writer {name}", "recover")}
+
+    def do_heal(self) -> None:
+        self.machines.heal()
+
+    def do_crash(self, word: str) -> None:
+        self._fault("bookie crashed")
+        super().do_crash(word)
+
+    def do_delay(self, seconds: str) -> None:
+        """Set the recovery delay."""
+        self._with_client(
+            "delay", lambda client: client.metadata.underreplication.set_lost_bookie_delay(int(seconds))
+        )
+
+    def do_kill_autorecovery(self) -> None:
+        for process in self.machines.processes:
+            if process.name == "autorecovery":
+                process.kill()
+
+    def _fault(self, what: str) -> None:
+        self._faults += 1
+        self._has_missed_adds = True
+        self.world.covered[what] += 1
+
     def do_fail_disk(self, word: str, name: str) -> None:
         for bookie, number in self._directories(word, name):
             self._faults += 1
@@ -297,16 +343,18 @@ class MaintenanceSimulation(Simulation):
                             bookie_id in reserved and self._bookie(bookie_id).retired
                         )
                     if is_due:
-                        return f"{bookie_id} lacks entry {entry_id} of {ledger.name}"
+                        invariant = "I15" if bookie_id in serving else "I25"
+                        return f"{invariant}: {bookie_id} lacks entry {entry_id} of {ledger.name}"
         return ""
 
     def _await_repairs(self) -> None:
         deadline = self.world.now + _REPAIR_US_MAX
         self.world.covered["repair awaited"] += bool(self._possible_repair())
         while missing := self._possible_repair():
-            assert self.world.now < deadline, f"I25: {missing}"
+            assert self.world.now < deadline, missing
             if not any(
-                process.name == "autorecovery" and process.busy for process in self.machines.processes
+                process.name == "autorecovery" and process.busy and not process.over
+                for process in self.machines.processes
             ):
                 self.do_autorecovery()
             self.world.run(self.world.now + 1000 * MS)
@@ -314,6 +362,9 @@ class MaintenanceSimulation(Simulation):
     def _end(self) -> None:
         self.machines.lost_replies = 0
         self._run(Step("wait"))
+        if self._has_missed_adds:
+            self.do_heal()
+            self._run(Step("start"))
         hanging = [command.name for command in self._commands if command.busy and not command.over]
         assert not hanging, f"I14: {hanging[0]} hangs"
         self.world.run(self.world.now + int(1.2 * _ADD_INTERVAL_S * S))  # each writer meets the last change
@@ -324,6 +375,9 @@ class MaintenanceSimulation(Simulation):
         if self._reserved():
             self._with_admin("end maintenance", lambda admin: admin.stop_maintenance(None))
             self.do_wait()
+            self._await_repairs()
+        for ledger in self._existing() if self._has_missed_adds else ():
+            self._run(Step("recover", (ledger.name,)))
             self._await_repairs()
         super()._end()
 

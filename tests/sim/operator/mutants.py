@@ -4,6 +4,8 @@ from typing import Any
 from unittest.mock import AsyncMock, patch
 
 from bkctl.autorecovery.auditor.absence_check import AbsenceCheck
+from bkctl.autorecovery.gap_check.backlog import Backlog
+from bkctl.autorecovery.gap_check.check import GapCheck
 from bkctl.autorecovery.worker import fragment_replicator
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.inspection import restorable
@@ -167,14 +169,17 @@ MUTANTS = [
     Mutant(
         "O17",
         "the ledgers that were open during a maintenance are not checked",
-        lambda: patch.object(AbsenceCheck, "_scan", AsyncMock()),
+        together(
+            lambda: patch.object(AbsenceCheck, "_scan", AsyncMock()),
+            lambda: patch.object(GapCheck, "run", AsyncMock()),
+        ),
         "missed entries",
         400,
     ),
     Mutant(
         "O18",
         "maintenance excuses a loss that the running bookie reports",
-        lambda: edited(LedgerReplicator, "replicate", (" - found.offline", "")),
+        lambda: edited(LedgerReplicator, "_excused", (" - found.offline", "")),
         "obstructed repair",
         400,
     ),
@@ -193,6 +198,30 @@ MUTANTS = [
         lambda: edited(MaintenanceManager, "update", ("checked_epoch != epoch", "False")),
         "two operators",
         400,
+    ),
+    Mutant(
+        "O21",
+        "only an absence that the auditor has observed leads to a check",
+        lambda: patch.object(GapCheck, "run", AsyncMock()),
+        "unobserved gaps",
+        100,
+    ),
+    Mutant(
+        "O22",
+        "the stored progress of the gap check omits the open ledgers",
+        together(
+            lambda: edited(Backlog, "_all", (" + self._waiting", "")),
+            lambda: patch.object(Backlog, "_is_recent", lambda *_: False),  # it covers only young ledgers
+        ),
+        "unobserved gaps",
+        100,
+    ),
+    Mutant(
+        "O23",
+        "a ledger is checked only once it is closed",
+        lambda: patch.object(GapCheck, "_check_idle", AsyncMock()),
+        "unobserved gaps",
+        200,
     ),
 ]
 

@@ -251,6 +251,20 @@ class _MaintenanceGenerator(_Generator):
         auditor = self.one([], ["autorecovery"])  # one that starts later checks all ledgers anyway
         return [self.stream(), *auditor, *away, "wait", self.one("lose A.2", "sleep 1"), self.removal("A.1")]
 
+    def unobserved_gaps(self) -> list[str]:
+        """Let a bookie miss entries unnoticed, and end the writer before it can resend them."""
+        quorums = self.one("3/3/2", "3/3/2", "2/2/1", "3/2/1")
+        self.bookies = int(quorums[0]) + self.one(0, 0, 1)
+        before = self.one([], ["autorecovery"], ["autorecovery", "sleep 12000"])
+        fault, repair = self.one(
+            (["partition A.0 A"], ["heal"]),
+            (["kill_autorecovery", "crash A.0"], ["start", "autorecovery"]),
+            (["crash A.0", "kill_autorecovery"], ["start"]),
+        )
+        adding = f"sleep {self.one(1500, 4500, 9000)}"
+        ending = self.one(["close A"], ["exit A"], ["abandon A"], ["abandon A", "recover A", "wait"])
+        return [f"stream A {quorums}", "delay 300", *before, *fault, adding, *ending, *repair]
+
     def obstructed_repair(self) -> list[str]:
         if self.one(0, 1):
             return [self.stream(), self.one("close A", "sleep 1"), "reserve A.0", "fail_disk A.0 A"]
@@ -277,6 +291,7 @@ PROFILES: dict[str, Callable[..., list[str]]] = {
         _MaintenanceGenerator.rolling_restart,
         _MaintenanceGenerator.missed_entries,
         _MaintenanceGenerator.obstructed_repair,
+        _MaintenanceGenerator.unobserved_gaps,
     )
 }
 

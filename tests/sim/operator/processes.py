@@ -19,6 +19,7 @@ BEFORE_WRITE = -1
 
 _SESSION_US_MAX = 100 * MS  # how long the session of a killed process lasts
 _DELAY_US_MAX = 2 * MS
+_SYN_AGAIN_S = 1.0
 
 Snapshot = dict[str, Any]
 
@@ -48,6 +49,18 @@ class Machines:
         self.random = world.stream("delays").random
         self.instant = False  # metadata requests take no time; for phases without concurrency, to save CPU
         self.lost_replies = 0.0  # the share of metadata writes whose reply is lost
+        self.partitions: set[frozenset[str]] = set()  # pairs of process names, between which nothing arrives
+
+    def are_partitioned(self, one: str, other: str) -> bool:
+        return frozenset((one, other)) in self.partitions
+
+    def heal(self) -> None:
+        """End all partitions. The connections that have lost data are reset."""
+        self.partitions.clear()
+        for process in self.processes:
+            for transport in process.transports:
+                if transport.has_lost_data and not process.over:
+                    process.post_event(transport.abort)
 
     def delay(self) -> int:
         return 1 + int(self.random() * _DELAY_US_MAX)
@@ -166,6 +179,8 @@ class Process(SimLoop):
 
     async def create_connection(self, factory: Callable[[], Any], host: str, port: int) -> Any:
         await asyncio.sleep(self.machines.delay() / 1e6)
+        while self.machines.are_partitioned(self.name, host):
+            await asyncio.sleep(_SYN_AGAIN_S)
         if host not in self.machines.listening:
             raise ConnectionRefusedError(f"nothing listens at {host}")
         server, accept = self.machines.listening[host]
@@ -197,6 +212,7 @@ class Transport(asyncio.Transport):
     def __init__(self, process: Process) -> None:
         self._process = process
         self._closing = False
+        self.has_lost_data = False
         self._reading = True
         self._received = bytearray()
         self._arrives_at = 0
@@ -207,7 +223,10 @@ class Transport(asyncio.Transport):
         protocol.connection_made(self)
 
     def write(self, data: Any) -> None:
-        if not self._closing and not self._process.over:
+        self.has_lost_data |= self._process.machines.are_partitioned(
+            self._process.name, self.peer._process.name
+        )
+        if not self._closing and not self._process.over and not self.has_lost_data:
             self._carry(self.peer._receive, bytes(data))
 
     def writelines(self, parts: Any) -> None:

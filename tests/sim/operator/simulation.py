@@ -73,6 +73,7 @@ class Simulation:
     """A plan being run. Each verb is a method `do_…`, which does nothing if its subject does not exist."""
 
     grace_s = 0.2  # after which an idle writer may be fenced
+    check_interval_s = BookieSettings().check_interval_s  # of the all-ledgers check, which first runs at once
     ledger_directories = 1
 
     def __init__(self, plan: Plan, world: World, directory: Path) -> None:
@@ -86,6 +87,7 @@ class Simulation:
         ]
         self.oracle = Oracle(self.machines, self.bookies)
         self._writers: dict[str, tuple[Process, LedgerWriter]] = {}
+        self._clients: dict[str, BookKeeper] = {}  # of the writers
         self._commands: list[Command] = []
         self._backup: tuple[Path, dict[str, int]] | None = None
         self._snapshot: tuple[Snapshot, dict[str, int]] | None = None
@@ -169,7 +171,7 @@ class Simulation:
 
     async def _write(self, process: Process, ledger: Ledger, quorums: str, count: int) -> None:
         ensemble_size, write_quorum_size, ack_quorum_size = map(int, quorums.split("/"))
-        client = await BookKeeper.connect(URI)
+        client = self._clients[ledger.name] = await BookKeeper.connect(URI)
         writer = await client.create_ledger(
             ensemble_size=ensemble_size,
             write_quorum_size=write_quorum_size,
@@ -196,7 +198,11 @@ class Simulation:
             self._call(process, self._writers[name][1].close())
 
     def do_autorecovery(self) -> None:
-        settings = BookieSettings(metadata_uri=URI, open_ledger_grace_ms=int(self.grace_s * 1000))
+        settings = BookieSettings(
+            metadata_uri=URI,
+            open_ledger_grace_ms=int(self.grace_s * 1000),
+            check_interval_s=self.check_interval_s,
+        )
         process = Process(self.machines, "autorecovery")
         process.hold_at = self._hold_at
         process.call(run_autorecovery(settings, BookieId("autorecovery:3181"), AutorecoveryMetrics(60)))

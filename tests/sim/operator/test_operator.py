@@ -53,7 +53,7 @@ def test_the_seeds_reach_every_operation():
         *("process held", "metadata reply lost", "move failed", "recovery fails", "entry read"),
         *("entry given up", "end given up"),
         *("maintenance granted", "maintenance refused", "rolling restart finished", "directory offline"),
-        *("ledger retained", "repair awaited"),
+        *("ledger retained", "repair awaited", "bookie partitioned", "bookie crashed"),
     }
     covered = Counter()
     for seed in range(1000):

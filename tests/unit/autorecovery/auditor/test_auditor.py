@@ -15,7 +15,7 @@ from bkctl.replicas.checker import LedgerChecker
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId
 from tests.support.polling import eventually_async
-from tests.unit.autorecovery.helpers import marked_ledgers
+from tests.unit.autorecovery.helpers import marked_ledgers, once_after
 from tests.unit.client.fake_cluster import FakeCluster
 from tests.unit.metadata.world import settle
 
@@ -225,3 +225,18 @@ async def test_an_auditor_of_pulsars_driver_is_respected() -> None:
             await pulsar.metadata.tree.delete(leader, -1)
             await eventually_async(lambda: ours.active)
             assert (await client.metadata.tree.get(leader)).data == b'"b1"'
+
+
+@pytest.mark.parametrize("lost", [["b2"], ["b2", "b3"]])
+async def test_no_more_ledgers_are_marked_for_a_bookie_that_returns(lost, monkeypatch):
+    monkeypatch.setattr("bkctl.autorecovery.auditor.bookie_check._WRITES_AT_ONCE", 1)
+    cluster = FakeCluster(3)
+    first, *others = [await cluster.closed_ledger(1) for _ in range(3)]
+    async with cluster.client() as client:
+        await _leave(client, *lost)
+        once_after(monkeypatch, BookieCheck, "mark_underreplicated", lambda: _come(client, "b2"))
+        skipped = []
+        await _audit(client).mark((), skipped.append)
+        marked = {ledger_id: sorted(names) for ledger_id, names in (await marked_ledgers(client)).items()}
+        assert marked == {first: lost} | dict.fromkeys(others if lost[1:] else (), lost[1:])
+        assert skipped == ["b2"]

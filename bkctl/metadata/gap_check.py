@@ -1,0 +1,53 @@
+"""The nodes of autorecovery's gap check.
+
+    timeline/gap-check      its progress (`formats.gap_check`)
+    timeline/gap-checker    ephemeral: owned by the process that runs the check
+
+The check has its own election, because the auditor may be Apache BookKeeper's. Backups omit `timeline`, so
+all ledgers are checked again after a restore.
+"""
+
+import asyncio
+from contextlib import suppress
+
+from bkctl.errors import NodeExistsError, NoNodeError
+from bkctl.formats import gap_check as fmt
+from bkctl.formats.gap_check import GapCheckProgress
+from bkctl.metadata.api import ANY_VERSION, MetadataTree
+from bkctl.metadata.generations import timeline_path
+from bkctl.metadata.watcher import event_watcher
+
+
+class GapCheckNodes:
+    """Elects the checking process, and stores its progress. Every coroutine may raise MetadataStoreError."""
+
+    def __init__(self, tree: MetadataTree, root: str) -> None:
+        self._tree = tree
+        self.path = f"{timeline_path(root)}/gap-check"
+        self._owner_path = f"{timeline_path(root)}/gap-checker"
+
+    async def wait_until_elected(self) -> asyncio.Event:
+        """Wait until this session runs the check, and return an event that is set when that is in doubt."""
+        while True:
+            changed = asyncio.Event()
+            with suppress(NodeExistsError):
+                await self._tree.create(self._owner_path, ephemeral=True, parents=True)
+            if (found := await self._tree.exists(self._owner_path, event_watcher(changed))) is not None:
+                if found.owner == self._tree.session_id:
+                    return changed
+                await changed.wait()
+
+    async def read(self) -> GapCheckProgress | None:
+        """Return the progress, or None if there is none. Raises CorruptDataError."""
+        try:
+            return fmt.decode((await self._tree.get(self.path)).data)
+        except NoNodeError:
+            return None
+
+    async def write(self, progress: GapCheckProgress) -> None:
+        """Store the progress. A former owner may overwrite it, which only repeats some checks."""
+        data = fmt.encode(progress)
+        try:
+            await self._tree.set(self.path, data, ANY_VERSION)
+        except NoNodeError:
+            await self._tree.create(self.path, data, parents=True)

@@ -1,0 +1,59 @@
+"""The election and the progress of the gap check work on every kind of metadata store."""
+
+import asyncio
+
+import pytest
+
+from bkctl.autorecovery.gap_check.backlog import Backlog
+from bkctl.metadata.gap_check import GapCheckNodes
+from bkctl.metadata.store import MetadataStore
+from bkctl.types import LedgerMetadata, Segment
+from tests.conformance.tree_drivers import OxiaDriver, SqliteDriver, ZooKeeperDriver
+from tests.support.oxia_server import OxiaServer
+
+pytestmark = pytest.mark.fault("F78")
+
+_OPEN = LedgerMetadata(2, 2, 1, (Segment(0, ("b1", "b2")),))
+
+
+@pytest.fixture(params=["sqlite", pytest.param("zookeeper", marks=pytest.mark.zookeeper), "oxia"])
+def driver(request, tmp_path):
+    if request.param == "sqlite":
+        yield SqliteDriver(tmp_path)
+    elif request.param == "zookeeper":
+        yield ZooKeeperDriver(request.getfixturevalue("zookeeper_server"), "/gap-check")
+    else:
+        with OxiaServer(()) as server:
+            server.add_namespace("gap-check")
+            yield OxiaDriver(server.uri("gap-check"))
+
+
+async def test_the_next_process_continues_with_the_unfinished_and_the_new_ledgers(driver):
+    first, second = [
+        await MetadataStore.open("memory:///ledgers", create=True, tree=driver.tree()) for _ in "ab"
+    ]
+    try:
+        for ledger_id in 1, 20_000, 10**10:
+            await first.ledgers.create(_OPEN, ledger_id, creator_token=1)
+        nodes, next_nodes = GapCheckNodes(first.tree, first.root), GapCheckNodes(second.tree, second.root)
+        await nodes.wait_until_elected()
+        elected = asyncio.create_task(next_nodes.wait_until_elected())
+        backlog = Backlog(first, nodes)
+        await backlog.load()
+        await backlog.discover()
+        await backlog.save()
+        assert backlog.take() == [10**10, 20_000, 1]
+        backlog.wait(20_000)
+        await backlog.save()
+        await first.ledgers.create(_OPEN, 10**10 + 1, creator_token=1)
+        assert not elected.done()
+        await first.close()
+        await elected
+        backlog = Backlog(second, next_nodes)
+        await backlog.load()
+        assert backlog.take() == [20_000]
+        await backlog.discover()
+        assert 10**10 + 1 in backlog.take()
+    finally:
+        await first.close()
+        await second.close()
