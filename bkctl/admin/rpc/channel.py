@@ -17,7 +17,7 @@ from bkctl.admin.rpc import stubs
 from bkctl.runtime.tasks import cancel
 
 _CHECK_S = 5.0  # a probe follows an interval of this length without a response
-_PROBE_S = 20.0
+_PROBE_S = 15.0  # with two intervals, a silence lasts 25 s at most
 _PROBE_METHOD = "/bkctl.Keepalive/Probe"
 _STEPS = 5  # a timeout is measured in this many steps; see `completes_within`
 _OPTIONS = (

@@ -39,7 +39,7 @@ _FLUSH_S = 600.0
 class AdminClient:
     """A connection to one admin service. The first call connects, and a call after a failure reconnects.
 
-    A connection on which the service responds to nothing for 30 s is closed, which also fails streams and
+    A connection on which the service responds to nothing for 25 s is closed, which also fails streams and
     long calls. Every call may raise the following errors.
 
     Raises:
