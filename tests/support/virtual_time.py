@@ -4,6 +4,7 @@ Tests marked `instant` run in it, so that a stalled machine cannot look like an 
 """
 
 import asyncio
+import heapq
 
 
 class InstantLoop(asyncio.SelectorEventLoop):
@@ -19,6 +20,10 @@ class InstantLoop(asyncio.SelectorEventLoop):
         await super().shutdown_default_executor()
 
     def _run_once(self) -> None:
+        # The base class would drop cancelled timers only after the jump, and then wait for the next one.
+        while self._scheduled and self._scheduled[0].cancelled():
+            self._timer_cancelled_count -= 1
+            heapq.heappop(self._scheduled)._scheduled = False
         if not self._ready and self._scheduled:
             self._now = max(self._now, self._scheduled[0].when())
         super()._run_once()
