@@ -37,6 +37,7 @@ class ConnectionFault(enum.StrEnum):
     SECURITY = "security"  # any other failure of TLS or authentication
     HOSTNAME_MISMATCH = "hostname_mismatch"  # the peer's certificate does not name its host
     OWN_CERTIFICATE = "own_certificate"  # the peer requires or rejects the certificate of this side
+    IDENTITY_MISMATCH = "identity_mismatch"  # the bookie's address leads to another peer
 
 
 class BkctlError(Exception):

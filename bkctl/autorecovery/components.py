@@ -42,9 +42,14 @@ async def replication_components(
     """
     if evacuating:
         client.chooser.require_policy()
-    resolve, settings = client.metadata.addresses.resolve, client.settings
-    pool = BookiePool(resolve, read_timeout_ms=settings.read_timeout_ms, credentials=client.pool.credentials)
-    lists = BookiePool(resolve, read_timeout_ms=LIST_TIMEOUT_MS, credentials=client.pool.credentials)
+    locate, settings = client.metadata.addresses.locate, client.settings
+    pool = BookiePool(
+        locate,
+        read_timeout_ms=settings.read_timeout_ms,
+        add_timeout_ms=settings.add_timeout_ms,
+        credentials=client.pool.credentials,
+    )
+    lists = BookiePool(locate, read_timeout_ms=LIST_TIMEOUT_MS, credentials=client.pool.credentials)
     checker = LedgerChecker(client, lists, read_share)
     bookie_check = BookieCheck(client, checker, placement)
     fragment_replicator = FragmentReplicator(

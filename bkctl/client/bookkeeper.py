@@ -170,10 +170,11 @@ class BookKeeper:
             BadInputError: A key file or a security setting cannot be used.
         """
         pool = BookiePool(
-            metadata.addresses.resolve,
+            metadata.addresses.locate,
             response_bytes_max=max(settings.frame_bytes_max, RESPONSE_BYTES_MAX),
             connect_timeout_ms=settings.connect_timeout_ms,
             read_timeout_ms=settings.read_timeout_ms,
+            add_timeout_ms=settings.add_timeout_ms,
             credentials=credentials_of(settings),
         )
         return cls(metadata, pool, settings)

@@ -24,9 +24,10 @@ if TYPE_CHECKING:
     from bkctl.client.transport.handshake import Credentials
     from bkctl.client.transport.pool import BookiePool
     from bkctl.config.security import AccessSettings, ClientConf
+    from bkctl.formats.bookie_identity import BookieTarget
     from bkctl.formats.service_uri import ServiceUri
     from bkctl.metadata.api import MetadataTree
-    from bkctl.types import Address, BookieId
+    from bkctl.types import BookieId
 
 _SCRIPT_RESOLVER = "ScriptBasedMapping"
 _PULSAR_RESOLVERS = ("BookieRackAffinityMapping", "ZkBookieRackAffinityMapping")
@@ -176,7 +177,7 @@ async def open_store(
 
 @asynccontextmanager
 async def temporary_pool(
-    resolve: "Callable[[BookieId], Awaitable[Address]]",
+    locate: "Callable[[BookieId], Awaitable[BookieTarget]]",
     timeout_ms: int,
     credentials: "Credentials | None" = None,
     *,
@@ -187,7 +188,7 @@ async def temporary_pool(
     from bkctl.client.transport.pool import BookiePool
 
     pool = BookiePool(
-        resolve,
+        locate,
         connect_timeout_ms=timeout_ms,
         read_timeout_ms=read_timeout_ms or timeout_ms,
         credentials=credentials or NO_CREDENTIALS,

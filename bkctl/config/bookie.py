@@ -110,8 +110,9 @@ class BookieSettings(SecuritySettings):
     about this share of the time. 1 disables throttling. Linux only.
     """
     check_first_adds: bool = _setting("bkctl.checkFirstAdds", True)
-    """Before a ledger's first add, check in the metadata store whether its writer was fenced. `false` trusts
-    only the fences that this bookie has stored, and a formatted bookie has none.
+    """Before a ledger's first add, check in the metadata store whether its writer was fenced. Before an entry
+    is denied to a Java client's recovery, check that the ledger names this bookie. `false` trusts only the
+    fences that this bookie has stored, and a formatted bookie has none.
     """
 
     admin_enabled: bool = _setting("bkctl.adminEnabled", True)

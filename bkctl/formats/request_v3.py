@@ -90,6 +90,13 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
     return value | data[at] << shift, at + 1
 
 
+def is_identity_request(request: pb.Request) -> bool:
+    """Return whether the request asks the bookie to prove its identity; see `bookie_identity`."""
+    return request.header.operation == pb.GET_BOOKIE_INFO and request.getBookieInfoRequest.HasField(
+        "identity"
+    )
+
+
 def without_unknown_fields(request: pb.Request) -> pb.Request:
     """Return a copy of `request` without its unknown fields, so that keeping it does not retain them."""
     request.DiscardUnknownFields()

@@ -18,6 +18,7 @@ ADMIN_GRPC = "bkctl-admin-grpc"  # package bkctl.admin.v1, with the standard hea
 HTTP = "http"  # Apache BookKeeper's HTTP admin API
 
 HOST_PROPERTY = "bkctl.host"  # the machine that the bookie declares; see placement.hosts
+IDENTITY_PROPERTY = "bkctl.provesIdentity"  # "true" if the bookie does; see bookie_identity
 
 _ENDPOINT = Schema(
     Field(1, "id", Kind.STRING, required=True),
@@ -48,10 +49,14 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class BookieServiceInfo:
-    """The endpoints and properties in a bookie's registration."""
+    """The endpoints and properties in a bookie's registration.
+
+    `published` is False if the registration is empty, as those of Apache BookKeeper before 4.11 are.
+    """
 
     endpoints: tuple[Endpoint, ...]
     properties: Mapping[str, str] = field(default_factory=dict)
+    published: bool = field(default=True, compare=False)
 
     @property
     def bookie_rpc_address(self) -> Address | None:
@@ -88,7 +93,9 @@ def decode(data: bytes, bookie_id: BookieId) -> BookieServiceInfo:
         address = spelled_address(bookie_id)
         if address is None:
             raise CorruptDataError(f"bookie {bookie_id} published no address, and its id names none")
-        return BookieServiceInfo((Endpoint(bookie_id, address.host, address.port, BOOKIE_RPC),))
+        return BookieServiceInfo(
+            (Endpoint(bookie_id, address.host, address.port, BOOKIE_RPC),), published=False
+        )
     fields = message.decode(_SERVICE_INFO, data)
     endpoints = tuple(
         Endpoint(**item | {"auth": tuple(item["auth"]), "extensions": tuple(item["extensions"])})

@@ -153,7 +153,7 @@ async def _survey_bookies(
             replicas[position] = _apply_loss_record(replica, given_up)
 
     async with temporary_pool(  # separate connections, so that a long list delays nothing else
-        client.metadata.registration.resolve,
+        client.metadata.registration.locate,
         client.settings.connect_timeout_ms,
         client.pool.credentials,
         read_timeout_ms=list_timeout_ms(client.settings.read_timeout_ms, entries),

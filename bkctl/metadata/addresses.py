@@ -2,21 +2,23 @@
 
 The store is queried at each connect, because a bookie may have moved. While the store is unavailable or slow,
 the cached address is used. An id of the form host:port is an address in itself, even while the bookie is not
-registered.
+registered. Its last registration then decides whether it must prove its identity.
 
-Cached addresses are watched, because an outdated address may now belong to another bookie, which would deny
-entries or accept adds in place of the one that moved. Watches end with the session, so a new session
-refreshes all addresses at once, before the store can fail again.
+Cached addresses are watched, because an outdated address may now belong to another bookie, and not every
+bookie can prove its identity. Watches end with the session, so a new session refreshes all addresses at once,
+before the store can fail again.
 
 Source: upstream DefaultBookieAddressResolver, ZKRegistrationClient.
 """
 
 import asyncio
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 
 from bkctl.errors import BookieHandleNotAvailableError, CorruptDataError
 from bkctl.formats.bookie_id import spelled_address
+from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.metadata.api import EventKind, MetadataTree, SessionState, WatchEvent
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
@@ -34,7 +36,8 @@ class BookieAddresses:
     def __init__(self, tree: MetadataTree, registration: RegistrationClient) -> None:
         self._tree = tree
         self._registration = registration
-        self._cached: dict[BookieId, tuple[Address, int]] = {}  # with the id of the session that read it
+        self._cached: dict[BookieId, tuple[BookieTarget, int]] = {}  # with the id of the session that read it
+        self._spelled: dict[BookieId, BookieTarget] = {}  # at the address in their id, which needs no watch
         self._refreshing: asyncio.Task[None] | None = None
         tree.on_session(self._session_changed)
 
@@ -43,7 +46,7 @@ class BookieAddresses:
 
         Raises MetadataStoreError.
         """
-        unknown = [b for b in bookie_ids if spelled_address(b) is None and self._cached_address(b) is None]
+        unknown = [b for b in bookie_ids if b not in self._spelled and self._cached_target(b) is None]
         for result in await asyncio.gather(*map(self._look_up, unknown), return_exceptions=True):
             # Ignore bookies that are not registered, or whose registration is corrupt.
             if isinstance(result, BaseException) and not isinstance(
@@ -51,13 +54,15 @@ class BookieAddresses:
             ):
                 raise result
 
-    async def resolve(self, bookie_id: BookieId) -> Address:
-        """Return a bookie's address. Wait for the store only if there is no fallback address.
+    async def locate(self, bookie_id: BookieId) -> BookieTarget:
+        """Return a bookie's address and identity. Wait for the store only if there is no fallback address.
 
         Raises BookieHandleNotAvailableError if the bookie is not registered and its id is not an address.
         """
         spelled = spelled_address(bookie_id)
-        known = self._cached_address(bookie_id) or spelled
+        known = self._cached_target(bookie_id) or self._spelled.get(bookie_id)
+        if known is None and spelled is not None:
+            known = BookieTarget(spelled, BookieIdentity(bookie_id))
         if known is None:
             return await RetryPolicy(self._tree, None).call(partial(self._look_up, bookie_id))
         try:
@@ -65,10 +70,6 @@ class BookieAddresses:
                 return await self._look_up(bookie_id)
         except (TimeoutError, *STORE_UNAVAILABLE):
             return known
-        except BookieHandleNotAvailableError:
-            if spelled is None:
-                raise
-            return spelled
 
     async def close(self) -> None:
         """Stop the background refresh."""
@@ -81,24 +82,41 @@ class BookieAddresses:
     async def _refresh(self) -> None:
         """Read all addresses that were cached in earlier sessions again."""
         for _ in range(REFRESH_ATTEMPTS):
-            stale = [b for b in self._cached if self._cached_address(b) is None]
+            stale = [b for b in self._cached if self._cached_target(b) is None]
             if not stale:
                 return
             await asyncio.gather(*map(self._look_up, stale), return_exceptions=True)
             await asyncio.sleep(REFRESH_INTERVAL_S)
 
-    def _cached_address(self, bookie_id: BookieId) -> Address | None:
-        """Return the cached address, or None if it comes from an earlier session and is no longer watched."""
-        address, session_id = self._cached.get(bookie_id, (None, 0))
-        return address if session_id == self._tree.session_id else None
+    def _cached_target(self, bookie_id: BookieId) -> BookieTarget | None:
+        """Return the cached target, or None if it comes from an earlier session and is no longer watched."""
+        target, session_id = self._cached.get(bookie_id, (None, 0))
+        return target if session_id == self._tree.session_id else None
 
-    async def _look_up(self, bookie_id: BookieId) -> Address:
+    async def _look_up(self, bookie_id: BookieId) -> BookieTarget:
         spelled = spelled_address(bookie_id)
-        if spelled is not None and await self._registration.resolve(bookie_id) == spelled:
-            return spelled
-        address = await self._registration.resolve(bookie_id, partial(self._changed, bookie_id))
-        self._cached[bookie_id] = address, self._tree.session_id
-        return address
+        if spelled is None:
+            return await self._look_up_and_watch(bookie_id)
+        try:
+            target = await self._registration.locate(bookie_id)
+            if target.address != spelled:
+                target = await self._look_up_and_watch(bookie_id)
+        except BookieHandleNotAvailableError:
+            target = await self._unregistered(bookie_id, spelled)
+        self._spelled[bookie_id] = replace(target, address=spelled)
+        return target
+
+    async def _look_up_and_watch(self, bookie_id: BookieId) -> BookieTarget:
+        target = await self._registration.locate(bookie_id, partial(self._changed, bookie_id))
+        self._cached[bookie_id] = target, self._tree.session_id
+        return target
+
+    async def _unregistered(self, bookie_id: BookieId, spelled: Address) -> BookieTarget:
+        last = self._spelled.get(bookie_id)
+        proof_required = last is not None and last.proof_required
+        return BookieTarget(
+            spelled, await self._registration.identity(bookie_id), proof_required, registered=False
+        )
 
     def _changed(self, bookie_id: BookieId, event: WatchEvent) -> None:
         if event.kind is not EventKind.LOST:  # after a lost session, keep the address as a fallback

@@ -23,9 +23,11 @@ from bkctl.errors import (
     NoNodeError,
 )
 from bkctl.formats import service_info
-from bkctl.formats.service_info import BookieServiceInfo
+from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
+from bkctl.formats.service_info import IDENTITY_PROPERTY, BookieServiceInfo
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, SessionState, Watcher, WatchEvent
 from bkctl.metadata.bookie_nodes import READONLY, list_bookies, no_cluster
+from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.hosts import HostDirectory
 from bkctl.metadata.outage import Outage
 from bkctl.metadata.retry import RetryPolicy
@@ -118,10 +120,28 @@ class RegistrationClient:
 
     async def resolve(self, bookie_id: BookieId, watcher: Watcher | None = None) -> Address:
         """Return the address at which the bookie serves clients. Raises BookieHandleNotAvailableError."""
-        address = (await self.service_info(bookie_id, watcher)).bookie_rpc_address
-        if address is None:
-            raise BookieHandleNotAvailableError(f"bookie {bookie_id} published no bookie-rpc endpoint")
-        return address
+        return _rpc_address(bookie_id, await self.service_info(bookie_id, watcher))
+
+    async def locate(self, bookie_id: BookieId, watcher: Watcher | None = None) -> BookieTarget:
+        """Return what a client needs in order to connect to the bookie. Raises as `resolve`."""
+        info, identity = await asyncio.gather(
+            self.service_info(bookie_id, watcher), self.identity(bookie_id), return_exceptions=True
+        )
+        if isinstance(info, BaseException):
+            raise info
+        if isinstance(identity, BaseException):
+            raise identity
+        address = _rpc_address(bookie_id, info)
+        if not info.published:  # before 4.5, a bookie would not understand the identity request
+            return BookieTarget(address)
+        return BookieTarget(address, identity, info.properties.get(IDENTITY_PROPERTY) == "true")
+
+    async def identity(self, bookie_id: BookieId) -> BookieIdentity:
+        """Return the identity that the bookie has if it belongs to this cluster."""
+        try:
+            return BookieIdentity(bookie_id, await read_instance_id(self._tree, self._root) or "")
+        except CorruptDataError:  # no bookie starts then, but the running ones must stay reachable
+            return BookieIdentity(bookie_id)
 
     async def watch_bookies(self, listener: Callable[[BookieSets], None]) -> Callable[[], None]:
         """Call `listener` with both sets now and after every change.
@@ -155,6 +175,12 @@ class RegistrationClient:
     async def close(self) -> None:
         """Cancel all watches."""
         await self._watches.close()
+
+
+def _rpc_address(bookie_id: BookieId, info: BookieServiceInfo) -> Address:
+    if info.bookie_rpc_address is None:
+        raise BookieHandleNotAvailableError(f"bookie {bookie_id} published no bookie-rpc endpoint")
+    return info.bookie_rpc_address
 
 
 @dataclass(slots=True)

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 
+from bkctl.errors import ConnectionFault
 from bkctl.formats.scrub import PAUSED, ScrubStatus
 from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.monitoring.disk_health import describe_slow, describe_stuck, describe_unreliable, median_syncs_ms
@@ -216,7 +217,9 @@ def _check_bookie(bookie: Bookie, snapshot: Snapshot) -> Iterator[Problem]:
         yield problem("BOOKIE_LOST", outage, text)
         return
     if bookie.space.error is not None:
-        yield problem("BOOKIE_UNREACHABLE", outage, bookie.unreachable_reason)
+        mismatch = bookie.space.fault is ConnectionFault.IDENTITY_MISMATCH
+        code = "BOOKIE_IDENTITY_MISMATCH" if mismatch else "BOOKIE_UNREACHABLE"
+        yield problem(code, outage, bookie.unreachable_reason)
     statistics = bookie.statistics.value
     reasons = "; ".join(statistics.readonly_reasons) if statistics is not None else ""
     if bookie.state is BookieState.READONLY:

@@ -121,6 +121,15 @@ _ALL = (
         "bkctl bookie show {subject}",
     ),
     Explanation(
+        "BOOKIE_IDENTITY_MISMATCH",
+        Severity.ERROR,
+        "Another bookie responds at this bookie's registered address, usually because a DNS record is stale "
+        "after a pod has moved. bkctl's clients treat the bookie as unavailable, but Java clients use the "
+        "other one in its place. If the problem outlasts the record's lifetime, correct the record or "
+        "advertisedAddress. During the bookie's maintenance this is only a warning.",
+        "bkctl bookie ping {subject}",
+    ),
+    Explanation(
         "LEDGER_METADATA_DAMAGED",
         Severity.ERROR,
         "The metadata of some ledgers is corrupt, so these ledgers cannot be opened.",

@@ -5,7 +5,13 @@ from dataclasses import replace
 from bkctl.monitoring.health_checks import find_problems
 from bkctl.monitoring.snapshot import BookieState, Problem, Reading, Severity, Snapshot
 
-_OUTAGE_CODES = ("BOOKIE_LOST", "BOOKIE_UNREACHABLE", "BOOKIE_UNCHECKED", "BOOKIE_READONLY")
+_OUTAGE_CODES = (
+    "BOOKIE_LOST",
+    "BOOKIE_UNREACHABLE",
+    "BOOKIE_IDENTITY_MISMATCH",
+    "BOOKIE_UNCHECKED",
+    "BOOKIE_READONLY",
+)
 
 
 def is_planned(problem: Problem, snapshot: Snapshot) -> bool:

@@ -7,16 +7,19 @@ A machine that fails closes none of its connections. With Linux's defaults, the 
 import socket
 
 _PROBES = 4
+_IDLE_S_MAX = 60
+_TIMEOUT_S_MAX = 86_400  # the kernel rejects much larger values
 
 
 def enable_keepalive(connection: socket.socket, timeout_s: int) -> None:
     """Close `connection` with ETIMEDOUT once its peer has acknowledged nothing for `timeout_s`.
 
-    An idle connection is probed after a third of that time, which also keeps it in the tables of firewalls.
-    The peer's kernel responds to the probes, so a slow process keeps its connection, unless it reads nothing
-    for `timeout_s` while its receive buffer is full.
+    An idle connection is probed after a third of that time, or after a minute, which also keeps it in the
+    tables of firewalls. The peer's kernel responds to the probes, so a slow process keeps its connection,
+    unless it reads nothing for `timeout_s` while its receive buffer is full.
     """
-    idle_s = max(1, timeout_s // 3)
+    timeout_s = min(timeout_s, _TIMEOUT_S_MAX)
+    idle_s = max(1, min(timeout_s // 3, _IDLE_S_MAX))
     options = {
         "TCP_KEEPIDLE": idle_s,
         "TCP_KEEPALIVE": idle_s,  # the name on macOS

@@ -27,8 +27,15 @@ from typing import Any, Protocol
 from bkctl.config.bookie import BookieSettings, scrub_window
 from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.formats import journal as journal_format
+from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.directory_record import DirectoryRecord
-from bkctl.formats.service_info import BOOKIE_RPC, HOST_PROPERTY, BookieServiceInfo, Endpoint
+from bkctl.formats.service_info import (
+    BOOKIE_RPC,
+    HOST_PROPERTY,
+    IDENTITY_PROPERTY,
+    BookieServiceInfo,
+    Endpoint,
+)
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
@@ -37,6 +44,7 @@ from bkctl.runtime.timestamps import now_ms
 from bkctl.security.monitor import SecurityMonitor
 from bkctl.security.tls import bookie_tls_context
 from bkctl.server.bookie import Bookie, Token
+from bkctl.server.denial_check import DenialCheck
 from bkctl.server.directories.corrupt_indexes import open_storage
 from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.manager import DirectoryManager
@@ -424,8 +432,10 @@ class BookieServer:
         )
         self.bookie.on_offline_ledger = self.directories.rejected
         self._apply_read_only()
-        self.reads = ReadProcessor(self.bookie, self.settings.read_share_min)
-        v3 = RequestProcessorV3(self.bookie, self.reads, self._disk_space)
+        denials = DenialCheck(self.store, self.bookie_id, self._spawn) if settings.check_first_adds else None
+        self.reads = ReadProcessor(self.bookie, self.settings.read_share_min, denials)
+        identity = BookieIdentity(self.bookie_id, self.instance_id or "")
+        v3 = RequestProcessorV3(self.bookie, self.reads, self._disk_space, identity)
         requests = RequestProcessor(
             self.bookie, self.reads, v3, batch_read_bytes_max=settings.batch_read_bytes_max
         )
@@ -565,7 +575,9 @@ class BookieServer:
         self._apply_read_only()
         registration = RegistrationManager(self.store.tree, self.store.root, on_failure=self._fail)
         self.state_publisher = StatePublisher(registration)
-        properties = {HOST_PROPERTY: self.settings.host} if self.settings.host else {}
+        properties = {IDENTITY_PROPERTY: "true"}
+        if self.settings.host:
+            properties[HOST_PROPERTY] = self.settings.host
         await self.state_publisher.register(
             self.bookie_id, BookieServiceInfo(self.endpoints, properties), self.read_only_reasons
         )

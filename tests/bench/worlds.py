@@ -22,6 +22,7 @@ import psutil
 
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BkctlError
+from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import Address, BookieId
 from tests.bench.cells import JAVA_SETTINGS, KIB, Contender
@@ -118,8 +119,8 @@ class DefaultBookie(BookieProcess):
 async def _answers(name: str, port: int) -> bool:
     """Return whether the bookie responds to a request, regardless of its registration."""
 
-    async def resolve(_bookie_id: BookieId) -> Address:
-        return Address("127.0.0.1", port)
+    async def resolve(_bookie_id: BookieId) -> BookieTarget:
+        return BookieTarget(Address("127.0.0.1", port))
 
     pool = BookiePool(resolve, connect_timeout_ms=1000, read_timeout_ms=5000)
     try:

@@ -57,8 +57,54 @@ SECTIONS = {
             "Two clients recover a ledger whose writer is still active",
             "The ledger has one end. The second recovery adopts the result of the first.",
         ),
+        "F75": (
+            "A ledger or a stream has entries of very different sizes",
+            "The memory of every reader stays within its limit in bytes.",
+        ),
+        "F76": (
+            "Bookies or the metadata store are unavailable under a follower",
+            "The follower returns the entries that are known to be confirmed, and waits for the rest.",
+        ),
+        "F77": (
+            "A program exits, or closes its client, while its handles are in use",
+            "Calls work in `atexit` handlers and other threads, or fail with `ClientClosedError`. The program"
+            " exits.",
+        ),
+        "F78": (
+            "A bookie misses entries, and their writer is gone",
+            "Autorecovery restores the replicas after the ledger is closed, without a periodic check.",
+        ),
+    },
+    "Addresses, names and clocks": {
+        "F70": (
+            "A bookie's address leads to another bookie",
+            "A bkctl client counts none of its responses, and `health` reports it. The client cannot notice"
+            " if neither bookie can prove its identity.",
+        ),
+        "F71": (
+            "A Java client recovers a ledger at such an address",
+            'A bkctl bookie that the ledger does not name responds "unknown", so the recovery fails'
+            " instead of truncating the ledger.",
+        ),
+        "F72": (
+            "A machine fails without closing its connections",
+            "By default, a client closes a silent connection after about 10 s, or 20 s if it is idle, and"
+            " looks up the bookie again. A bookie closes its side after 60 s.",
+        ),
+        "F73": (
+            "A name server fails or does not respond",
+            "Timeouts still apply, and no failed lookup is remembered. A starting bookie waits for its name.",
+        ),
+        "F74": (
+            "One machine's clock is wrong",
+            "No young data is deleted, and no retention stops permanently.",
+        ),
     },
     "Metadata": {
+        "F79": (
+            "The store cannot write during an ensemble change that the adds do not need",
+            "Adds continue. Each acknowledged entry has an ack quorum whatever the outcome of the change.",
+        ),
         "F12": (
             "A writer is partitioned from the metadata store",
             "Adds continue until an ensemble change is needed, and then wait for the store.",
@@ -319,6 +365,32 @@ The tables show the behaviour under each fault, and the [design](../DESIGN.md#in
 invariants.
 """
 _TAIL = """
+## Reused addresses
+
+An address can pass from one bookie to another, for example while DNS still returns the record of a deleted
+pod. A bkctl client therefore asks for the bookie id and the cluster on each new connection. Apache BookKeeper
+and bkctl 0.4 or earlier cannot give this proof, so the protection depends on both bookies:
+
+| The intended bookie | The bookie at its address | Its responses count |
+|---|---|---|
+| Any | Gives the proof | Never |
+| Is registered as giving the proof | Gives no proof | Never |
+| Is not registered | Gives no proof | Not in a recovery, nor if the last known registration required it |
+| Is registered without the proof | Gives no proof | Yes |
+
+Java clients and bkctl 0.4 never ask, and no client asks a bookie of Apache BookKeeper before 4.11. On such a
+connection, a bkctl bookie refuses to deny an entry to a fencing read unless the ledger names it for that
+entry. The recovery then fails instead of truncating the ledger. If the metadata store does not respond within
+4 s, the bookie also refuses, and the recovery must be repeated. These cases remain unprotected:
+
+- The bookie at the address is Apache BookKeeper's, or bkctl 0.4 or earlier.
+- The two bookies are in the same write set, so that one of them is counted twice, for a denial or an add.
+- A recovery's own adds are stored by the wrong bookie. Autorecovery restores the missing replicas.
+- A bookie of another cluster fences its own ledger with the same id and password.
+- The Java client is so old that its recovery reads do not fence, or `bkctl.checkFirstAdds` is `false`.
+
+TLS with host name verification protects every client, if each bookie has a certificate for its own name.
+
 ## Storage fault model
 
 A bookie responds "no such entry" only if its directories have proved that they hold everything that it has

@@ -108,7 +108,7 @@ class Cluster:
             self._exits.push_async_callback(server.stop)
             self.servers.append(server)
         store = await MetadataStore.open("memory://", tree=MemoryTree(self._tree))
-        self.client = BookKeeper(store, BookiePool(store.registration.resolve), ClientSettings())
+        self.client = BookKeeper(store, BookiePool(store.registration.locate), ClientSettings())
         self._exits.push_async_callback(self.client.close)
 
     async def write(self, *, close: bool) -> None:

@@ -10,10 +10,11 @@ from typing import Any
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import NodeExistsError
 from bkctl.formats import cookie as cookie_format
+from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.entry import Digester
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
-from bkctl.types import Address, BookieId, DigestType
+from bkctl.types import BookieId, DigestType
 from tests.support.embedded_bookie import running_bookie
 from tests.support.golden_data import fixture_path
 
@@ -55,8 +56,8 @@ async def moved_to(home: Path, store: MemoryStore) -> None:
 async def readable_entries(server: Any, ledgers: list[dict[str, Any]]) -> dict[int, int]:
     """Return how many entries the bookie lists for each ledger, after verifying their digests."""
 
-    async def resolve(_bookie_id: BookieId) -> Address:
-        return server.address
+    async def resolve(_bookie_id: BookieId) -> BookieTarget:
+        return BookieTarget(server.address, BookieIdentity(server.bookie_id), proof_required=True)
 
     pool, found = BookiePool(resolve), {}
     channel = pool.channel(BOOKIE_ID)

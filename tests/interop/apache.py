@@ -204,7 +204,7 @@ async def answers(uri: str, name: str) -> bool:
         store = await MetadataStore.open(uri)
     except BkctlError:  # ZooKeeper can also stall on a busy machine
         return False
-    pool = BookiePool(store.registration.resolve, connect_timeout_ms=1000, read_timeout_ms=5000)
+    pool = BookiePool(store.registration.locate, connect_timeout_ms=1000, read_timeout_ms=5000)
     try:
         await pool.channel(BookieId(name)).bookie_info()
     except BkctlError:

@@ -282,7 +282,7 @@ def test_entries_that_a_bookie_lost_are_found_by_both_checks_and_written_to_anot
 async def our_auditor_checks(uri: str) -> None:
     """Run bkctl's auditor for one all-ledgers check. No worker runs, so its markers remain."""
     store = await MetadataStore.open(uri)
-    async with BookKeeper(store, BookiePool(store.addresses.resolve), ClientSettings()) as client:
+    async with BookKeeper(store, BookiePool(store.addresses.locate), ClientSettings()) as client:
         look = LedgerChecker(client, client.pool)
         audit, marks = BookieCheck(client, look), store.underreplication
         works = {(Check.ALL_LEDGERS, Check.REPLICAS): AllLedgersCheck(client, audit, look).run}
@@ -336,7 +336,7 @@ def test_java_autorecovery_continues_the_checks_and_markers_of_the_bkctl_auditor
 async def copy_all_but(uri: str, ledger_id: LedgerId, absent: int, target: str) -> None:
     """Copy all entries of a ledger except `absent` to the bookie `target`."""
     store = await MetadataStore.open(uri)
-    pool = BookiePool(store.addresses.resolve)
+    pool = BookiePool(store.addresses.locate)
     async with BookKeeper(store, pool, ClientSettings()) as client:
         metadata = (await store.ledgers.read(ledger_id)).value
         wanted = [entry_id for entry_id in range(metadata.last_entry_id + 1) if entry_id != absent]

@@ -19,6 +19,7 @@ from bkctl.formats import index as index_format
 from bkctl.formats import journal as journal_format
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.availability import Availability
+from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.entry import HEADER
 from bkctl.formats.request_v2 import RECOVERY_ADD
 from bkctl.formats.result_code import error_from_rc
@@ -117,7 +118,7 @@ class _Directory(DirectoryStorage):
         self.read_cache = ReadCache(0)
         self.read_pool = InlineExecutor()  # type: ignore[assignment]
         self._frozen = None
-        self.journal_logs = None
+        self.journal_logs = self._open_logs = None
         self.accepts_adds = self.accepts_recovery_adds = True
         self.fill_limit = 1.0
         self.write_cache_hits = 0
@@ -341,7 +342,9 @@ class BookieNode:
         if self._requests is None:
             reads = _CheckedReads(self.bookie)
             reads.node = self
-            v3 = RequestProcessorV3(self.bookie, reads, lambda: (1 << 40, 1 << 39))
+            v3 = RequestProcessorV3(
+                self.bookie, reads, lambda: (1 << 40, 1 << 39), BookieIdentity(self.bookie_id)
+            )
             self._requests = RequestProcessor(self.bookie, reads, v3, batch_read_bytes_max=_FRAME_BYTES_MAX)
             self._peer_memory = MemoryLimiter()
         return Connection(

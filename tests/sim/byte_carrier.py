@@ -34,10 +34,12 @@ class _Pool(BookiePool):
     def __init__(self, program: "Program", version_3: bool) -> None:
         settings = program.settings
         super().__init__(
-            program.store.addresses.resolve,
+            program.store.addresses.locate,
             connect_timeout_ms=settings.connect_timeout_ms,
             read_timeout_ms=settings.read_timeout_ms,
         )
+        # As with the default settings. The production minimum would outlast every plan.
+        self._silence_ms = 2 * max(settings.read_timeout_ms, settings.add_timeout_ms)
         self._program = program
         self._version_3 = version_3
 
@@ -97,6 +99,7 @@ class ByteCarrier:
         self.world = cluster.world
         self.random = self.world.stream("connections")
         self._connections: dict[SimConnection, None] = {}
+        self._stale_names: dict[BookieId, BookieId] = {}  # the bookie to which a name resolves instead
 
     def pool(self, program: "Program") -> BookiePool:
         program.loop.connect = partial(self._connect, program)
@@ -106,7 +109,9 @@ class ByteCarrier:
 
     async def _connect(self, program: "Program", factory: Callable[[], Any], host: str) -> Any:
         """Connect to a bookie, or hang during a partition. Raises ConnectionRefusedError."""
-        bookie_id = BookieId(host)
+        bookie_id = self._stale_names.get(BookieId(host), BookieId(host))
+        if bookie_id != host:
+            self.world.covered["connection to the wrong bookie"] += 1
         network, node = self.cluster.network, self.cluster.bookies[bookie_id]
         await asyncio.sleep(self.random.random() * network.conditions.delay_us_max / 1e6)
         if not network.link(program.name, bookie_id).open:
@@ -144,16 +149,33 @@ class ByteCarrier:
 
     def joined(self, program: str, bookie_id: BookieId) -> None:
         for connection in self._of(program, bookie_id):
-            if connection.stuck:
+            if connection.stuck and not connection.silent:
                 connection.break_(int(self.random.random() * MS))
+
+    def move(self, bookie_id: BookieId, successor: BookieId) -> None:
+        """Move a bookie. Its name still resolves to the old address, which now belongs to `successor`."""
+        self._stale_names[bookie_id] = successor
+        for connection in self._of(None, bookie_id):
+            if not connection.stuck:
+                connection.break_(int(self.random.random() * MS))
+
+    def update_name(self, bookie_id: BookieId) -> None:
+        self._stale_names.pop(bookie_id, None)
+
+    def silence(self, bookie_id: BookieId) -> None:
+        """Drop all further data on a bookie's connections without notice, even after `heal`."""
+        for connection in self._of(None, bookie_id):
+            self.world.covered["connection goes silent"] += 1
+            connection.stuck = connection.silent = True
 
     def killed(self, program: "Program") -> None:
         for connection in self._of(program.name, None):
             connection.ends[0].abort()
 
     def heal(self) -> None:
+        self._stale_names.clear()
         for connection in self._of(None, None):
-            if connection.stuck:
+            if connection.stuck and not connection.silent:
                 connection.break_(int(self.random.random() * MS))
 
 

@@ -38,6 +38,9 @@ class SimTransport:
 
     close = abort
 
+    def set_protocol(self, protocol: Any) -> None:
+        self.protocol = protocol
+
     def is_closing(self) -> bool:
         return self.closing
 
@@ -68,6 +71,7 @@ class SimConnection:
         self.program = program
         self.bookie_id = bookie_id
         self.stuck = False  # partitioned, so that nothing is delivered
+        self.silent = False  # stuck permanently
         self.broken = False
         self._carrier = carrier
         self._random = carrier.random

@@ -14,7 +14,7 @@ from bkctl.errors import BadVersionError, MetadataStoreError, MetadataUnreachabl
 from bkctl.formats import ledger_metadata, service_info, underreplication
 from bkctl.formats.layout import DEFAULT_LAYOUT
 from bkctl.formats.ledger_path import ledger_path
-from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
+from bkctl.formats.service_info import BOOKIE_RPC, IDENTITY_PROPERTY, BookieServiceInfo, Endpoint
 from bkctl.formats.service_uri import parse
 from bkctl.metadata.api import (
     ANY_VERSION,
@@ -285,7 +285,8 @@ class SimTree(MemoryTree):
 
 @cache
 def service_info_of(name: str) -> bytes:
-    return service_info.encode(BookieServiceInfo((Endpoint("bookie", name, 3181, BOOKIE_RPC),)))
+    endpoint = Endpoint("bookie", name, 3181, BOOKIE_RPC)
+    return service_info.encode(BookieServiceInfo((endpoint,), {IDENTITY_PROPERTY: "true"}))
 
 
 def _arrive(arrived: "asyncio.Future[None]") -> None:

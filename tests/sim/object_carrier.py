@@ -273,6 +273,15 @@ class ObjectCarrier:
                 del self._unaware[channel]
                 self.lose(channel)
 
+    def move(self, bookie_id: BookieId, successor: BookieId) -> None:
+        """Do nothing, because these channels have no addresses."""
+
+    def update_name(self, bookie_id: BookieId) -> None:
+        """Do nothing, because these channels have no addresses."""
+
+    def silence(self, bookie_id: BookieId) -> None:
+        """Do nothing, because these channels have no connections."""
+
     def killed(self, program: "Program") -> None:
         """Do nothing, because a killed program receives no events."""
 

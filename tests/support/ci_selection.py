@@ -183,6 +183,7 @@ INTEROP: Features = {
             "test_writer_is_fenced_and_all_it_was_promised_is_kept",
             "test_two_recoverers_one_of_each_kind_find_one_end",
         ],
+        "interop/test_reused_address.py": ["test_a_java_recovery_fails_instead_of_truncating_the_ledger"],
         "interop/test_mixed_ensembles.py": [],
         "interop/test_mixed_failures.py": [],
     },

@@ -5,6 +5,7 @@ import asyncio
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.errors import BkctlError, BookKeeperError, NoSuchEntryError, NoSuchLedgerError
+from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.entry import Digester
 from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.types import Address, BookieId, DigestType, LedgerId
@@ -102,8 +103,8 @@ def stored(uri: str, bookie_id: BookieId, ledger_id: int) -> int:
 
 
 async def _stored_at(bookie_id: BookieId, address: Address, ledger_id: int) -> int:
-    async def resolve(_: BookieId) -> Address:
-        return address
+    async def resolve(_: BookieId) -> BookieTarget:
+        return BookieTarget(address, BookieIdentity(bookie_id))
 
     channel = BookieChannel(
         bookie_id,

@@ -76,7 +76,7 @@ class ClusterRoutes:
             return wrong_method("Not found method. Should be GET method")
         registration = self._store.registration
         bookies = sorted((await registration.sets()).registered)
-        async with temporary_pool(self._store.addresses.resolve, _BOOKIE_TIMEOUT_MS) as pool:
+        async with temporary_pool(self._store.addresses.locate, _BOOKIE_TIMEOUT_MS) as pool:
             requests = (pool.channel(bookie_id).bookie_info() for bookie_id in bookies)
             responses = await asyncio.gather(*requests, return_exceptions=True)
         report: dict[str, str] = {}

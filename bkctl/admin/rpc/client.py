@@ -25,6 +25,7 @@ from bkctl.admin.rpc.tunnel import Tunnel
 from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.config.security import AccessSettings
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError, NotFoundError, SecurityError
+from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.scrub import ScrubStatus
 from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.metadata.registration import RegistrationClient
@@ -40,7 +41,8 @@ class AdminClient:
     """A connection to one admin service. The first call connects, and a call after a failure reconnects.
 
     A connection on which the service responds to nothing for 25 s is closed, which also fails streams and
-    long calls. Every call may raise the following errors.
+    long calls. With `expected`, each new connection first verifies that it has reached that bookie. Every
+    call may raise the following errors.
 
     Raises:
         BookieHandleNotAvailableError: the service is unreachable, or did not respond within `timeout_s`.
@@ -52,7 +54,15 @@ class AdminClient:
         BkctlError: any other failure.
     """
 
-    def __init__(self, endpoint: Address | AdminEndpoint, *, timeout_s: float = _CALL_S) -> None:
+    def __init__(
+        self,
+        endpoint: Address | AdminEndpoint,
+        *,
+        timeout_s: float = _CALL_S,
+        expected: BookieIdentity | None = None,
+    ) -> None:
+        self._expected = expected
+        self._verified: AdminChannel | None = None
         self._endpoint = endpoint if isinstance(endpoint, AdminEndpoint) else AdminEndpoint(endpoint)
         self.address = self._endpoint.address
         self._timeout_s = timeout_s
@@ -106,8 +116,25 @@ class AdminClient:
 
     async def describe(self) -> pb.Description:
         """Return the bookie's identity, mode, directories, settings and endpoints."""
-        response: pb.Description = await self._call("describe", pb.DescribeRequest())
+        return await self._describe(await self._open())
+
+    async def _describe(self, channel: AdminChannel) -> pb.Description:
+        call = channel.calls["describe"](pb.DescribeRequest(), metadata=self._metadata)
+        response: pb.Description = await self._response_of(channel, call, self._timeout_s)
+        found = BookieIdentity(BookieId(response.bookie_id), response.instance_id)
+        if self._expected is not None and not found.matches(self._expected):
+            cluster = f" of cluster {found.instance_id}" if found.is_in_other_cluster(self._expected) else ""
+            raise BookieHandleNotAvailableError(
+                f"another bookie, {found.bookie_id}{cluster}, responds at {self.address}"
+            )
+        self._verified = channel
         return response
+
+    async def _open_verified(self) -> AdminChannel:
+        channel = await self._open()
+        if self._expected is not None and channel is not self._verified:
+            await self._describe(channel)
+        return channel
 
     async def stats(self) -> pb.Stats:
         """Return one statistics message, with rates and latencies for the time since the bookie started."""
@@ -212,7 +239,7 @@ class AdminClient:
         """Return whether the gRPC health service reports the bookie as serving (and not stopping)."""
         from grpc_health.v1 import health_pb2
 
-        channel = await self._open()
+        channel = await self._open_verified()
         check = channel.grpc.unary_unary(
             "/grpc.health.v1.Health/Check",
             health_pb2.HealthCheckRequest.SerializeToString,
@@ -237,7 +264,7 @@ class AdminClient:
         return self._stream("watch_stats", pb.WatchStatsRequest(interval_ms=interval_ms, once=once))
 
     async def _call(self, name: str, request: Any, timeout_s: float | None = None) -> Any:
-        channel = await self._open()
+        channel = await self._open_verified()
         call = channel.calls[name](request, metadata=self._metadata)
         return await self._response_of(channel, call, timeout_s or self._timeout_s)
 
@@ -268,7 +295,7 @@ class AdminClient:
         return kind(f"{self._where}: {connection_errors.reason(tunnel_error, self.address.host)}")
 
     async def _stream(self, name: str, request: Any) -> AsyncIterator[Any]:
-        channel = await self._open()
+        channel = await self._open_verified()
         call = channel.calls[name](request, metadata=self._metadata)
         with self._translated(), channel.using(call):
             async for response in call:
@@ -296,13 +323,10 @@ async def connect(
     endpoint = find_endpoint(info, ADMIN_GRPC, access)
     if endpoint is None:
         raise NotFoundError(f"bookie {bookie_id} offers no admin service")
-    address, client = endpoint.address, AdminClient(endpoint, timeout_s=timeout_s)
+    address = endpoint.address
+    client = AdminClient(endpoint, timeout_s=timeout_s, expected=await registration.identity(bookie_id))
     try:
-        described = await client.describe()
-        if described.bookie_id != bookie_id:
-            raise BookieHandleNotAvailableError(
-                f"another bookie, {described.bookie_id}, responds at {address}"
-            )
+        await client.describe()
     except BaseException as error:
         await client.close()
         rpc_address = info.bookie_rpc_address

@@ -193,7 +193,7 @@ async def _registered(uri: str, facts: "NetworkFacts") -> "NetworkFacts":
                 return dataclasses.replace(facts, registered="")
             address = await store.registration.resolve(bookie_id)
             facts = dataclasses.replace(facts, registered=str(address), answer_error="")
-            async with temporary_pool(store.registration.resolve, 3_000) as pool:
+            async with temporary_pool(store.registration.locate, 3_000) as pool:
                 try:
                     await require_response(pool.channel(bookie_id))
                 except BkctlError as error:
@@ -297,7 +297,7 @@ async def _check_bookies(
 
     few = asyncio.Semaphore(_AT_ONCE)
     try:
-        async with metadata_store(uri) as store, temporary_pool(store.registration.resolve, 3_000) as pool:
+        async with metadata_store(uri) as store, temporary_pool(store.registration.locate, 3_000) as pool:
 
             async def one(bookie_id: BookieId) -> list[Check]:
                 async with few:

@@ -25,9 +25,10 @@ class ClientPeers:
         self._settings = settings = settings or client_settings()
         self._ledgers = store.ledgers
         self._pool = BookiePool(
-            store.addresses.resolve,
+            store.addresses.locate,
             connect_timeout_ms=settings.connect_timeout_ms,
             read_timeout_ms=settings.read_timeout_ms,
+            add_timeout_ms=settings.add_timeout_ms,
         )
         self._chooser = BookieWatcher.of(store, self._pool, settings)
         self._copier = EntryCopier(self._pool, self._chooser, settings)

@@ -11,7 +11,7 @@ import asyncio
 from typing import cast
 
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError, UnauthorizedAccessError
-from bkctl.formats import auth
+from bkctl.formats import auth, bookie_identity
 from bkctl.formats.frame import FrameDecoder
 from bkctl.security.sasl import SASL, SaslClient
 
@@ -65,10 +65,14 @@ class ClientAuthHandler(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         try:
             for body in self._cutter.cut(data):
-                self._responses.put_nowait(auth.read_response(body))
+                if not bookie_identity.is_response(body):  # it may be late if the bookie gives no proof
+                    self._responses.put_nowait(auth.read_response(body))
         except BkctlError as error:
             self._responses.put_nowait(error)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if isinstance(exc, BookieHandleNotAvailableError):
+            self._responses.put_nowait(exc)
+            return
         reason = f"connection closed during authentication{f': {exc}' if exc else ''}"
         self._responses.put_nowait(BookieHandleNotAvailableError(reason))

@@ -14,6 +14,7 @@ from bkctl.client.transport.append_queue import AppendQueue, settle_appends
 from bkctl.client.transport.capabilities import Capabilities, Release, Request
 from bkctl.client.transport.connection import BookieConnection, M
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials
+from bkctl.client.transport.silence import SILENCE_MS_MIN
 from bkctl.errors import (
     BookieHandleNotAvailableError,
     BookKeeperError,
@@ -21,9 +22,10 @@ from bkctl.errors import (
     IllegalOperationError,
 )
 from bkctl.formats.availability import Availability
+from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.quorum.fast_path import FastPath
 from bkctl.quorum.responses import note_stored
-from bkctl.types import INVALID_ENTRY_ID, Address, BookieId
+from bkctl.types import INVALID_ENTRY_ID, BookieId
 from bkctl.wire.client_connection import ClientConnectionV2
 from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, LongPollResponse
 
@@ -55,17 +57,19 @@ class BookieChannel:
     def __init__(
         self,
         bookie_id: BookieId,
-        resolve: Callable[[BookieId], Awaitable[Address]],
+        locate: Callable[[BookieId], Awaitable[BookieTarget]],
         *,
         response_bytes_max: int,
         connect_timeout_ms: int,
         read_timeout_ms: int,
         credentials: Credentials = NO_CREDENTIALS,
         replication: bool = False,
+        silence_ms: int = SILENCE_MS_MIN,
     ) -> None:
         """Create a channel. Set `replication` if its adds copy entries that another client wrote."""
         self.bookie_id = bookie_id
-        self._resolve = resolve
+        self._locate = locate
+        self._silence_ms = silence_ms
         self._response_bytes_max = response_bytes_max
         self._connect_timeout_ms = connect_timeout_ms
         self._read_timeout_ms = read_timeout_ms
@@ -321,11 +325,12 @@ class BookieChannel:
         return BookieConnection(
             machine,
             self.bookie_id,
-            lambda: self._resolve(self.bookie_id),
+            lambda: self._locate(self.bookie_id),
             connect_timeout_ms=self._connect_timeout_ms,
             on_add=self._on_add_response,
             on_lost=self._on_connection_lost,
             credentials=self.credentials,
+            silence_ms=self._silence_ms,
         )
 
     def _on_add_response(self, event: AddsStored | AddRunsStored | AddRejected) -> None:

@@ -4,26 +4,32 @@ Requests are queued while the connection is being established. Everything sent i
 coalesced into one write, except that large amounts are flushed early, so that the bookie processes them while
 the client packs more. One coarse timer detects all request timeouts.
 
+A timeout fails only its request. The connection is closed if the bookie stays silent for much longer, so that
+the next one looks up the bookie's address again.
+
 Source: upstream PerChannelBookieClient.
 """
 
 import asyncio
-import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
+from math import inf
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials, connect
+from bkctl.client.transport.silence import SILENCE_MS_MIN, SilenceTimer
 from bkctl.errors import (
     BookieHandleNotAvailableError,
     BookKeeperError,
+    ConnectionFault,
     CorruptDataError,
     RequestTimeoutError,
     UnauthorizedAccessError,
 )
+from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.runtime import connection_errors
+from bkctl.runtime.keepalive import enable_keepalive
 from bkctl.security.faults import fault_of
-from bkctl.types import Address
 from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, Event, PartialResponse, Response
 
 TIMER_MS_MAX = 500  # the longest delay in detecting a request timeout
@@ -47,26 +53,29 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
     """Connects to a bookie, writes requests, and dispatches responses and timeouts.
 
     `on_add` receives the responses to adds. `on_lost` is called once when the connection fails, but not after
-    `close`.
+    `close`. For `silence_ms`, see `SilenceTimer`.
     """
 
     def __init__(
         self,
         machine: M,
         peer: str,
-        resolve: Callable[[], Awaitable[Address]],
+        locate: Callable[[], Awaitable[BookieTarget]],
         *,
         connect_timeout_ms: int,
         on_add: Callable[[AddsStored | AddRunsStored | AddRejected], None],
         on_lost: Callable[["BookieConnection[M]", BookKeeperError], None],
         credentials: Credentials = NO_CREDENTIALS,
+        silence_ms: int = SILENCE_MS_MIN,
     ) -> None:
         self.machine = machine
         self.add_ledger_ids: set[int] = set()  # ledgers whose adds fail if this connection is lost
         self.connected = False  # whether the connection was ever established
-        self.has_responded = False  # whether the bookie has ever sent data
+        self.has_responded = False  # whether the bookie has responded to one of the caller's requests
         self._peer = peer
-        self._resolve = resolve
+        self._locate = locate
+        self._silence_ms = silence_ms
+        self._silence = SilenceTimer(silence_ms, self._close_silent)
         self._connect_timeout_ms = connect_timeout_ms
         self._credentials = credentials
         self._on_add = on_add
@@ -92,7 +101,11 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         return self._unsent_bytes + buffered
 
     def send(self, data: bytes | bytearray) -> None:
-        """Queue complete frames. The caller must not modify `data` afterwards."""
+        """Queue complete add frames. The caller must not modify `data` afterwards."""
+        self._silence.expect()
+        self._queue(data)
+
+    def _queue(self, data: bytes | bytearray) -> None:
         if not self._unsent and self._transport is not None:
             self._loop.call_soon(self.flush)
         self._unsent.append(data)
@@ -105,7 +118,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
     ) -> None:
         """Send a request. `callback` receives the response, or the error that `request` would raise."""
         self._expect(request_id, timeout_ms, callback)
-        self.send(frames)
+        self._queue(frames)
 
     def request_immediately(
         self,
@@ -122,7 +135,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         """
         transport = self._transport
         if self._unsent or transport is None or transport.is_closing():
-            self.send(frame)
+            self._queue(frame)
         else:
             transport.write(frame)
         self._expect(request_id, timeout_ms, callback)
@@ -131,6 +144,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
 
     def _expect(self, request_id: int, timeout_ms: int, callback: Callable[[Any], None]) -> None:
         self._waiting[request_id] = callback, self._loop.time() + timeout_ms / 1000, timeout_ms
+        self._silence.expect(timeout_ms)
         if self._timer is None:
             self._timer = self._loop.call_later(min(timeout_ms, TIMER_MS_MAX) / 1000, self._expire)
 
@@ -159,9 +173,9 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         host = ""
         try:
             async with asyncio.timeout(self._connect_timeout_ms / 1000):
-                address = await self._resolve()
-                host = address.host
-                await connect(self, address, self._credentials)
+                target = await self._locate()
+                host = target.address.host
+                await connect(self, target, self._credentials)
                 self._opened = True
         except Exception as failure:  # every failure must reach the waiting requests
             late = connection_errors.within(self._connect_timeout_ms, "connection")
@@ -169,7 +183,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
             refused = isinstance(failure, UnauthorizedAccessError)  # other bookies would reject it too
             kind = UnauthorizedAccessError if refused else BookieHandleNotAvailableError
             about = f"bookie {self._peer}"
-            message = reason if reason.startswith(f"{about} ") else f"{about}: {reason}"
+            message = reason if reason.startswith((f"{about} ", f"{about}: ")) else f"{about}: {reason}"
             self._disconnect(_caused_by(failure, kind(message)))
 
     def _connect_done(self, _task: asyncio.Task[None]) -> None:
@@ -179,21 +193,25 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self.connected = True
-        connection: socket.socket = transport.get_extra_info("socket")
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         if self._lost:
             self._transport.abort()
-        else:
-            self.flush()
+            return
+        # The kernel detects the failure of an idle connection.
+        enable_keepalive(transport.get_extra_info("socket"), 2 * self._silence_ms // 1000)
+        self._silence.left_ms = inf  # the time spent connecting has its own timeout
+        if self._unsent:
+            self._silence.expect(min((timeout_ms for _, _, timeout_ms in self._waiting.values()), default=0))
+        self.flush()
 
     def data_received(self, data: bytes) -> None:
-        self.has_responded = True
+        self._silence.left_ms = inf
         take = self._take
         if take is not None:
             self._take = None
             if self.machine.sole_read is not None and take(data):
                 self.machine.sole_read = None
                 self._waiting.clear()
+                self.has_responded = True
                 return
         try:
             events = self.machine.receive(data)
@@ -204,6 +222,8 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
                 )
             )
             return
+        if events:  # not for the late responses of a handshake, which even the oldest bookies send
+            self.has_responded = True
         for event in events:
             if isinstance(event, Response):
                 waiting = self._waiting.pop(event.request_id, None)
@@ -216,11 +236,22 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
                 waiting[0](event.value)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        reason = (
-            f"connection lost: {connection_errors.reason(exc)}" if exc else "connection closed by the bookie"
-        )
-        self._disconnect(_caused_by(exc, BookieHandleNotAvailableError(f"bookie {self._peer}: {reason}")))
+        if isinstance(exc, BookieHandleNotAvailableError):  # the peer is another bookie
+            self._disconnect(exc)
+        else:
+            reason = f"lost: {connection_errors.reason(exc)}" if exc else "closed by the bookie"
+            error = BookieHandleNotAvailableError(f"bookie {self._peer}: connection {reason}")
+            self._disconnect(_caused_by(exc, error))
         _settle(self._closed, None)
+
+    def _close_silent(self) -> None:
+        if self.connected:
+            reason = connection_errors.within(self._silence_ms)
+            error = BookieHandleNotAvailableError(
+                f"bookie {self._peer}: {reason}, so the connection was closed"
+            )
+            error.fault = ConnectionFault.TIMEOUT
+            self._disconnect(error)
 
     def flush(self) -> None:
         """Write the queued frames to the transport, if it is connected."""
@@ -250,6 +281,8 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         self._timer = None
         if wait_s is not None:
             self._timer = self._loop.call_later(min(wait_s, TIMER_MS_MAX / 1000), self._expire)
+        if late:  # other responses may have arrived since these requests were sent
+            self._silence.expect()
         for request_id, (callback, _, timeout_ms) in zip(late, overdue, strict=True):
             self.machine.forget(request_id)
             callback(RequestTimeoutError(f"bookie {self._peer}: {connection_errors.within(timeout_ms)}"))
@@ -258,6 +291,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         if self._lost:
             return
         self._lost = True
+        self._silence.stop()
         if self._timer is not None:
             self._timer.cancel()
         if self._transport is not None:

@@ -1,4 +1,4 @@
-"""Client credentials, and the TLS and authentication handshake on a new bookie connection."""
+"""Client credentials, and the handshake on a new bookie connection: TLS, identity and authentication."""
 
 import asyncio
 from typing import TYPE_CHECKING, NamedTuple
@@ -8,11 +8,11 @@ from bkctl.formats.result_code import explain_unauthenticated
 from bkctl.runtime import resolver
 from bkctl.runtime.threads import in_thread
 from bkctl.security.credentials import process_access, set_process_access
-from bkctl.types import Address
 
 if TYPE_CHECKING:  # commands import this module before they need any of these
     from bkctl.client.transport.auth import ClientAuthHandler
     from bkctl.config.security import AccessSettings
+    from bkctl.formats.bookie_identity import BookieTarget
     from bkctl.security.sasl import SaslClient, SaslClientFactory
     from bkctl.security.tls import ReloadingContext
 
@@ -88,39 +88,43 @@ def process_tls_context() -> "ReloadingContext | None":
     return _process_credentials.keys
 
 
-async def connect(protocol: asyncio.Protocol, address: Address, credentials: Credentials) -> None:
+async def connect(protocol: asyncio.Protocol, target: "BookieTarget", credentials: Credentials) -> None:
     """Connect to a bookie, complete TLS and authentication, and hand the connection to `protocol`.
+
+    The bookie's identity is verified before authentication, because a rejection by another bookie must not
+    count either. Without authentication, this returns earlier; see `IdentityHandler`.
 
     Raises:
         OSError: The connection failed.
-        BookieHandleNotAvailableError: The connection was lost during authentication.
+        BookieHandleNotAvailableError: The connection was lost during authentication, or leads to another
+            bookie.
         SecurityError: The bookie does not offer TLS, or its certificate cannot be verified.
         UnauthorizedAccessError: The bookie rejected the client.
     """
     keys, new_login, user = credentials
     if new_login is None:
-        await _connect(protocol, address, keys)
+        await _connect(protocol, target, keys)
         return
-    login = new_login(address.host)
+    login = new_login(target.address.host)
     try:
-        handler = await _authenticate(login, address, keys)
+        handler = await _authenticate(login, target, keys)
     except UnauthorizedAccessError as error:
         if not login.refresh_credentials():
             raise UnauthorizedAccessError(f"{error} (user {user})" if user else str(error)) from error
-        handler = await _authenticate(new_login(address.host), address, keys)
+        handler = await _authenticate(new_login(target.address.host), target, keys)
     handler.transport.set_protocol(protocol)
     protocol.connection_made(handler.transport)
 
 
 async def _authenticate(
-    login: "SaslClient", address: Address, keys: "ReloadingContext | None"
+    login: "SaslClient", target: "BookieTarget", keys: "ReloadingContext | None"
 ) -> "ClientAuthHandler":
     """Connect and authenticate, and return the handler that holds the connection. Raises as `connect`."""
     from bkctl.client.transport.auth import ClientAuthHandler
 
     token = await in_thread(login.begin)  # Kerberos may block to obtain a ticket
     handler = ClientAuthHandler()
-    await _connect(handler, address, keys)
+    await _connect(handler, target, keys)
     try:
         await handler.authenticate(login, token)
     except BaseException:
@@ -129,7 +133,14 @@ async def _authenticate(
     return handler
 
 
-async def _connect(protocol: asyncio.Protocol, address: Address, keys: "ReloadingContext | None") -> None:
+async def _connect(
+    protocol: asyncio.Protocol, target: "BookieTarget", keys: "ReloadingContext | None"
+) -> None:
+    from bkctl.client.transport.identity import IdentityHandler
+
+    address = target.address
+    if target.identity is not None:
+        protocol = IdentityHandler(protocol, target)
     if keys is None:
         await resolver.connect(lambda: protocol, address.host, address.port)
     else:

@@ -1,32 +1,38 @@
 """The client's pool of bookie channels."""
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 from bkctl.client.transport.append_queue import AppendQueue
 from bkctl.client.transport.channel import AddSink, BookieChannel
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials, process_credentials
+from bkctl.client.transport.silence import silence_limit_ms
 from bkctl.errors import ClientClosedError
+from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.frame import RESPONSE_BYTES_MAX
-from bkctl.types import Address, BookieId, LedgerId
+from bkctl.types import BookieId, LedgerId
 
 
 class BookiePool:
     """Creates and caches the channels to all bookies that a client uses.
 
-    `resolve` returns the address of a bookie, and is called for every connection attempt. Without
-    `credentials`, the pool uses the defaults of the process; see `handshake`.
+    `locate` returns the address and the identity of a bookie, and is called for every connection attempt.
+    Without `credentials`, the pool uses the defaults of the process; see `handshake`. Callers time out their
+    adds themselves, and pass `add_timeout_ms` so that no connection is closed as silent before that.
     """
 
     def __init__(
         self,
-        resolve: Callable[[BookieId], Awaitable[Address]],
+        locate: Callable[[BookieId], Awaitable[BookieTarget]],
         *,
         response_bytes_max: int = RESPONSE_BYTES_MAX,
         connect_timeout_ms: int = 10_000,
         read_timeout_ms: int = 5_000,
+        add_timeout_ms: int = 0,
         credentials: Credentials = NO_CREDENTIALS,
     ) -> None:
-        self._resolve = resolve
+        self._locate = locate
+        self._silence_ms = silence_limit_ms(read_timeout_ms, add_timeout_ms)
         self._response_bytes_max = response_bytes_max
         self._connect_timeout_ms = connect_timeout_ms
         self._read_timeout_ms = read_timeout_ms
@@ -51,14 +57,24 @@ class BookiePool:
         if key not in self._channels:
             self._channels[key] = BookieChannel(
                 bookie_id,
-                self._resolve,
+                self._locate_for_recovery if recovery else self._locate,
                 response_bytes_max=self._response_bytes_max,
                 connect_timeout_ms=self._connect_timeout_ms,
                 read_timeout_ms=self._read_timeout_ms,
                 credentials=self.credentials,
                 replication=recovery or replication,
+                silence_ms=self._silence_ms,
             )
         return self._channels[key]
+
+    async def _locate_for_recovery(self, bookie_id: BookieId) -> BookieTarget:
+        """Locate a bookie, and require the proof of its identity if it is not registered.
+
+        Such a bookie is probably down, so its address may have been reused, and another bookie's denial would
+        truncate the ledger. The Java client does not connect to an unregistered bookie at all.
+        """
+        target = await self._locate(bookie_id)
+        return target if target.registered else replace(target, proof_required=True)
 
     async def close(self) -> None:
         """Close all channels. Requests in flight fail with ClientClosedError."""

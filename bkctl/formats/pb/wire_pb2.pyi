@@ -172,10 +172,20 @@ class ReadLacRequest(_message.Message):
     def __init__(self, ledgerId: _Optional[int] = ...) -> None: ...
 
 class GetBookieInfoRequest(_message.Message):
-    __slots__ = ("requested",)
+    __slots__ = ("requested", "identity")
     REQUESTED_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
     requested: int
-    def __init__(self, requested: _Optional[int] = ...) -> None: ...
+    identity: BookieIdentity
+    def __init__(self, requested: _Optional[int] = ..., identity: _Optional[_Union[BookieIdentity, _Mapping]] = ...) -> None: ...
+
+class BookieIdentity(_message.Message):
+    __slots__ = ("bookieId", "instanceId")
+    BOOKIEID_FIELD_NUMBER: _ClassVar[int]
+    INSTANCEID_FIELD_NUMBER: _ClassVar[int]
+    bookieId: str
+    instanceId: str
+    def __init__(self, bookieId: _Optional[str] = ..., instanceId: _Optional[str] = ...) -> None: ...
 
 class StartTLSRequest(_message.Message):
     __slots__ = ()
@@ -266,14 +276,16 @@ class ReadLacResponse(_message.Message):
     def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., ledgerId: _Optional[int] = ..., lacBody: _Optional[bytes] = ..., lastEntryBody: _Optional[bytes] = ...) -> None: ...
 
 class GetBookieInfoResponse(_message.Message):
-    __slots__ = ("status", "totalDiskCapacity", "freeDiskSpace")
+    __slots__ = ("status", "totalDiskCapacity", "freeDiskSpace", "identity")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     TOTALDISKCAPACITY_FIELD_NUMBER: _ClassVar[int]
     FREEDISKSPACE_FIELD_NUMBER: _ClassVar[int]
+    IDENTITY_FIELD_NUMBER: _ClassVar[int]
     status: StatusCode
     totalDiskCapacity: int
     freeDiskSpace: int
-    def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., totalDiskCapacity: _Optional[int] = ..., freeDiskSpace: _Optional[int] = ...) -> None: ...
+    identity: BookieIdentity
+    def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., totalDiskCapacity: _Optional[int] = ..., freeDiskSpace: _Optional[int] = ..., identity: _Optional[_Union[BookieIdentity, _Mapping]] = ...) -> None: ...
 
 class StartTLSResponse(_message.Message):
     __slots__ = ()

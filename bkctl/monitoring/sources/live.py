@@ -72,7 +72,7 @@ class LiveSource:
         self._timeout_ms = timeout_ms
         pool_ms = PROBE_ATTEMPTS * timeout_ms  # the first probe stays in flight during its retry
         self._pool = BookiePool(
-            store.registration.resolve,
+            store.registration.locate,
             connect_timeout_ms=pool_ms,
             read_timeout_ms=pool_ms,
             credentials=credentials,

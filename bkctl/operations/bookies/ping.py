@@ -117,7 +117,7 @@ async def ping(
     """Run `count` rounds, or endless ones if it is 0. `result` is also filled after a cancellation."""
     targets = [_Target(bookie_id) for bookie_id in bookies]
     async with (
-        temporary_pool(store.registration.resolve, _TIMEOUT_MS, credentials) as pool,
+        temporary_pool(store.registration.locate, _TIMEOUT_MS, credentials) as pool,
         AsyncExitStack() as cleanup,
     ):
         steps = ["connect", *["tls"] * bool(pool.credentials.keys), "info", *["add", "read"] * write]

@@ -22,6 +22,7 @@ from bkctl.errors import (
     RequestTimeoutError,
     WriteOnReadOnlyBookieError,
 )
+from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP, BookieServiceInfo
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import measure_ms, registered_bookies
@@ -134,17 +135,23 @@ async def _run_checks(
 
     timeout_ms = max(1, int(probe.within_s * 1000))
 
-    async def resolve(_bookie_id: BookieId) -> Address:
-        assert address is not None
-        return address
+    async def locate(bookie_id: BookieId) -> BookieTarget:
+        if target is not None:
+            return target
+        assert probe.address is not None
+        if store is None or bookie_id != result.bookie_id:
+            return BookieTarget(probe.address)
+        return BookieTarget(probe.address, await store.registration.identity(bookie_id))
 
     address = probe.address
+    target: BookieTarget | None = None
     if address is None and (probe.live or probe.write):
         assert store is not None
         assert probe.bookie_id is not None
-        address = await store.registration.resolve(probe.bookie_id)
+        target = await store.registration.locate(probe.bookie_id)
+        address = target.address
         result.address = str(address)
-    async with temporary_pool(resolve, timeout_ms, probe.credentials) as pool:
+    async with temporary_pool(locate, timeout_ms, probe.credentials) as pool:
         if probe.live:
             channel = pool.channel(probe.bookie_id or BookieId(str(probe.address)))
             result.live_ms = await measure_ms(lambda: require_response(channel))

@@ -572,8 +572,8 @@ class RollingRestart:
 
     async def _fault(self, bookie_id: BookieId, *, entries: bool = False) -> str:
         """Return why a registered bookie does not serve, or "". `entries` also checks for lost entries."""
-        resolve = self._store.registration.resolve  # not cached, because a restart may change the address
-        async with temporary_pool(resolve, _PROBE_MS, self._credentials) as pool:
+        locate = self._store.registration.locate  # not cached, because a restart may change the address
+        async with temporary_pool(locate, _PROBE_MS, self._credentials) as pool:
             try:
                 await require_response(pool.channel(bookie_id))
                 if entries and await self._lacks_entries(pool, bookie_id):

@@ -56,7 +56,7 @@ async def _registration_owners(store: "MetadataStore", bookie_id: BookieId) -> s
 async def _responds(store: "MetadataStore", bookie_id: BookieId) -> bool:
     from bkctl.client.factory import temporary_pool
 
-    async with temporary_pool(store.registration.resolve, _RESPONSE_TIMEOUT_MS) as pool:
+    async with temporary_pool(store.registration.locate, _RESPONSE_TIMEOUT_MS) as pool:
         try:
             await pool.channel(bookie_id).bookie_info()
         except MetadataStoreError:

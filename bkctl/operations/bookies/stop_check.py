@@ -264,7 +264,7 @@ async def check_stop(
             await _warn_of_rereplication(store, stopping, progress)
     reserved -= stopping
     for_restart = for_restart and not reserved
-    connect = partial(temporary_pool, store.addresses.resolve, _TIMEOUT_MS, credentials)
+    connect = partial(temporary_pool, store.addresses.locate, _TIMEOUT_MS, credentials)
     async with connect() as pool, connect(read_timeout_ms=LIST_TIMEOUT_MS) as lists:
         try:
             scenario = await _read_scenario(store, stopping, reserved)

@@ -1,4 +1,4 @@
-"""Handles requests before authentication: allows START_TLS and authentication, and rejects the rest.
+"""Handles requests before authentication: allows only START_TLS, identity and authentication requests.
 
 Source: upstream AuthHandler.ServerSideHandler.
 """
@@ -52,6 +52,8 @@ class AuthHandler:
             return stop if self._v3.handle(peer, body) else start
         if peer.version2:
             raise CorruptDataError("a v3 request on a v2 connection")
+        if v3.is_identity_request(request):
+            return stop if self._v3.handle(peer, body) else start
         if request.header.operation == pb.AUTH and self._authenticator.must_await_tls(auth_peer):
             self._hold(auth_peer, frame, v3.encode_rejection(request, ResultCode.EUA))
         elif request.header.operation == pb.AUTH:

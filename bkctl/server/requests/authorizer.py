@@ -6,6 +6,7 @@
 | write | adds, including deferred-sync adds; force; explicit LAC writes |
 | recover | fencing reads, recovery adds |
 | any | bookie info (disk space) |
+| none | identity requests |
 """
 
 from functools import cache
@@ -56,6 +57,8 @@ def required_permission_v3(request: pb.Request) -> Permission | None:
         read = request.readRequest
         fences = read.HasField("flag") and read.flag == pb.ReadRequest.FENCE_LEDGER
         return Permission.RECOVER if fences else Permission.READ
+    if v3.is_identity_request(request):
+        return None
     return _V3.get(operation, Permission.ADMINISTER)  # no other operation exists yet
 
 

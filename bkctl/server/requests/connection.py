@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, cast
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats.frame import LENGTH, LENGTH_BYTES, V3_FIRST_BYTE
+from bkctl.runtime.keepalive import enable_keepalive
 from bkctl.server.journal_callbacks import direct_sender
 from bkctl.server.requests.add_coalescer import AddCoalescer, CoalescingState
 from bkctl.server.requests.auth_setup import BEFORE_HANDSHAKE, NO_AUTH, AuthSetup
 from bkctl.server.requests.connection_memory import ConnectionLimits, ConnectionMemory
-from bkctl.server.requests.handler import RequestHandler
+from bkctl.server.requests.handler import DISCARD, RequestHandler
 from bkctl.server.requests.memory_limiter import MOVED_BYTES_MAX, REQUEST_HEADROOM_BYTES, MemoryLimiter
 from bkctl.server.requests.read_throttle import ThrottleState
 from bkctl.server.requests.rejection_log import RejectionLog
@@ -37,6 +38,7 @@ _NO_MEMORY, _YIELDING = "no memory", "yielding to other peers"  # pause reasons
 _REQUESTS_PER_ITERATION = 16  # requests or runs before yielding to other peers; some take 60 us
 _HANDSHAKE_BYTES_MAX = 64 << 10  # limits a frame before authentication, and a TLS handshake's memory
 _OUTSIDE_S_MAX = 10.0  # timeout for the TLS handshake, and for authentication
+_SILENCE_S_MIN, _SILENCE_S_MAX = 60, 3600  # until the kernel closes a connection to a failed machine
 _READ_FRAME_BYTES_MAX = 48  # of a plain read; an add is longer
 _TLS_HANDSHAKE = 22  # first byte of a TLS handshake record; a frame starts with 0
 
@@ -60,6 +62,7 @@ class Connection(asyncio.BufferedProtocol):
     ) -> None:
         self.closed = False
         self.version2 = False  # set permanently once the peer has sent a v2 frame
+        self.identified = False
         self.account = ConnectionMemory(memory, limits, self)
         self.throttle_state = ThrottleState()
         self.coalescing = CoalescingState()
@@ -100,7 +103,8 @@ class Connection(asyncio.BufferedProtocol):
         transport.set_write_buffer_limits(self._limits.unsent_bytes_high, self._limits.unsent_bytes_low)
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        # The same timeout closes the connection of a client that does not read its responses.
+        enable_keepalive(sock, int(min(max(self._limits.response_s_max, _SILENCE_S_MIN), _SILENCE_S_MAX)))
         self.account.connected(transport)
         if self._auth_setup.keys is None:  # otherwise the client may start TLS
             self._send_whole = direct_sender(transport)
@@ -299,6 +303,12 @@ class Connection(asyncio.BufferedProtocol):
         else:
             self.drop()
 
+    def discard_requests(self, kind: str, reason: str) -> None:
+        # Closing a socket with unread requests would reset it, and the client might lose the last response.
+        self._rejections.record(kind, self.remote_address, reason)
+        self._handler = DISCARD
+        self._set_deadline(kind)
+
     def drop(self) -> None:
         """Abort the connection without responding to its outstanding requests."""
         if not self.closed and self._transport is not None:
@@ -319,6 +329,8 @@ class Connection(asyncio.BufferedProtocol):
         return self._deadline is not None or self.account.silent
 
     def authorize(self, limited: Callable[[RequestHandler], RequestHandler] | None = None) -> None:
+        if self._handler is DISCARD:
+            return
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None

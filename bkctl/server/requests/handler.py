@@ -15,3 +15,18 @@ class RequestHandler(Protocol):
         self, peer: ReadPeer, buffer: bytearray, view: memoryview, start: int, stop: int, end: int
     ) -> int: ...
     def reject_oversized(self, peer: ReadPeer, start: bytes) -> bool: ...
+
+
+class _Discard:
+    """Handles the requests that a client has sent to the wrong bookie, by dropping them."""
+
+    def handle(
+        self, peer: ReadPeer, buffer: bytearray, view: memoryview, start: int, stop: int, end: int
+    ) -> int:
+        return stop
+
+    def reject_oversized(self, peer: ReadPeer, start: bytes) -> bool:
+        return True
+
+
+DISCARD: RequestHandler = _Discard()

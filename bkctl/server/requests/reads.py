@@ -18,7 +18,9 @@ from weakref import WeakKeyDictionary
 from bkctl.errors import (
     BookKeeperError,
     CorruptDataError,
+    DataUnknownError,
     NoSuchEntryError,
+    NoSuchLedgerError,
     ReadError,
     WriteOnReadOnlyBookieError,
 )
@@ -28,6 +30,7 @@ from bkctl.formats.index import ENTRY_KEY_BYTES
 from bkctl.formats.record_scan import has_crc
 from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.bookie import Bookie, Peer
+from bkctl.server.denial_check import DenialCheck
 from bkctl.server.requests.add_coalescer import CoalescingState
 from bkctl.server.requests.connection_memory import ConnectionMemory
 from bkctl.server.requests.directory_reads import DirectoryReads
@@ -35,6 +38,7 @@ from bkctl.server.requests.missing_entry import check_not_limbo, missing_entry_e
 from bkctl.server.requests.read_throttle import ReadThrottle, ThrottleState
 from bkctl.storage.directory_storage import UNBOUNDED, DirectoryStorage, LedgerDescriptor, NotLoadedError
 from bkctl.storage.gc.source_check import detect_digest
+from bkctl.types import LedgerId
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +65,7 @@ class ReadPeer(Peer, Protocol):
     account: ConnectionMemory
     throttle_state: ThrottleState
     coalescing: CoalescingState
+    identified: bool  # the client has named this bookie in an identity request
 
     @property
     def remote_address(self) -> object:
@@ -76,15 +81,22 @@ class ReadPeer(Peer, Protocol):
     def has_response_memory(self) -> bool:
         """Return whether there is memory for responses. If not, the peer is paused until there is."""
 
+    def discard_requests(self, kind: str, reason: str) -> None:
+        """Process no further request, and close the connection soon unless the client does."""
+
     def start_tls(self, response: bytes) -> bool:
         """Send `response`, then start TLS. Return False if TLS is not configured or has already started."""
 
 
 class ReadProcessor:
-    """Serves read requests of all protocol versions. `share` configures the `ReadThrottle`."""
+    """Serves read requests of all protocol versions. `share` configures the `ReadThrottle`.
 
-    def __init__(self, bookie: Bookie, share: float = 1) -> None:
+    Without `denials`, a fencing read is denied an entry whatever the ledger's metadata says.
+    """
+
+    def __init__(self, bookie: Bookie, share: float = 1, denials: DenialCheck | None = None) -> None:
         self._bookie = bookie
+        self._denials = denials
         self.throttle = ReadThrottle(bookie.statistics, share)
         self._statistics = bookie.statistics
         self._reads = bookie.statistics.reads
@@ -129,6 +141,46 @@ class ReadProcessor:
             self.spawn(peer, self._drain(peer, descriptor.directory))
         queue.append((ledger_id, entry_id, respond, now_ns))
         self.note_queued(peer, 1)
+
+    def fencing_read(
+        self, peer: ReadPeer, ledger_id: int, entry_id: int, master_key: bytes, respond: ReadCallback
+    ) -> None:
+        """Fence the ledger, and `read` once the fence is durable."""
+        checked = partial(self._respond_to_fencing_read, peer, ledger_id, entry_id, respond)
+        fence = partial(self._bookie.fence, ledger_id, master_key)
+        try:
+            peer.account.until(fence, partial(self.read, peer, ledger_id, entry_id, checked))
+        except BookKeeperError as error:
+            checked(error.with_traceback(None))
+
+    async def fencing_read_error(
+        self, peer: ReadPeer, ledger_id: int, entry_id: int, error: BookKeeperError
+    ) -> BookKeeperError:
+        """Return the error to send for a fencing read that has failed with `error`."""
+        result: asyncio.Future[BookKeeperError] = asyncio.get_running_loop().create_future()
+        self._respond_to_fencing_read(peer, ledger_id, entry_id, partial(_settle, result, error=None), error)
+        return await result
+
+    def _respond_to_fencing_read(
+        self,
+        peer: ReadPeer,
+        ledger_id: int,
+        entry_id: int,
+        respond: ReadCallback,
+        result: bytes | BookKeeperError,
+    ) -> None:
+        is_denial = isinstance(result, NoSuchEntryError | NoSuchLedgerError)
+        if self._denials is None or peer.identified or not is_denial:
+            respond(result)
+            return
+
+        def checked(unknown: DataUnknownError | None) -> None:
+            peer.account.release(_TASK_BYTES)
+            respond(unknown or result)
+
+        # Not through `spawn`, whose limit would pause the peer's adds while the store is slow.
+        peer.account.hold(_TASK_BYTES)
+        self._denials.check(peer.remote_address, LedgerId(ledger_id), entry_id, checked)
 
     def cached(self, descriptor: LedgerDescriptor, entry_id: int) -> bytes | None:
         """Return the entry if it is in memory. Raises NoSuchEntryError if the ledger is known to be empty."""

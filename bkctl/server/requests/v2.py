@@ -212,9 +212,7 @@ class RequestProcessor:
         try:
             _check_version(request.version)
             if request.flags & v2.FENCING:
-                then = partial(self.reads.read, peer, ledger_id, entry_id, respond)
-                fence = partial(self._bookie.fence, ledger_id, _fence_key(request))
-                peer.account.until(fence, then)
+                self.reads.fencing_read(peer, ledger_id, entry_id, _fence_key(request), respond)
             else:
                 self.reads.read(peer, ledger_id, entry_id, respond)
         except BookKeeperError as error:
@@ -234,6 +232,10 @@ class RequestProcessor:
         except BookKeeperError as error:
             self._bookie.statistics.reads.count_failure(error)
             rc = v2_rc(error)
+            if request.flags & v2.FENCING:
+                rc = v2_rc(
+                    await self.reads.fencing_read_error(peer, request.ledger_id, request.entry_id, error)
+                )
         response = v2.BatchReadResponse(
             rc, request.ledger_id, request.entry_id, request.request_id, version=request.version
         )

@@ -21,10 +21,12 @@ from bkctl.errors import (
     UnauthorizedAccessError,
 )
 from bkctl.formats import request_v3 as v3
+from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.entry import HEADER_BYTES, LAC_HEADER
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.bookie import Bookie
+from bkctl.server.requests.identity import prove_identity
 from bkctl.server.requests.long_polls import LongPolls
 from bkctl.server.requests.missing_entry import check_not_limbo
 from bkctl.server.requests.reads import LAST_ENTRY, ReadPeer, ReadProcessor
@@ -39,7 +41,10 @@ DiskSpace = Callable[[], tuple[int, int]]  # total and free bytes of the ledger 
 class RequestProcessorV3:
     """Processes the decoded version 3 requests of every connection."""
 
-    def __init__(self, bookie: Bookie, reads: ReadProcessor, disk_space: DiskSpace) -> None:
+    def __init__(
+        self, bookie: Bookie, reads: ReadProcessor, disk_space: DiskSpace, identity: BookieIdentity
+    ) -> None:
+        self._identity = identity
         self._bookie = bookie
         self._reads = reads
         self._disk_space = disk_space
@@ -84,6 +89,9 @@ class RequestProcessorV3:
                 return self._add(peer, request)
             if not peer.has_response_memory():
                 return False
+            if v3.is_identity_request(request):
+                prove_identity(peer, request, self._identity)
+                return True
             if len(body) > _REQUEST_BYTES_MAX and operation != pb.AUTH:
                 request = v3.without_unknown_fields(request)
                 if request.ByteSize() > _REQUEST_BYTES_MAX:
@@ -161,8 +169,7 @@ class RequestProcessorV3:
             else:
                 _reject(peer, request, result)
 
-        then = partial(self._reads.read, peer, read.ledgerId, read.entryId, respond)
-        peer.account.until(partial(self._bookie.fence, read.ledgerId, read.masterKey), then)
+        self._reads.fencing_read(peer, read.ledgerId, read.entryId, read.masterKey, respond)
 
     def _long_poll(self, peer: ReadPeer, request: pb.Request) -> None:
         """Wait for a LAC above `previousLAC`, a fence or the timeout; then read."""

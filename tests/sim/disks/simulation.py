@@ -75,7 +75,7 @@ class Simulation:
     async def _connect(self) -> None:
         await (await MetadataStore.open(URI, create=True)).close()
         self._client = await BookKeeper.connect(URI)
-        self._probes = BookiePool(self._client.metadata.addresses.resolve)
+        self._probes = BookiePool(self._client.metadata.addresses.locate)
 
     def _call(self, process: Process | None, work: Coroutine[Any, Any, Any]) -> None:
         assert process is not None

@@ -255,6 +255,9 @@ class Transport(asyncio.Transport):
 
     close = abort
 
+    def set_protocol(self, protocol: Any) -> None:
+        self.protocol = protocol
+
     def is_closing(self) -> bool:
         return self._closing
 

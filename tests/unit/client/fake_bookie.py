@@ -8,6 +8,7 @@ from typing import Any
 
 from bkctl.client.transport.pool import BookiePool
 from bkctl.formats import request_v2, request_v3
+from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.frame import V3_FIRST_BYTE, FrameDecoder
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.request_v2 import AddRequest, AddResponse, ReadRequest, ReadResponse
@@ -37,7 +38,10 @@ HANG_UP = b""  # the answer of a bookie that closes the connection
 
 
 class FakeBookie:
-    """`answer` gives the bytes for a decoded request, or None for silence."""
+    """`answer` gives the bytes for a decoded request, or None for silence.
+
+    Like Apache BookKeeper, it responds to an identity request without a proof, and does not record it.
+    """
 
     def __init__(self) -> None:
         self.answer: Callable[[Any], bytes | None] = kind_answer
@@ -53,8 +57,8 @@ class FakeBookie:
         self.port = server.sockets[0].getsockname()[1]
         return server
 
-    async def address(self, bookie_id: BookieId) -> Address:
-        return Address("127.0.0.1", self.port)
+    async def address(self, bookie_id: BookieId) -> BookieTarget:
+        return BookieTarget(Address("127.0.0.1", self.port), BookieIdentity(bookie_id))
 
 
 class _Connection(asyncio.Protocol):
@@ -73,6 +77,9 @@ class _Connection(asyncio.Protocol):
         for body in self._cutter.cut(data):
             decode: Any = request_v3 if body[0] == V3_FIRST_BYTE else request_v2
             request = decode.decode_request(body)
+            if decode is request_v3 and request_v3.is_identity_request(request):
+                self._transport.write(request_v3.encode_response(request, ResultCode.EOK))
+                continue
             self._bookie.requests.append(request)
             answer = self._bookie.answer(request)
             if answer is HANG_UP:

@@ -6,10 +6,12 @@ import pytest
 
 from bkctl.errors import BookieHandleNotAvailableError, MetadataUnreachableError
 from bkctl.formats import service_info
-from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
+from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
+from bkctl.formats.service_info import BOOKIE_RPC, IDENTITY_PROPERTY, BookieServiceInfo, Endpoint
 from bkctl.metadata import addresses
 from bkctl.metadata.addresses import BookieAddresses
 from bkctl.metadata.api import ANY_VERSION, Node, Watcher
+from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import Address, BookieId
@@ -18,6 +20,7 @@ pytestmark = pytest.mark.instant
 
 NAMED, SPELLED = BookieId("shelf-7"), BookieId("host-b:3181")
 OLD, NEW = Address("host-a", 1), Address("host-a", 2)
+SPELLED_ADDRESS = Address("host-b", 3181)
 
 
 class SlowTree(MemoryTree):
@@ -41,18 +44,23 @@ async def _world() -> AsyncIterator[tuple[SlowTree, BookieAddresses]]:
         await store.close()
 
 
-async def _register(tree: MemoryTree, bookie_id: BookieId, address: Address) -> str:
-    info = BookieServiceInfo((Endpoint("rpc", address.host, address.port, BOOKIE_RPC),))
+async def _register(tree: MemoryTree, bookie_id: BookieId, address: Address, *, proves: bool = False) -> str:
+    endpoint = Endpoint("rpc", address.host, address.port, BOOKIE_RPC)
+    info = BookieServiceInfo((endpoint,), {IDENTITY_PROPERTY: "true"} if proves else {})
     return await tree.create(f"/ledgers/available/{bookie_id}", service_info.encode(info), parents=True)
+
+
+async def _address(known: BookieAddresses, bookie_id: BookieId) -> Address:
+    return (await known.locate(bookie_id)).address
 
 
 async def test_while_the_store_is_unavailable_the_last_known_address_holds() -> None:
     async with _world() as (tree, known):
         await _register(tree, NAMED, OLD)
-        assert await known.resolve(NAMED) == OLD
+        assert await _address(known, NAMED) == OLD
         tree.suspend()
-        assert await known.resolve(NAMED) == OLD
-        assert await known.resolve(SPELLED) == Address("host-b", 3181)
+        assert await _address(known, NAMED) == OLD
+        assert await _address(known, SPELLED) == SPELLED_ADDRESS
 
 
 async def test_what_was_learnt_needs_no_store_at_the_first_connect() -> None:
@@ -60,7 +68,7 @@ async def test_what_was_learnt_needs_no_store_at_the_first_connect() -> None:
         await _register(tree, NAMED, OLD)
         await known.prefetch([NAMED, SPELLED, BookieId("gone")])
         tree.suspend()
-        assert await known.resolve(NAMED) == OLD
+        assert await _address(known, NAMED) == OLD
         with pytest.raises(MetadataUnreachableError):
             await known.prefetch([BookieId("another")])
 
@@ -70,29 +78,29 @@ async def test_a_slow_store_holds_no_connection_up(monkeypatch: pytest.MonkeyPat
     async with _world() as (tree, known):
         tree.slow = True
         async with asyncio.timeout(addresses.LOOKUP_TIMEOUT_S * 50):
-            assert await known.resolve(SPELLED) == Address("host-b", 3181)
+            assert await _address(known, SPELLED) == SPELLED_ADDRESS
 
 
 async def test_a_bookie_without_a_session_is_where_its_id_says() -> None:
     async with _world() as (_, known):
-        assert await known.resolve(SPELLED) == Address("host-b", 3181)
+        assert await _address(known, SPELLED) == SPELLED_ADDRESS
         with pytest.raises(BookieHandleNotAvailableError, match="shelf-7 is not registered"):
-            await known.resolve(NAMED)
+            await _address(known, NAMED)
 
 
 async def test_a_bookie_that_published_another_address_is_there() -> None:
     async with _world() as (tree, known):
         await _register(tree, SPELLED, OLD)
-        assert await known.resolve(SPELLED) == OLD
+        assert await _address(known, SPELLED) == OLD
         tree.suspend()
-        assert await known.resolve(SPELLED) == OLD
+        assert await _address(known, SPELLED) == OLD
 
 
 async def test_what_nothing_else_reports_is_awaited_over_a_lost_session() -> None:
     async with _world() as (tree, known):
         await _register(tree, NAMED, OLD)
         tree.expire_session()
-        assert await known.resolve(NAMED) == OLD
+        assert await _address(known, NAMED) == OLD
 
 
 async def test_a_second_outage_finds_the_addresses_known(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -100,7 +108,7 @@ async def test_a_second_outage_finds_the_addresses_known(monkeypatch: pytest.Mon
     monkeypatch.setattr(addresses, "REFRESH_INTERVAL_S", 0.001, raising=False)
     async with _world() as (tree, known), asyncio.timeout(10):
         path = await _register(tree, NAMED, OLD)
-        await known.resolve(NAMED)
+        await _address(known, NAMED)
         tree.expire_session()
         await tree.connected()
         await tree.delete(path, ANY_VERSION)
@@ -112,7 +120,7 @@ async def test_a_second_outage_finds_the_addresses_known(monkeypatch: pytest.Mon
             tree.suspend()
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.01):
-                    found = await known.resolve(NAMED)
+                    found = await _address(known, NAMED)
             tree.resume()
         assert found == NEW
 
@@ -122,16 +130,47 @@ async def test_an_address_that_may_be_another_bookies_by_now_is_forgotten(lost: 
     """Nobody asked for it since: the store said that it no longer holds, or had no way to say so."""
     async with _world() as (tree, known):
         path = await _register(tree, NAMED, OLD)
-        await known.resolve(NAMED)
+        await _address(known, NAMED)
         if lost:
             tree.expire_session()
             await tree.reopen()
         await tree.delete(path, ANY_VERSION)
         await _register(tree, NAMED, NEW)
         tree.suspend()
-        asked = asyncio.create_task(known.resolve(NAMED))
+        asked = asyncio.create_task(_address(known, NAMED))
         for _ in range(20):
             await asyncio.sleep(0)
         assert not asked.done()
         tree.resume()
         assert await asked == NEW
+
+
+@pytest.mark.parametrize("bookie_id", [NAMED, SPELLED])
+async def test_the_registration_decides_about_the_proof_through_an_upgrade_and_a_rollback(bookie_id) -> None:
+    async with _world() as (tree, known):
+        expected = BookieIdentity(bookie_id, await read_instance_id(tree, "/ledgers"))
+        for proves in (False, True, False):
+            path = await _register(tree, bookie_id, SPELLED_ADDRESS, proves=proves)
+            assert await known.locate(bookie_id) == BookieTarget(SPELLED_ADDRESS, expected, proves)
+            await tree.delete(path, ANY_VERSION)
+
+
+@pytest.mark.parametrize("proves", [False, True])
+async def test_the_last_registration_decides_while_there_is_no_current_one(proves: bool) -> None:
+    async with _world() as (tree, known):
+        expected = BookieIdentity(SPELLED, await read_instance_id(tree, "/ledgers"))
+        path = await _register(tree, SPELLED, SPELLED_ADDRESS, proves=proves)
+        await known.prefetch([SPELLED])
+        tree.suspend()
+        assert await known.locate(SPELLED) == BookieTarget(SPELLED_ADDRESS, expected, proves)
+        tree.resume()
+        await tree.delete(path, ANY_VERSION)
+        assert await known.locate(SPELLED) == BookieTarget(
+            SPELLED_ADDRESS, expected, proves, registered=False
+        )
+
+
+async def test_a_bookie_with_an_empty_registration_gets_no_identity_request() -> None:
+    async with _world() as (tree, known):
+        await tree.create(f"/ledgers/available/{SPELLED}")
+        assert await known.locate(SPELLED) == BookieTarget(SPELLED_ADDRESS)

@@ -9,7 +9,7 @@ import pytest
 
 from bkctl.cli.app import BkctlGroup, root_command
 from bkctl.cli.shell_names import BKCTL_EQUIVALENTS
-from bkctl.errors import BadInputError
+from bkctl.errors import BadInputError, ConnectionFault
 from bkctl.monitoring import health_checks as problems_module
 from bkctl.monitoring.health_checks import (
     COPIED_PER_MS_MIN,
@@ -268,6 +268,13 @@ def test_a_bookie_that_is_down_does_not_count_as_writable() -> None:
     down = bookie(ONE, space=Reading(None, None, "refused", START_MS))
     seen = snapshot(down, bookie(TWO), counts=counts(open_ensemble_max=2, open_write_quorum_max=2))
     assert [code for code, _, _ in found(seen)] == ["TOO_FEW_WRITABLE", "BOOKIE_UNREACHABLE"]
+
+
+@pytest.mark.fault("F70")
+def test_another_bookie_at_the_address_has_its_own_code() -> None:
+    space = Reading(None, None, "another bookie responds", START_MS, ConnectionFault.IDENTITY_MISMATCH)
+    seen = snapshot(bookie(ONE, space=space), bookie(TWO))
+    assert [code for code, _, _ in found(seen)] == ["BOOKIE_IDENTITY_MISMATCH"]
 
 
 def codes_in_source() -> set[str]:

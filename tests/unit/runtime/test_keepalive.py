@@ -7,7 +7,7 @@ import pytest
 from bkctl.runtime.keepalive import enable_keepalive
 
 
-@pytest.mark.parametrize("timeout_s", [5, 15, 60, 120])
+@pytest.mark.parametrize("timeout_s", [5, 15, 60, 3600, 86_400])
 def test_the_last_probe_is_sent_within_the_timeout(timeout_s):
     with socket.socket() as connection:
         enable_keepalive(connection, timeout_s)

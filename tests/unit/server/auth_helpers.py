@@ -8,11 +8,12 @@ from bkctl.client.transport.handshake import Credentials
 from bkctl.client.transport.pool import BookiePool
 from bkctl.config.security import TlsSettings
 from bkctl.formats import request_v2 as v2
+from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.security.digest_md5 import DigestClient
 from bkctl.security.tls import ReloadingContext
 from bkctl.server.lifecycle import BookieServer
-from bkctl.types import Address, BookieId
+from bkctl.types import BookieId
 from tests.support.embedded_bookie import Wire, settings_for
 
 SASL = "org.apache.bookkeeper.sasl.SASLBookieAuthProviderFactory"
@@ -68,7 +69,7 @@ def client_keys(tmp_path: Path, texts: dict[str, str], **changes: Any) -> Reload
 
 
 def pool_to(server: BookieServer, keys: ReloadingContext | None) -> BookiePool:
-    async def resolve(_: BookieId) -> Address:
-        return server.address
+    async def resolve(_: BookieId) -> BookieTarget:
+        return BookieTarget(server.address, BookieIdentity(server.bookie_id), proof_required=True)
 
     return BookiePool(resolve, credentials=Credentials(keys), read_timeout_ms=60_000)

@@ -54,7 +54,7 @@ def test_large_syncs_are_measured_per_mib():
 async def test_the_stop_check_counts_a_bookie_with_one_hung_journal_as_down(tmp_path, monkeypatch):
     async def unresponsive(timeout_ms):
         pool = BookiePool(
-            server.store.addresses.resolve, read_timeout_ms=timeout_ms, credentials=NO_CREDENTIALS
+            server.store.addresses.locate, read_timeout_ms=timeout_ms, credentials=NO_CREDENTIALS
         )
         try:
             return [*(await _find_unresponsive(server.store, pool, frozenset([server.bookie_id]))).values()]

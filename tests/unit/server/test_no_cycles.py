@@ -13,6 +13,7 @@ from bkctl.errors import NoSuchLedgerError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode as E
+from bkctl.types import LedgerMetadata, Segment
 from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
 from tests.support.reference_cycles import cyclic_garbage
 
@@ -65,6 +66,8 @@ async def test_a_request_leaves_no_cycle(tmp_path: Path, name: str, checked: str
         wire = await Wire.to(server)
         for entry_id in (0, 2, 3):
             assert (await wire.ask(add(OPEN, entry_id, flags=v2.RECOVERY_ADD))).rc == 0
+        metadata = LedgerMetadata(1, 1, 1, (Segment(0, (server.bookie_id,)),))
+        await server.store.ledgers.create(metadata, FENCED, creator_token=1)  # so that it may deny entries
         await wire.ask(fence(FENCED))
         wire = await Wire.to(server)  # the other one speaks v2 for good
         with cyclic_garbage() as left:

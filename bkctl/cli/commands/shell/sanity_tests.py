@@ -84,7 +84,7 @@ async def _sane(uri: str, bookie_id: BookieId, entries: int, timeout_ms: int) ->
 
     async with (
         metadata_store(uri, recorded=False) as store,
-        temporary_pool(store.registration.resolve, timeout_ms) as pool,
+        temporary_pool(store.registration.locate, timeout_ms) as pool,
         scratch_ledger(store, pool, bookie_id, timeout_ms=timeout_ms) as ledger,
     ):
         ids = [await ledger.add(b"entry-%d" % i) for i in range(entries)]

@@ -22,6 +22,7 @@ from bkctl.errors import (
     RefusedError,
     TooManyRequestsError,
 )
+from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.pb import wire_pb2
 from bkctl.formats.result_code import ResultCode
 from bkctl.formats.service_info import ADMIN_GRPC, BOOKIE_RPC, BookieServiceInfo, Endpoint
@@ -453,6 +454,16 @@ async def test_another_bookie_at_the_registered_address_is_not_taken_for_it(tmp_
         await server._register()
         with pytest.raises(BookieHandleNotAvailableError, match="another bookie, other"):
             await connect(server.store.registration, BOOKIE)
+
+
+@pytest.mark.fault("F70")
+async def test_a_new_connection_is_verified_before_it_carries_a_command(tmp_path: Path) -> None:
+    async with administered_bookie(tmp_path) as server:
+        expected = BookieIdentity(BOOKIE, "another cluster")
+        async with AdminClient(admin_address(server), expected=expected) as client:
+            for call in (client.flush, client.stats, lambda: pages(client)):
+                with pytest.raises(BookieHandleNotAvailableError, match=f"of cluster {server.instance_id}"):
+                    await call()
 
 
 async def test_an_address_of_another_machines_loopback_is_distinguished_from_a_bookie_that_is_down(

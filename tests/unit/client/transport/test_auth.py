@@ -12,6 +12,7 @@ from bkctl.client.transport.pool import BookiePool
 from bkctl.config.security import LoginSettings, TlsSettings
 from bkctl.errors import NoSuchLedgerError, UnauthorizedAccessError
 from bkctl.formats import request_v3 as v3
+from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.security.digest_md5 import DigestClient, DigestServer
@@ -25,8 +26,8 @@ from tests.unit.server.auth_helpers import with_logins
 
 
 def _pool(server: BookieServer, password: str = "testpwd", user: str = "hd") -> BookiePool:
-    async def resolve(_bookie_id: BookieId) -> Address:
-        return server.address
+    async def resolve(_bookie_id: BookieId) -> BookieTarget:
+        return BookieTarget(server.address, BookieIdentity(server.bookie_id), proof_required=True)
 
     return BookiePool(
         resolve, credentials=Credentials(None, lambda _host: DigestClient(user, password), user)
@@ -80,7 +81,9 @@ async def test_apache_s_bookies_say_nothing_to_what_they_refuse(login_class: typ
         address = Address(*server.sockets[0].getsockname())
         credentials = Credentials(new_login=lambda _host: login_class("hd", "testpwd"))
         with pytest.raises(UnauthorizedAccessError, match="without a response"):
-            await connect(asyncio.Protocol(), address, credentials)
+            await connect(
+                asyncio.Protocol(), BookieTarget(address, BookieIdentity(BookieId("bookie-1"))), credentials
+            )
         await gone.wait()
 
 

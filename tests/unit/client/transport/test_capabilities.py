@@ -14,6 +14,7 @@ from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookieHandleNotAvailableError, ClientClosedError, RequestTimeoutError
 from bkctl.formats import request_v3
 from bkctl.formats.availability import Availability
+from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.request_v2 import (
     AddRequest,
@@ -27,7 +28,7 @@ from bkctl.formats.request_v2 import (
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
-from bkctl.types import Address, BookieId, EntryId, LedgerId
+from bkctl.types import BookieId, EntryId, LedgerId
 from tests.support.polling import eventually_async
 from tests.unit.client.fake_bookie import HANG_UP, FakeBookie
 from tests.unit.client.fake_cluster import payloads
@@ -97,8 +98,9 @@ async def serving(
     """A client of a cluster of these bookies, each on a socket of its own."""
     by_id = {BookieId(f"b{number}"): bookie for number, bookie in enumerate(bookies)}
 
-    async def resolve(bookie_id: BookieId) -> Address:
-        return await by_id[bookie_id].address(bookie_id)
+    async def resolve(bookie_id: BookieId) -> BookieTarget:
+        target = await by_id[bookie_id].address(bookie_id)
+        return target if by_id[bookie_id].release >= 11 else BookieTarget(target.address)
 
     async with AsyncExitStack() as stack:
         for bookie in bookies:

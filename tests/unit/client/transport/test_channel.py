@@ -21,6 +21,7 @@ from bkctl.errors import (
 )
 from bkctl.formats import request_v3
 from bkctl.formats.availability import Availability
+from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.entry import Digester
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.request_v2 import (
@@ -33,7 +34,7 @@ from bkctl.formats.request_v2 import (
     pack_records,
 )
 from bkctl.formats.result_code import ResultCode
-from bkctl.types import Address, BookieId, DigestType
+from bkctl.types import BookieId, DigestType
 from bkctl.wire.events import LongPollResponse
 from tests.support.polling import eventually_async
 from tests.unit.client.fake_bookie import B1, FakeBookie, kind_answer, serving, silence
@@ -364,7 +365,7 @@ async def test_a_sink_may_send_again_as_soon_as_it_is_notified_of_the_loss() -> 
 async def test_one_attempt_to_connect_serves_a_burst_and_fails_it_together() -> None:
     attempts = 0
 
-    async def resolve(bookie_id: BookieId) -> Address:
+    async def resolve(bookie_id: BookieId) -> BookieTarget:
         nonlocal attempts
         attempts += 1
         await asyncio.sleep(0.01)
@@ -398,7 +399,7 @@ async def test_a_bookie_that_is_not_there_is_not_available() -> None:
 
 @pytest.mark.usefixtures("runner")
 async def test_connecting_has_a_time_limit() -> None:
-    async def never(bookie_id: BookieId) -> Address:
+    async def never(bookie_id: BookieId) -> BookieTarget:
         await asyncio.Event().wait()
         raise AssertionError
 
@@ -527,7 +528,7 @@ async def test_closing_fails_everything_and_closes_the_sockets() -> None:
 
 @pytest.mark.usefixtures("runner")
 async def test_closing_while_connecting_does_not_wait() -> None:
-    async def never(bookie_id: BookieId) -> Address:
+    async def never(bookie_id: BookieId) -> BookieTarget:
         await asyncio.Event().wait()
         raise AssertionError
 

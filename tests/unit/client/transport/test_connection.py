@@ -8,6 +8,7 @@ import pytest
 
 from bkctl.client.transport.connection import BookieConnection
 from bkctl.errors import ClientClosedError, RequestTimeoutError
+from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.request_v2 import AddResponse, ReadRequest, ReadResponse
 from bkctl.types import Address
 from bkctl.wire.client_connection import ClientConnectionV2
@@ -26,8 +27,8 @@ async def test_a_link_that_is_closed_while_it_is_made_ends(monkeypatch: pytest.M
         made.set()
         await asyncio.Future()
 
-    async def resolve() -> Address:
-        return Address("127.0.0.1", 1)
+    async def resolve() -> BookieTarget:
+        return BookieTarget(Address("127.0.0.1", 1))
 
     monkeypatch.setattr(asyncio.get_running_loop(), "create_connection", create_connection)
     link = BookieConnection(
@@ -40,7 +41,7 @@ async def test_a_link_that_is_closed_while_it_is_made_ends(monkeypatch: pytest.M
 
 
 async def test_an_answer_that_came_while_the_process_stalled_is_taken() -> None:
-    async def never() -> Address:
+    async def never() -> BookieTarget:
         raise AssertionError(await asyncio.Future())
 
     link = BookieConnection(
@@ -140,7 +141,7 @@ async def test_two_that_ask_at_once_get_each_its_own_answer() -> None:
 
 
 def _connected() -> tuple[BookieConnection[ClientConnectionV2], _Sent]:
-    async def never() -> Address:
+    async def never() -> BookieTarget:
         raise AssertionError(await asyncio.Future())
 
     link = BookieConnection(
