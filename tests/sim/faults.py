@@ -57,6 +57,29 @@ def slow(rng: random.Random, plan: Plan) -> None:
     plan.acts.append(Act(0, "slow", (program, any_bookie(rng, plan), str(rng.choice((5, 30, 120))))))
 
 
+def reused_address(rng: random.Random, plan: Plan) -> None:
+    """Give a bookie's address to another one, or swap their addresses. The first one may also fail."""
+    if plan.shape.bookies < 2:
+        return
+    first, second = (f"b{number}" for number in rng.sample(range(plan.shape.bookies), 2))
+    at = moment(rng, 0, 0.7)
+    for bookie, successor in [(first, second), (second, first)][: rng.choice((1, 1, 2))]:
+        plan.acts.append(Act(at, "move", (bookie, successor)))
+        if rng.random() < 0.5:
+            plan.acts.append(Act(at + moment(rng, 0.1, 0.8), "update_name", (bookie,)))
+    if rng.random() < 0.3:
+        plan.acts.append(Act(at, rng.choice(("crash", "expire")), (first,)))
+
+
+def silent_connections(rng: random.Random, plan: Plan) -> None:
+    """Drop a bookie's connections without notice, as a firewall or a failed machine does."""
+    bookie, at = any_bookie(rng, plan), moment(rng)
+    plan.acts.append(Act(at, "silence", (bookie,)))
+    if rng.random() < 0.5:
+        plan.acts.append(Act(at, "crash", (bookie,)))
+        plan.acts.append(Act(at + moment(rng, 0, 0.3), "restart", (bookie,)))
+
+
 def lossy(rng: random.Random, plan: Plan) -> None:
     conditions = plan.settings.conditions
     conditions.drop = rng.choice((0.0, 0.01, 0.05, 0.2))

@@ -24,6 +24,8 @@ from tests.sim.faults import (
     pause,
     priorities,
     replication,
+    reused_address,
+    silent_connections,
     slow,
     stop_program,
     trap,
@@ -39,6 +41,8 @@ SHAPES = (
 )  # fmt: skip
 # The share of seeds with this profile. The same share of the other seeds also runs autorecovery.
 _AUTORECOVERY, _AUTORECOVERY_SHARE = "autorecovery", 0.1
+# The share of all seeds with faults of addresses and connections, which have an effect only in modes B and C.
+_MOVING, _MOVING_SHARE = "moving bookies", 0.25
 
 Profile = Callable[[random.Random, Plan], None]
 
@@ -46,8 +50,8 @@ Profile = Callable[[random.Random, Plan], None]
 def plan_of(seed: int, profile: str | None = None) -> Plan:
     """Generate the plan of `seed`. Without `profile`, the seed selects one."""
     rng, autorecovery_rng = random.Random(f"{seed}/plan"), random.Random(f"{seed}/mending")
-    weights = [4 if name == "generic" else 1 for name in PROFILES if name != _AUTORECOVERY]
-    name = profile or rng.choices([name for name in PROFILES if name != _AUTORECOVERY], weights)[0]
+    names = [name for name in PROFILES if name not in (_AUTORECOVERY, _MOVING)]
+    name = profile or rng.choices(names, [4 if name == "generic" else 1 for name in names])[0]
     if profile is None and autorecovery_rng.random() < _AUTORECOVERY_SHARE:
         name = _AUTORECOVERY
     size = rng.choice(SHAPES)
@@ -58,6 +62,9 @@ def plan_of(seed: int, profile: str | None = None) -> Plan:
     plan.settings.check_first_adds = random.Random(f"{seed}/first adds").random() < 0.5
     _vary(random.Random(f"{seed}/variety"), plan)
     _sessions(random.Random(f"{seed}/sessions"), plan)
+    moving_rng = random.Random(f"{seed}/moving")
+    if name != "calm" and moving_rng.random() < _MOVING_SHARE:
+        _move_bookies(moving_rng, plan)
     if name == _AUTORECOVERY or (name != "calm" and autorecovery_rng.random() < _AUTORECOVERY_SHARE):
         _add_autorecovery(autorecovery_rng, plan)
     plan.acts.sort(key=lambda act: act.at_us)
@@ -122,6 +129,11 @@ def _sessions(rng: random.Random, plan: Plan) -> None:
         plan.acts.append(Act(at, "expire", (bookie,)))
         if rng.random() < 0.8:
             plan.acts.append(Act(at + moment(rng, 0.02, 0.5), "register", (bookie,)))
+
+
+def _move_bookies(rng: random.Random, plan: Plan) -> None:
+    for _ in range(rng.randint(1, 3)):
+        rng.choice((reused_address, reused_address, silent_connections))(rng, plan)
 
 
 def _add_autorecovery(rng: random.Random, plan: Plan) -> None:
@@ -452,6 +464,12 @@ def _leave(rng: random.Random, plan: Plan, at: int) -> None:
         plan.acts.append(Act(at + rng.randint(10 * MS, 80 * MS), "replicate", words))
 
 
+def _moving(rng: random.Random, plan: Plan) -> None:
+    """Bookies move or fail silently under a writer and its recoverers."""
+    _move_bookies(rng, plan)
+    plan.acts += [Act(moment(rng, 0.4), "recover") for _ in range(rng.randint(0, 2))]
+
+
 def _calm(rng: random.Random, plan: Plan) -> None:
     """A writer closes soon after its last adds, and a reader follows it, without any faults."""
     plan.settings.request_timeout_us = 1000 * MS
@@ -484,4 +502,5 @@ PROFILES: dict[str, Profile] = {
     "missed entries": _missed_entries,
     "calm": _calm,
     _AUTORECOVERY: _autorecovery,
+    _MOVING: _moving,
 }

@@ -15,7 +15,7 @@ class Mutant:
     """A known defect, which the simulator must detect within `seeds_max` seeds.
 
     `profile` is the profile that detects it soonest, or None for any. A `fast` mutant needs only a second or
-    two, so every test run includes it.
+    two, so every test run includes it. `mode` is the simplest mode that runs the defective code.
     """
 
     name: str
@@ -24,6 +24,7 @@ class Mutant:
     profile: str | None
     seeds_max: int
     fast: bool = False
+    mode: str = "a"
 
 
 @contextmanager

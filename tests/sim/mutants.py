@@ -35,6 +35,7 @@ from bkctl.types import EntryId, MetadataState, Versioned
 from tests.sim import oracle
 from tests.sim.autorecovery_mutants import OF_AUTORECOVERY
 from tests.sim.bookie_node import BookieNode, SimJournal
+from tests.sim.connection_mutants import OF_CONNECTIONS
 from tests.sim.generator import plan_of
 from tests.sim.mutant import Mutant, edited
 from tests.sim.plan import Plan
@@ -423,6 +424,7 @@ MUTANTS = [
     Mutant("S01", "a force succeeds after the close", _force_behind_close, "deferred", 1000, True),
     Mutant("S02", "a deferred add outlives its bookie", _deferred_survives_loss, "deferred", 2000),
     *OF_AUTORECOVERY,
+    *OF_CONNECTIONS,
 ]
 
 
@@ -435,17 +437,18 @@ def holds(plan: Plan, mode: str = "a") -> bool:
     return True
 
 
-def breaks(plan: Plan, mutant: Mutant, mode: str = "a") -> bool:
+def breaks(plan: Plan, mutant: Mutant, mode: str | None = None) -> bool:
     """Return whether the plan causes a violation with the mutant, and none without it."""
+    mode = mode or mutant.mode
     with mutant.patch():
         broken = not holds(plan, mode)
     return broken and holds(plan, mode)
 
 
-def seeds_needed(mutant: Mutant, mode: str = "a") -> int | None:
+def seeds_needed(mutant: Mutant) -> int | None:
     """Return how many seeds it takes to detect the mutant, or None if `seeds_max` is not enough."""
     with mutant.patch():
         for seed in range(mutant.seeds_max):
-            if not holds(plan_of(seed, mutant.profile), mode):
+            if not holds(plan_of(seed, mutant.profile), mutant.mode):
                 return seed + 1
     return None

@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from bkctl.runtime import sharded_dict
+
 
 @dataclass
 class Batch:
@@ -43,6 +45,7 @@ def print_failures(batch: Batch, module: str, *options: str) -> None:
 def prepare_worker() -> None:
     """Silence the provoked warnings, and collect cycles rarely, because simulations create much garbage."""
     logging.disable()
+    sharded_dict._PARTS = 7  # creating a thousand shards for each simulated bookie takes a fifth of the time
     gc.freeze()
     gc.set_threshold(500_000, 20, 100)
 

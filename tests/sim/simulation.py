@@ -288,6 +288,17 @@ class Simulation:
     def do_join(self, program: str, bookie: str) -> None:
         self.cluster.join(program, BookieId(bookie))
 
+    def do_move(self, bookie: str, successor: str) -> None:
+        self.world.log(bookie, f"moves, and its name leads to {successor}")
+        self.cluster.carrier.move(BookieId(bookie), BookieId(successor))
+
+    def do_update_name(self, bookie: str) -> None:
+        self.cluster.carrier.update_name(BookieId(bookie))
+
+    def do_silence(self, bookie: str) -> None:
+        self.world.log(bookie, "has connections that go silent")
+        self.cluster.carrier.silence(BookieId(bookie))
+
     def do_slow(self, program: str, bookie: str, milliseconds: str) -> None:
         self.cluster.network.link(program, bookie).delay_us = int(float(milliseconds) * MS)
 
