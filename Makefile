@@ -33,7 +33,7 @@ coverage: $(READY) native zookeeper tmux shells ## branch coverage of the main s
 coverage-missing: $(READY) ## list the lines and branches that `make coverage` has missed: PACKAGES="storage server/gc"
 	$(BIN)/coverage report $(if $(PACKAGES),$$(find $(PACKAGES:%=bkctl/%) -name '*.py'))
 
-test-long: $(READY) native zookeeper tmux chromium validators ## the tests that need many CPU seconds: repeated crashes, full disks, many or large ledgers
+test-long: $(READY) native zookeeper tmux chromium validators iproute2 ## the tests that need many CPU seconds: repeated crashes, full disks, many or large ledgers
 	$(PYTEST) $(WORKERS) -m long
 
 test-selection: $(READY) native zookeeper tmux chromium validators kerberos iproute2 ## the long and interop tests that CI runs; see tests/support/ci_selection.py

@@ -88,7 +88,7 @@ SECTIONS = {
         ),
         "F72": (
             "A machine fails without closing its connections",
-            "By default, a client closes a silent connection after about 10 s, or 20 s if it is idle, and"
+            "By default, a client closes a silent connection after about 10 s, or 15 s if it is idle, and"
             " looks up the bookie again. A bookie closes its side after 60 s.",
         ),
         "F73": (

@@ -30,6 +30,7 @@ LONG: Features = {
             "test_a_hung_directory_affects_only_its_own_ledgers[index-flush]",
         ],
     },
+    "Bookies that change their addresses": {"integration/test_pods.py": [ALL]},
     "Scrubbing and repair": {
         "integration/test_scrub.py": ["test_a_hundred_corrupt_places_are_repaired_in_one_pass_under_load"],
     },

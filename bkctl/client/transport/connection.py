@@ -197,7 +197,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
             self._transport.abort()
             return
         # The kernel detects the failure of an idle connection.
-        enable_keepalive(transport.get_extra_info("socket"), 2 * self._silence_ms // 1000)
+        enable_keepalive(transport.get_extra_info("socket"), int(1.5 * self._silence_ms / 1000))
         self._silence.left_ms = inf  # the time spent connecting has its own timeout
         if self._unsent:
             self._silence.expect(min((timeout_ms for _, _, timeout_ms in self._waiting.values()), default=0))

@@ -138,7 +138,7 @@ async def test_an_idle_connection_stays_open_and_is_probed_by_the_kernel(monkeyp
         links[0].protocol.data_received(AddResponse(0, 1, 0).encode())
         await asyncio.sleep(1000)
         assert links[0].closed_s is None
-        assert links[0].options[socket.TCP_USER_TIMEOUT] == 20_000
+        assert links[0].options[socket.TCP_USER_TIMEOUT] == 15_000
 
 
 async def test_a_long_poll_may_be_silent_until_its_timeout(monkeypatch):
