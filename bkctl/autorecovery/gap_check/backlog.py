@@ -9,6 +9,7 @@ Invariants:
 4. A round handles a bounded number of ledgers, and the newest come first. The progress has a bounded size.
 """
 
+import asyncio
 import logging
 from array import array
 from bisect import bisect_right
@@ -24,6 +25,7 @@ from bkctl.types import LedgerId, LedgerMetadata
 
 _NEW_PER_ROUND, _WAITING_PER_ROUND, _FAILED_PER_ROUND = 1_000, 2_000, 100
 _SCANNED_PER_S = 100  # ledgers, on average; a million are scanned every three hours
+_SAVED_PER_S = 10_000  # ledgers, on average, because sorting a million blocks the event loop for tens of ms
 _MARGIN_MS = 120_000  # by which the clocks of the store's servers may differ
 
 log = logging.getLogger(__name__)
@@ -51,6 +53,7 @@ class Backlog:
         ] = {}  # the creation times of those that the next scan would select
         self._next_id = self._scanned_ms = self._ledgers = 0
         self._saved: GapCheckProgress | None = None
+        self._save_due_s = 0.0
 
     @property
     def has_new(self) -> bool:
@@ -132,8 +135,12 @@ class Backlog:
         self._new.append(ledger_id)
 
     async def save(self) -> None:
-        """Store the progress if it has changed."""
-        progress = GapCheckProgress(_ranges(self._all()), self._next_id, self._scanned_ms, self._ledgers)
+        """Store the progress if it has changed. A large backlog is stored less often."""
+        if (now_s := asyncio.get_running_loop().time()) < self._save_due_s:
+            return
+        ledger_ids = self._all()
+        self._save_due_s = now_s + ledger_ids.size // _SAVED_PER_S
+        progress = GapCheckProgress(_ranges(ledger_ids), self._next_id, self._scanned_ms, self._ledgers)
         saved = self._saved
         if (
             saved is None
@@ -151,7 +158,7 @@ def _ranges(ledger_ids: NDArray[np.int64]) -> tuple[tuple[int, int], ...]:
     """Cover the ids with at most `RANGES_MAX` ranges, which omit the widest intervals between them."""
     if not ledger_ids.size:
         return ()
-    ids = np.sort(ledger_ids, kind="stable")
+    ids = np.sort(ledger_ids)
     steps = np.diff(ids)
     breaks = np.flatnonzero(steps > 1)
     if breaks.size >= RANGES_MAX:
