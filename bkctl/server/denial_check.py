@@ -22,6 +22,7 @@ from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataSta
 
 _TIMEOUT_S = 4.0  # clients time out a read after 5 s
 _RETRY_S = 0.25
+_KEPT_S, _KEPT_MAX = 5.0, 1000  # a recovery asks at least twice: for the last entry, and for the next one
 _READS_AT_ONCE = 64  # half of what a ZooKeeper session has in flight, so that first adds are not delayed
 
 _NO_RESPONSE = "the metadata store does not respond"
@@ -49,6 +50,7 @@ class DenialCheck:
         self._bookie_id = bookie_id
         self._spawn = spawn
         self._waiting: dict[LedgerId, list[_Waiter]] = {}
+        self._kept: dict[LedgerId, LedgerMetadata] = {}  # of ledgers that are no longer open
         self._reads = asyncio.Semaphore(_READS_AT_ONCE)
         self._log = RejectionLog("responded 'unknown' to a fencing read from", "did so %s more times: %s")
 
@@ -60,6 +62,10 @@ class DenialCheck:
         then: Callable[[DataUnknownError | None], None],
     ) -> None:
         """Call `then` with None if the entry may be denied, or else with the error to send to `peer`."""
+        kept = self._kept.get(ledger_id)
+        if kept is not None and is_named_for(kept, self._bookie_id, entry_id):
+            then(None)
+            return
         if ledger_id not in self._waiting:
             self._waiting[ledger_id] = []
             self._spawn(self._look_up(ledger_id))
@@ -86,6 +92,9 @@ class DenialCheck:
         try:
             async with asyncio.timeout(_TIMEOUT_S), self._reads:
                 found = await self._read_with_retries(ledger_id)
+            if found.state is not MetadataState.OPEN and len(self._kept) < _KEPT_MAX:
+                self._kept[ledger_id] = found
+                asyncio.get_running_loop().call_later(_KEPT_S, self._kept.pop, ledger_id, None)
         except TimeoutError:
             found = _NO_RESPONSE
         except NoSuchLedgerOnMetadataServerError:

@@ -104,6 +104,21 @@ async def test_without_the_store_only_a_client_that_verified_the_identity_gets_a
         server.store.tree.resume()
 
 
+@pytest.mark.parametrize(
+    ("state", "second"), [(MetadataState.IN_RECOVERY, DENIED), (MetadataState.OPEN, UNKNOWN)]
+)
+async def test_one_lookup_serves_a_recovery_unless_the_ensemble_can_change(
+    tmp_path, monkeypatch, state, second
+):
+    monkeypatch.setattr(denial_check, "_KEPT_S", 600)
+    async with bookie_with(tmp_path, replace(in_recovery([ME]), state=state)) as server:
+        assert await outcomes(server, -1) == {DENIED}
+        monkeypatch.setattr(denial_check, "_TIMEOUT_S", 0.01)
+        server.store.tree.suspend()
+        assert await outcomes(server, 0) == {second}
+        server.store.tree.resume()
+
+
 async def test_waiting_denials_block_no_other_request_and_survive_a_short_outage(tmp_path, monkeypatch):
     monkeypatch.setattr(denial_check, "_TIMEOUT_S", 600)
     async with bookie_with(tmp_path, in_recovery([ME])) as server:
