@@ -6,7 +6,6 @@ streamed, so memory does not grow with their number. Only `yaml`, --query, and -
 buffer all rows.
 """
 
-import itertools
 import json
 import operator
 import os
@@ -31,6 +30,8 @@ _encode_json = json.JSONEncoder(separators=(",", ":")).encode
 
 API_VERSION = "bkctl/v1"
 _MEASURED_ROWS = 200  # a table's column widths come from its first rows; longer cells may follow
+_MEASURED_CHARS = 8 << 20  # fewer rows are measured if their text is this long
+_PIECE_CHARS = 1 << 16  # of a long string, whose JSON form can be six times as long
 _SORTED_SLACK_ROWS = 4_096  # buffered beyond the limit before they are sorted and truncated
 _COLORS = {"red": 31, "green": 32, "yellow": 33}
 _WORD_KEYS = ("state", "severity", "kind", "phase")  # filters on these keys ignore case
@@ -132,6 +133,7 @@ class RowWriter:
             _SanitizedTerminal(stream) if stream.isatty() else stream
         )  # for values that are printed verbatim
         self._held: list[Row] = []  # buffered for sorting, YAML or measuring the columns
+        self._held_chars = 0  # of the rows that are buffered for measuring
         self._started = False
         self._widths: list[int] = []
         self._color = use_color(stream, options.color)
@@ -154,6 +156,13 @@ class RowWriter:
         return self._form is Output.TABLE and not (self._keys or self._tests or self.waits)
 
     def write(self, rows: Iterable[Row]) -> None:
+        self._write(rows, self._forward)
+
+    def write_large(self, rows: Iterable[Row]) -> None:
+        """Write rows with strings of megabytes, which takes longer than `write` but less memory."""
+        self._write(rows, self._forward_in_pieces)
+
+    def _write(self, rows: Iterable[Row], forward: Callable[[Iterable[Row]], None]) -> None:
         if self._tests:
             rows = (row for row in rows if all(test(row) for test in self._tests))
         if self._sort is not None:
@@ -163,7 +172,7 @@ class RowWriter:
             return
         if self._left is not None:
             rows = self._counted(rows)
-        self._forward(rows)
+        forward(rows)
 
     def end(self) -> None:
         if self._sort is not None:
@@ -222,6 +231,18 @@ class RowWriter:
         else:
             self._write_table(rows)
 
+    def _forward_in_pieces(self, rows: Iterable[Row]) -> None:
+        if self._query is not None or self._form not in (Output.JSON, Output.JSONL):
+            self._forward(rows)
+            return
+        for row in rows:
+            if self._form is Output.JSON:
+                self._stream.write(",\n" if self._started else self._json_head())
+                self._started = True
+            self._stream.writelines(_json_pieces(self._picked(row)))
+            if self._form is Output.JSONL:
+                self._stream.write("\n")
+
     def _picked(self, row: Row) -> Row:
         return row if self._keys is None else {key: row.get(key) for key in self._keys}
 
@@ -256,8 +277,12 @@ class RowWriter:
     def _write_table(self, rows: Iterable[Row]) -> None:
         if not self._started:
             rows = iter(rows)
-            self._held.extend(itertools.islice(rows, _MEASURED_ROWS - len(self._held)))
-            if len(self._held) < _MEASURED_ROWS:
+            for row in rows:
+                self._held.append(row)
+                self._held_chars += sum(len(value) for value in row.values() if isinstance(value, str))
+                if len(self._held) >= _MEASURED_ROWS or self._held_chars >= _MEASURED_CHARS:
+                    break
+            else:
                 return
             self._write_table_head()
         self._stream.writelines(_lines(rows, lambda row: self._table_line(self._cells(row), row)))
@@ -353,6 +378,21 @@ def colored(text: str, color: str) -> str:
 def _lines(rows: Iterable[Row], line_of: Callable[[Row], str]) -> Iterable[str]:
     """Return the text of the rows. A list becomes one piece, because stdout may be unbuffered."""
     return ["".join(map(line_of, rows))] if isinstance(rows, list) else map(line_of, rows)
+
+
+def _json_pieces(row: Row) -> Iterator[str]:
+    """Yield the JSON form of a row in short pieces."""
+    yield "{"
+    for number, (key, value) in enumerate(row.items()):
+        yield f"{',' if number else ''}{_encode_json(key)}:"
+        if isinstance(value, str):
+            yield '"'
+            for start in range(0, len(value), _PIECE_CHARS):
+                yield _encode_json(value[start : start + _PIECE_CHARS])[1:-1]
+            yield '"'
+        else:
+            yield _encode_json(value)
+    yield "}"
 
 
 def _padded(cells: Sequence[str], widths: Sequence[int]) -> str:

@@ -16,7 +16,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
@@ -31,8 +31,7 @@ from bkctl.quorum.reads import Entry
 from bkctl.runtime.threads import try_start
 from bkctl.types import EntryId, LedgerId, LedgerMetadata
 
-READ_CHUNK_ENTRIES = 1_000
-_TAIL_CHUNK_ENTRIES = 100
+READ_CHUNK_ENTRIES = 1_000  # a released name; the read_batch_* settings size the chunks
 _CANCEL_AGAIN_S = 1  # a cancelled task may wait again while it cleans up
 _DRIVE_AGAIN_S = 0.01
 
@@ -345,7 +344,7 @@ class BlockingLedgerReader(Closeable):
         return self._loop.wait(self._reader.read(first, last))
 
     def entries(self, first: int = FIRST_ENTRY_ID, last: int | None = None) -> Iterator[Entry]:
-        """Iterate over a range of confirmed entries, reading them in chunks.
+        """Iterate over a range of confirmed entries, with a read-ahead that is limited in bytes.
 
         Args:
             first: The id of the first entry.
@@ -357,10 +356,8 @@ class BlockingLedgerReader(Closeable):
         Raises:
             BookKeeperError: An entry cannot be read; see `LedgerReader.read`.
         """
-        last = self.last_add_confirmed if last is None else last
-        for start in range(first, last + 1, READ_CHUNK_ENTRIES):
-            end = min(last, start + READ_CHUNK_ENTRIES - 1)
-            yield from self.read(start, end)
+        for batch in self._loop.iterate(self._reader.batches(first, last)):
+            yield from batch
 
     def poll(self, entry_id: int, timeout_ms: int) -> PollResult:
         """Wait until an entry is confirmed, using a long poll; see `LedgerReader.poll`.
@@ -377,6 +374,8 @@ class BlockingLedgerReader(Closeable):
     def tail(self, first: int = FIRST_ENTRY_ID) -> Iterator[Entry]:
         """Iterate over entries as they are confirmed, until the ledger is closed or deleted.
 
+        It waits while bookies or the metadata store are unavailable; see `LedgerReader.tail`.
+
         Args:
             first: The id of the first entry.
 
@@ -386,19 +385,8 @@ class BlockingLedgerReader(Closeable):
         Raises:
             ClientClosedError: Another thread closed this reader or its client.
         """
-
-        async def confirmed() -> AsyncIterator[list[Entry]]:
-            chunk: list[Entry] = []
-            async with aclosing(self._reader.tail(first)) as entries:
-                async for entry in entries:
-                    chunk.append(entry)
-                    if entry.entry_id >= self.last_add_confirmed or len(chunk) == _TAIL_CHUNK_ENTRIES:
-                        yield chunk
-                        chunk = []
-            yield chunk
-
-        for chunk in self._loop.iterate(confirmed()):
-            yield from chunk
+        for batch in self._loop.iterate(self._reader._tail_batches(first)):
+            yield from batch
 
     def read_last_add_confirmed(self) -> EntryId:
         """Read the last add confirmed from the bookies; see `LedgerReader.read_last_add_confirmed`.
@@ -459,7 +447,9 @@ class BlockingBookKeeper(Closeable):
         reader = self._loop.wait(self._client.open_ledger(ledger_id, password))
         return BlockingLedgerReader(self._loop, reader)
 
-    def open_ledger_no_recovery(self, ledger_id: int, password: bytes = b"") -> BlockingLedgerReader:
+    def open_ledger_no_recovery(
+        self, ledger_id: int, password: bytes = b"", *, follows: bool = False
+    ) -> BlockingLedgerReader:
         """Open a ledger for reading without fencing its writer.
 
         See `BookKeeper.open_ledger_no_recovery` for the errors.
@@ -467,11 +457,12 @@ class BlockingBookKeeper(Closeable):
         Args:
             ledger_id: The id of the ledger.
             password: The password with which the ledger was created.
+            follows: Open the ledger for `tail`, even if some or all of its bookies are unavailable.
 
         Returns:
             A reader that can follow the ledger while it is written.
         """
-        reader = self._loop.wait(self._client.open_ledger_no_recovery(ledger_id, password))
+        reader = self._loop.wait(self._client.open_ledger_no_recovery(ledger_id, password, follows=follows))
         return BlockingLedgerReader(self._loop, reader)
 
     def recover_ledger(self, ledger_id: int, password: bytes | None = None) -> RecoveryReport:

@@ -367,7 +367,9 @@ class BookKeeper:
                 raise LedgerRecoveryError(f"ledger {ledger_id} could not be recovered: {error}") from error
         return self._reader(ledger_id, metadata, digester)
 
-    async def open_ledger_no_recovery(self, ledger_id: int, password: bytes = b"") -> LedgerReader:
+    async def open_ledger_no_recovery(
+        self, ledger_id: int, password: bytes = b"", *, follows: bool = False
+    ) -> LedgerReader:
         """Open a ledger for reading without fencing its writer.
 
         If the ledger is not closed, the reader starts with the current last add confirmed and watches the
@@ -376,6 +378,8 @@ class BookKeeper:
         Args:
             ledger_id: The id of the ledger.
             password: The password with which the ledger was created.
+            follows: Open the ledger for `tail`. The reader starts with the last add confirmed of those
+                bookies that respond, which may be too low, and the call waits while none responds.
 
         Returns:
             A reader of the confirmed entries.
@@ -383,15 +387,15 @@ class BookKeeper:
         Raises:
             NoSuchLedgerOnMetadataServerError: The ledger does not exist.
             UnauthorizedAccessError: The password is wrong, or the client lacks a permission.
-            ReadError: Too few bookies reported their last add confirmed.
-            RequestTimeoutError: Too few bookies responded in time.
+            ReadError: Too few bookies reported their last add confirmed, and `follows` is not set.
+            RequestTimeoutError: Too few bookies responded in time, and `follows` is not set.
         """
         ledger_id = checked_ledger_id(ledger_id)
         metadata, digester = await self._read_metadata(ledger_id, password)
         reader = self._reader(ledger_id, metadata, digester)
         await reader.follow()
         try:
-            await reader.read_last_add_confirmed()
+            await (reader._await_lower_bound() if follows else reader.read_last_add_confirmed())
         except BaseException:
             await reader.close()
             raise

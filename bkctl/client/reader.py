@@ -1,34 +1,40 @@
 """The handle for reading a ledger; the asyncio driver of `quorum.reads` and `quorum.lac`.
 
 A range of entries is split into batches that each lie within one segment, and `RangeReader` reads each batch
-from the bookies. `ReadDispatcher` provides faster paths for single entries.
+from the bookies. `ReadAhead` limits their size, and `ReadDispatcher` provides faster paths for single
+entries.
 """
 
 import asyncio
 import logging
-from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import groupby
+from operator import itemgetter
 from types import TracebackType
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar, cast
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.read.dispatcher import ReadDispatcher
 from bkctl.client.read.long_poll import LongPoll
 from bkctl.client.read.ranges import RangeReader
+from bkctl.client.read.read_ahead import ReadAhead
 from bkctl.client.read.tail import Tail, TailPosition
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import (
+    BookieHandleNotAvailableError,
     BookKeeperError,
     ClientClosedError,
+    DataUnknownError,
+    EntryGivenUpError,
     IncorrectParameterError,
     MetadataStoreError,
     NoSuchLedgerOnMetadataServerError,
     ReadError,
     RequestTimeoutError,
+    TooManyRequestsError,
     UnauthorizedAccessError,
     given_up_error,
 )
@@ -40,6 +46,7 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage, lac_of_response
 from bkctl.quorum.reads import Entry, SegmentRead, changed_ensemble, entry_ids_between
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.quorum.spans import Extent, ReadLimits
 from bkctl.runtime.tasks import cancel
 from bkctl.types import (
     INVALID_ENTRY_ID,
@@ -52,14 +59,22 @@ from bkctl.types import (
 )
 
 FIRST_ENTRY_ID = EntryId(0)
-FIRST_BATCH_ENTRIES = 16  # used until the size of the entries is known
+FIRST_BATCH_ENTRIES = 16  # `read` requests this many at once until the size of the entries is known
 POLL_TIMEOUT_MS = 2_000  # of each long poll while tailing a ledger
-_TAIL_FAILURES_MAX = 5
-_TAIL_RETRY_MS = 1_000
+_RETRY_S = 1  # of a follower during an outage
+_OUTAGE = (
+    BookieHandleNotAvailableError,
+    DataUnknownError,
+    ReadError,
+    RequestTimeoutError,
+    TooManyRequestsError,
+)
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
+
+_payload_of = itemgetter(1)
 
 
 class PollResult(NamedTuple):
@@ -106,6 +121,8 @@ class LedgerReader:
         self._schedule = RoundRobinSchedule.of(metadata.value)
         self._lac = INVALID_ENTRY_ID
         self._entry_bytes = 0  # average size of recent entries, for sizing batches
+        self._in_outage = False  # whether a follower has logged that it waits
+        self._refresh_failed = False  # whether entries may have moved unnoticed during a store outage
         self._segments = RangeReader(ledger_id, self._schedule, digester, pool, chooser, settings)
         self._dispatcher: ReadDispatcher | None = None  # refers to this reader, so `close` releases it
         self._given_up: EntrySet | None = None
@@ -236,10 +253,10 @@ class LedgerReader:
         if first == last and not self._stopped:
             if self._dispatcher is None:
                 self._dispatcher = ReadDispatcher(
-                    self.metadata, self._segments, self._advance, self._finish_batch
+                    self.metadata, self._segments, self._advance, self._check_batch
                 )
             return [await self._dispatcher.read(first)]
-        if self._batch_end(first, last) == last:
+        if last - first < self._batch_entries and self._batch_end(first, last) == last:
             return await self._read_batch(entry_ids_between(first, last))
         found: list[Entry] = []
         async with aclosing(self._batches_of(first, last)) as batches:
@@ -252,7 +269,7 @@ class LedgerReader:
         first: int = FIRST_ENTRY_ID,
         last: int | None = None,
     ) -> AsyncGenerator[Entry, None]:
-        """Iterate over a range of confirmed entries, with bounded read-ahead.
+        """Iterate over a range of confirmed entries, with a read-ahead that is limited in bytes.
 
         Args:
             first: The id of the first entry.
@@ -265,32 +282,58 @@ class LedgerReader:
         Raises:
             BookKeeperError: The range is not confirmed, or an entry cannot be read; see `read`.
         """
-        last = self._lac if last is None else last
-        if last < first:
-            return
-        self._require_confirmed(first, last)
-        async with aclosing(self._batches_of(EntryId(first), EntryId(last))) as batches:
+        async with aclosing(self.batches(first, last)) as batches:
             async for batch in batches:
                 for entry in batch:
                     yield entry
 
-    async def _batches_of(self, first: EntryId, last: EntryId) -> AsyncGenerator[list[Entry], None]:
-        """Yield the range in batches, and read the following batches ahead."""
-        running: deque[asyncio.Task[list[Entry]]] = deque()
-        next_id = first
-        try:
-            while next_id <= last or running:
-                while next_id <= last and len(running) < self._settings.read_ahead_batches:
-                    end = self._batch_end(next_id, last)
-                    running.append(asyncio.create_task(self._read_batch(entry_ids_between(next_id, end))))
-                    next_id = EntryId(end + 1)
-                    if not self._entry_bytes:
-                        break  # learn the size of entries first
-                batch = await running[0]
-                running.popleft()
+    async def batches(
+        self, first: int = FIRST_ENTRY_ID, last: int | None = None
+    ) -> AsyncGenerator[list[Entry], None]:
+        """Iterate over the same entries as `entries` in batches, which is faster than one by one.
+
+        Args:
+            first: The id of the first entry.
+            last: The id of the last entry; see `entries`.
+
+        Yields:
+            Non-empty lists of consecutive entries.
+
+        Raises:
+            BookKeeperError: The range is not confirmed, or an entry cannot be read; see `read`.
+        """
+        last = self._lac if last is None else last
+        if last < first:
+            return
+        self._require_confirmed(first, last)
+        async with aclosing(self._batches_of(first, last)) as batches:
+            async for batch in batches:
                 yield batch
-        finally:
-            await cancel(running)
+
+    async def _batches_of(
+        self, first: int, last: int, previous: Extent | None = None
+    ) -> AsyncGenerator[list[Entry], None]:
+        """Yield the range in batches, and read ahead. `previous` describes the entries before `first`."""
+        settings = self._settings
+        if not self._schedule.striped and not settings.parallel_reads:
+            prefix = await self._read_prefix(first, min(last, first + settings.read_batch_entries - 1))
+            first, previous = first + len(prefix), _extent_of(prefix)
+            yield prefix
+            del prefix
+        if first <= last:
+            limits = ReadLimits(
+                settings.read_batch_entries, settings.read_batch_bytes, settings.read_ahead_batches
+            )
+            ahead = ReadAhead(self.metadata, limits, self._read_batch, _extent_of, batch_end=self._batch_end)
+            async with aclosing(ahead.batches(range(first, last + 1), previous=previous)) as batches:
+                async for batch in batches:
+                    yield batch
+
+    async def _read_prefix(self, first: int, last: int) -> list[Entry]:
+        """Read one or more entries from `first` on, in one round trip and within `read_batch_bytes`."""
+        before, entry_ids = self.metadata, entry_ids_between(first, self._batch_end(first, last))
+        read = await self._segments.read_prefix(before.segment_at(entry_ids[0]).ensemble, entry_ids)
+        return await self._check_batch(before, read)
 
     @property
     def _batch_entries(self) -> int:
@@ -300,9 +343,8 @@ class LedgerReader:
         fitting = max(1, self._settings.read_batch_bytes // self._entry_bytes)
         return min(fitting, self._settings.read_batch_entries)
 
-    def _batch_end(self, first: EntryId, last: EntryId) -> EntryId:
-        """Return the last entry of the batch that starts at `first`. A batch never spans segments."""
-        end = min(last, first + self._batch_entries - 1)
+    def _batch_end(self, first: int, end: int) -> EntryId:
+        """Return the last of first..end that may share a batch with `first`. No batch spans segments."""
         if self._given_up and (lost := self._given_up.within(first, end)) and lost.first > first:
             end = lost.first - 1  # so the caller gets the entries before the error
         for segment in self.metadata.segments:
@@ -310,17 +352,16 @@ class LedgerReader:
                 return EntryId(segment.first_entry_id - 1)
         return EntryId(end)
 
-    async def _read_batch(self, entry_ids: Sequence[EntryId]) -> list[Entry]:
+    async def _read_batch(self, ids: Sequence[int]) -> list[Entry]:
         """Read entries of one segment. The ids must be ascending."""
-        ensemble = self.metadata.segment_at(entry_ids[0]).ensemble
-        return await self._finish_batch(self.metadata, entry_ids, self._segments.read(ensemble, entry_ids))
+        before, entry_ids = self.metadata, cast(Sequence[EntryId], ids)
+        read = await self._segments.read(before.segment_at(entry_ids[0]).ensemble, entry_ids)
+        return await self._check_batch(before, read)
 
-    async def _finish_batch(
-        self, before: LedgerMetadata, entry_ids: Sequence[EntryId], reading: Awaitable[SegmentRead]
-    ) -> list[Entry]:
-        """Await a read, and retry it if re-replication has changed the ensemble since `before`."""
+    async def _check_batch(self, before: LedgerMetadata, read: SegmentRead) -> list[Entry]:
+        """Return the entries of a read, which is retried if its ensemble has changed since `before`."""
+        entry_ids = read.entry_ids
         first, last = entry_ids[0], entry_ids[-1]
-        read = await reading
         # An unconfirmed entry may not exist yet. A confirmed one must, but may have moved to other bookies.
         if read.error is not None and not (isinstance(read.error, NEGATIVE) and last > self._lac):
             ensemble = await self._moved(before, first, last)
@@ -360,7 +401,11 @@ class LedgerReader:
         try:
             retry = self._ledgers.retry_policy(self._settings.read_timeout_ms)
             self._metadata_changed(await retry.call(partial(self._ledgers.read, self.ledger_id)))
-        except (MetadataStoreError, NoSuchLedgerOnMetadataServerError) as error:
+            self._refresh_failed = False
+        except NoSuchLedgerOnMetadataServerError:
+            self._metadata_changed(None)
+        except MetadataStoreError as error:
+            self._refresh_failed = True
             log.info("ledger %d: cannot refresh its metadata: %s", self.ledger_id, error)
         return changed_ensemble(before, self.metadata, first, last)
 
@@ -382,6 +427,13 @@ class LedgerReader:
         """
         if self.closed:
             return self._lac
+        coverage = await self._query_lac()
+        if coverage.state is not Coverage.COVERED:
+            raise _read_failure(self.ledger_id, coverage.error)
+        self._advance(coverage.last_add_confirmed)
+        return self._lac
+
+    async def _query_lac(self) -> LacCoverage:
         coverage = LacCoverage(self._schedule)
         async with aclosing(self._lac_responses()) as responses:
             async for index, lac in responses:
@@ -391,10 +443,40 @@ class LedgerReader:
                     coverage.record_response(index, lac)
                 if coverage.state is not Coverage.PENDING:
                     break
-        if coverage.state is not Coverage.COVERED:
-            raise _read_failure(self.ledger_id, coverage.error)
-        self._advance(coverage.last_add_confirmed)
-        return self._lac
+        return coverage
+
+    async def _await_lower_bound(self) -> None:
+        """Read the last add confirmed from the bookies that respond, and wait if none does."""
+        while not self.closed and not self.deleted:
+            coverage = await self._query_lac()
+            if coverage.has_lower_bound:
+                self._advance(coverage.last_add_confirmed)
+                break
+            if not self._is_outage(coverage.error):
+                raise _read_failure(self.ledger_id, coverage.error)
+            await self._back_off(coverage.error)
+        self._in_outage = False
+
+    def _is_outage(self, error: BookKeeperError | None) -> bool:
+        """Return whether a follower waits after `error`."""
+        if isinstance(error, EntryGivenUpError):
+            return False
+        return isinstance(error, _OUTAGE) or (isinstance(error, NEGATIVE) and self._refresh_failed)
+
+    async def _back_off(self, error: BookKeeperError | None) -> None:
+        """Wait before a follower tries again during an outage."""
+        level = logging.INFO if self._in_outage else logging.WARNING
+        log.log(level, "ledger %d: waiting for its bookies: %s", self.ledger_id, error)
+        self._in_outage = True
+        if not self._stopped:
+            change = asyncio.get_running_loop().create_future()
+            self._changes.add(change)
+            try:
+                await asyncio.wait([change], timeout=_RETRY_S)
+            finally:
+                self._changes.discard(change)
+        if self._stopped:
+            raise self._closed_error()
 
     async def try_read_last_add_confirmed(self) -> EntryId:
         """Read the last add confirmed without waiting for a quorum of responses.
@@ -458,9 +540,9 @@ class LedgerReader:
 
         Raises:
             IncorrectParameterError: `entry_id` is negative.
-            ReadError: Too few bookies reported their last add confirmed.
-            RequestTimeoutError: Too few bookies responded. An entry that is not confirmed within `timeout_ms`
-                is not an error.
+            ReadError: No bookie reported its last add confirmed.
+            RequestTimeoutError: No bookie responded. An entry that is not confirmed within `timeout_ms` is
+                not an error.
             UnauthorizedAccessError: A bookie denied access.
             ClientClosedError: The reader is closed.
         """
@@ -498,9 +580,10 @@ class LedgerReader:
     def tail(self, first: int = FIRST_ENTRY_ID) -> AsyncGenerator[Entry, None]:
         """Iterate over entries as they are confirmed, until the ledger is closed or deleted.
 
-        Failed long polls are retried a few times before their error is raised. After a cancelled or failed
-        `anext`, the same iterator resumes at the next entry. The iterator raises the errors of `read` and
-        `poll`, including `ClientClosedError` once this reader is closed.
+        It returns every entry that any bookie reports as confirmed. While bookies or the metadata store are
+        unavailable, it waits without a limit of its own. After a cancelled or failed `anext`, the same
+        iterator resumes at the next entry. The iterator raises those errors of `read` and `poll` that
+        waiting cannot resolve, including `ClientClosedError` once this reader is closed.
 
         Args:
             first: The id of the first entry.
@@ -511,33 +594,44 @@ class LedgerReader:
         return Tail(self._tail, first)
 
     async def _tail(self, position: TailPosition) -> AsyncGenerator[Entry, None]:
-        await self.follow()
-        failures = 0
-        while not self.deleted:
-            if position.next_id <= self._lac:
-                async with aclosing(self.entries(position.next_id)) as entries:
-                    async for entry in entries:
-                        if self._stopped:
-                            raise self._closed_error()
-                        position.next_id += 1
-                        yield entry
-                continue
-            if self.closed:
-                break
-            try:
-                polled = await self.poll(position.next_id, POLL_TIMEOUT_MS)
-            except (ReadError, RequestTimeoutError) as error:
-                failures += 1
-                if failures == _TAIL_FAILURES_MAX:
-                    raise
-                log.info("ledger %d: long poll failed, trying again: %s", self.ledger_id, error)
-                await asyncio.sleep(_TAIL_RETRY_MS / 1000)
-                continue
-            failures = 0
-            if polled.entry is not None:
-                position.next_id += 1
-                yield polled.entry
+        async with aclosing(self._tail_batches(position.next_id)) as batches:
+            async for batch in batches:
+                for entry in batch:
+                    if self._stopped:
+                        raise self._closed_error()
+                    position.next_id += 1
+                    yield entry
         position.ended = True
+
+    async def _tail_batches(self, next_id: int) -> AsyncGenerator[list[Entry], None]:
+        await self.follow()
+        previous: Extent | None = None
+        singly_until = next_id  # after a failed batch, single reads return the entries before the cause
+        while not self.deleted and not (self.closed and next_id > self._lac):
+            if self._stopped:
+                raise self._closed_error()
+            in_batches = singly_until <= next_id < self._lac
+            try:
+                if in_batches:
+                    _check_range(next_id, self._lac)
+                    async with aclosing(self._batches_of(next_id, self._lac, previous)) as batches:
+                        async for batch in batches:
+                            if self._stopped:
+                                raise self._closed_error()
+                            next_id, previous = next_id + len(batch), _extent_of(batch)
+                            yield batch
+                elif (entry := (await self.poll(next_id, POLL_TIMEOUT_MS)).entry) is not None:
+                    next_id, previous = next_id + 1, Extent(next_id, entry.length, 1, len(entry.payload))
+                    yield [entry]
+                self._in_outage = False
+            except BookKeeperError as error:
+                if in_batches and self._is_outage(error):
+                    singly_until = min(self._lac + 1, next_id + self._settings.read_batch_entries)
+                elif self._is_outage(error):
+                    await self._back_off(error)
+                    singly_until = next_id + 1
+                else:
+                    raise
 
     # -- closing ---------------------------------------------------------------------------------
 
@@ -570,8 +664,13 @@ def _check_range(first: int, last: int) -> None:
         raise IncorrectParameterError(f"entries {first}..{last}: need 0 <= first <= last")
 
 
+def _extent_of(batch: list[Entry]) -> Extent:
+    last = batch[-1]
+    return Extent(last.entry_id, last.length, len(batch), sum(map(len, map(_payload_of, batch))))
+
+
 def _read_failure(ledger_id: LedgerId, error: BookKeeperError | None) -> BookKeeperError:
-    if isinstance(error, RequestTimeoutError | UnauthorizedAccessError):
+    if isinstance(error, ClientClosedError | RequestTimeoutError | UnauthorizedAccessError):
         return error
     return ReadError(f"ledger {ledger_id}: too few bookies reported its last add confirmed: {error}")
 

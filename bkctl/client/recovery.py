@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -37,6 +37,7 @@ from bkctl.quorum.recovery import LedgerRecovery
 from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
 
 ATTEMPTS_MAX = 10  # a recovery restarts if the ledger's segments change while it runs
+_LAGGING_CHECK_S = 0.01
 
 log = logging.getLogger(__name__)
 
@@ -159,9 +160,10 @@ class RecoveryRun:
             self._chooser,
             self._perform,
             store_timeout_ms=self._settings.store_patience_ms,
+            crashed=self._fail,
         )
         self._timeouts = AddTimeouts(self._settings.add_timeout_ms, machine.behind)
-        self._start(self._check_timeouts())
+        self._actions.start(self._check_timeouts())
         try:
             self._perform(machine.start)
             return await self._outcome, machine
@@ -197,17 +199,10 @@ class RecoveryRun:
 
     # -- actions ---------------------------------------------------------------------------------
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        self._actions.start(work).add_done_callback(self._task_ended)
-
-    def _task_ended(self, task: "asyncio.Future[None]") -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._fail(error)
-
     def _fail(self, error: BaseException) -> None:
         """End the recovery after an unexpected error, because its next event may never come."""
-        log.error("ledger %d: internal error in its recovery", self._ledger_id, exc_info=error)
         if not self._outcome.done():
+            log.error("ledger %d: internal error in its recovery", self._ledger_id, exc_info=error)
             failure = UnexpectedConditionError(f"ledger {self._ledger_id}: internal error: {error!r}")
             self._outcome.set_result(RecoveryAborted(failure))
 
@@ -232,9 +227,9 @@ class RecoveryRun:
                     self._send(action)
                 case ReadForRecovery():
                     for entry_id in action.entry_ids:
-                        self._start(self._read(action, entry_id))
+                        self._actions.start(self._read(action, entry_id))
                 case FenceBookie():
-                    self._start(self._fence(action))
+                    self._actions.start(self._fence(action))
                 case ChooseReplacements():
                     self._actions.choose_replacements(action)
                 case WriteMetadata():
@@ -272,8 +267,18 @@ class RecoveryRun:
             response = error
         self._perform(self._machine.fenced, action.bookie_index, response)
 
+    def _is_lagging(self) -> bool:
+        """Return whether rewrites pile up for a bookie that has not failed yet."""
+        return any(
+            (channel := self._channels.get(bookie_id)) is not None
+            and channel.outstanding_bytes > self._settings.lagging_bytes_max
+            for bookie_id in self._machine.behind(self._machine.admitted)
+        )
+
     async def _read(self, action: ReadForRecovery, entry_id: EntryId) -> None:
         response: bytes | BookKeeperError
+        while self._is_lagging():
+            await asyncio.sleep(_LAGGING_CHECK_S)
         try:
             channel = self._pool.channel(action.bookie_id, recovery=True)
             response = await channel.read_entry(

@@ -95,9 +95,13 @@ class ClientSettings(AccessSettings):
     read_batch_entries: int = 500
     """The maximum number of entries in one batch of reads."""
     read_batch_bytes: int = 1 * _MIB
-    """The target size of one batch of reads, estimated from the sizes of earlier entries."""
+    """The average size of a batch of reads. A batch of one entry may be larger."""
     read_ahead_batches: int = 4
-    """The number of batches that are read ahead while iterating over entries."""
+    """The number of batches that are read ahead while iterating over entries.
+
+    For any entry sizes, the read-ahead holds at most five times this many batches of `read_batch_bytes`, and
+    this many single entries plus two.
+    """
 
     placement_policy: str = RACK_AWARE
     """The ensemble placement policy (ensemblePlacementPolicy).

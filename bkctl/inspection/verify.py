@@ -10,11 +10,13 @@ import enum
 import random
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from itertools import chain
 
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.read.read_ahead import ReadAhead
 from bkctl.errors import (
     BkctlError,
     MetadataStoreError,
@@ -22,7 +24,7 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
     ReadError,
 )
-from bkctl.formats.entry import Digester
+from bkctl.formats.entry import HEADER_BYTES, Digester, read_header
 from bkctl.formats.loss_record import LossRecord
 from bkctl.inspection.bookie_status import checked_digester, query_bookies, read_valid_metadata
 from bkctl.inspection.facts import BookieStatuses, known_end
@@ -38,13 +40,16 @@ from bkctl.inspection.replica_faults import (
     find_bad_replicas,
 )
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.replicas.reader import BATCH_BYTES, ReplicaReader
+from bkctl.quorum.spans import Extent
+from bkctl.replicas.reader import BATCH_BYTES, LIMITS, ReplicaReader
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Versioned
 
 _REREAD_S = 1.0  # the metadata is not read more often
 _SMALL_ENTRIES = 1_024
 _RECHECKS_MAX = 3  # for one batch
 _WAITS_MAX = 3  # for each open ledger, of _REREAD_S each: replicas may still be in flight
+
+_Fetched = tuple[Sequence[int], EntryRequests, EntryResponses]
 
 
 class VerificationState(enum.StrEnum):
@@ -218,11 +223,14 @@ class _Verifier:
     async def run(self, on_bad: Callable[[BadRange], None], on_checked: Callable[[int], None]) -> None:
         scope, check, joiner = self._scope, self._check, RangeJoiner()
         last = await self._last()
-        ids = (
-            iter(range(scope.first, last + 1))
+        ids: Iterable[int] = (
+            range(scope.first, last + 1)
             if scope.sample is None
             else scope.sample.entry_ids(scope.ledger_id, scope.first, last)
         )
+        if scope.bookies:
+            ids = (entry_id for entry_id in ids if self._requests_for([entry_id]))
+        ahead = ReadAhead(self._stored.value, LIMITS, self._fetch_limited, self._extent_of)
 
         def found(runs: Iterator[BadRange]) -> None:
             for run in runs:
@@ -230,16 +238,17 @@ class _Verifier:
                 on_bad(run)
 
         try:
-            async for batch, requests, responses in self._reader.pipelined(
-                self._reader.batches(ids), self._fetch
-            ):
-                requests, responses, bad = await self._find_bad_with_retries(batch, requests, responses)
-                found(joiner.batch(requests, bad))
-                check.entries += len(set().union(*requests.values())) if scope.bookies else len(batch)
-                bodies = [len(a) for results in responses.values() for a in results if isinstance(a, bytes)]
-                check.copies += len(bodies)
-                check.size_bytes += sum(bodies)
-                on_checked(check.entries)
+            async with aclosing(ahead.batches(ids)) as batches:
+                async for batch, requests, responses in batches:
+                    requests, responses, bad = await self._find_bad_with_retries(batch, requests, responses)
+                    found(joiner.batch(requests, bad))
+                    check.entries += len(set().union(*requests.values())) if scope.bookies else len(batch)
+                    bodies = [
+                        len(a) for results in responses.values() for a in results if isinstance(a, bytes)
+                    ]
+                    check.copies += len(bodies)
+                    check.size_bytes += sum(bodies)
+                    on_checked(check.entries)
         finally:
             found(joiner.end())
         if check.bad:
@@ -268,7 +277,7 @@ class _Verifier:
             )
         return last
 
-    def _requests_for(self, batch: list[int]) -> dict[BookieId, list[int]]:
+    def _requests_for(self, batch: Sequence[int]) -> dict[BookieId, list[int]]:
         """Return the entries of the batch that each bookie should have."""
         segments, wanted = self._stored.value.segments, self._scope.bookies
         requests: dict[BookieId, list[int]] = {}
@@ -278,7 +287,21 @@ class _Verifier:
                 requests.setdefault(ensemble[index], []).append(entry_id)
         return {b: ids for b, ids in requests.items() if b in wanted} if wanted else requests
 
-    async def _fetch(self, batch: list[int]) -> tuple[list[int], EntryRequests, EntryResponses]:
+    async def _fetch_limited(self, batch: Sequence[int]) -> _Fetched:
+        await self._reader.limiter.acquire(len(batch))
+        return await self._fetch(batch)
+
+    def _extent_of(self, fetched: _Fetched) -> Extent | None:
+        """Measure the replicas of the bookie that has returned the latest entry of a batch."""
+        _, requests, responses = fetched
+        extents = []
+        for bookie_id, results in responses.items():
+            bodies = [body for body in results if isinstance(body, bytes) and len(body) >= HEADER_BYTES]
+            if bodies and (last := read_header(bodies[-1])).entry_id in requests[bookie_id]:
+                extents.append(Extent(last.entry_id, last.length, len(bodies), sum(map(len, bodies))))
+        return max(extents, default=None)
+
+    async def _fetch(self, batch: Sequence[int]) -> _Fetched:
         requests = self._requests_for(batch)
         results = await asyncio.gather(
             *(self._reader.read(bookie_id, self._scope.ledger_id, ids) for bookie_id, ids in requests.items())
@@ -286,7 +309,7 @@ class _Verifier:
         return batch, requests, dict(zip(requests, results, strict=True))
 
     async def _find_bad_with_retries(
-        self, batch: list[int], requests: EntryRequests, responses: EntryResponses
+        self, batch: Sequence[int], requests: EntryRequests, responses: EntryResponses
     ) -> tuple[EntryRequests, EntryResponses, list[BadReplica]]:
         """Find the bad replicas of a batch, and read it again if they may be transient.
 
@@ -315,7 +338,7 @@ class _Verifier:
             find_bad_replicas(ledger_id, requests, responses, digester), requests, self._record
         )
 
-    async def _moved(self, batch: list[int], requests: EntryRequests) -> bool:
+    async def _moved(self, batch: Sequence[int], requests: EntryRequests) -> bool:
         """Return whether the current metadata assigns the entries to other bookies than `requests`."""
         now = asyncio.get_running_loop().time()
         if now - self._read_s >= _REREAD_S:

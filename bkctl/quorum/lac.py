@@ -8,6 +8,7 @@ import enum
 
 from bkctl.errors import (
     BookKeeperError,
+    ClientClosedError,
     NoSuchEntryError,
     NoSuchLedgerError,
     ReadError,
@@ -18,6 +19,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import INVALID_ENTRY_ID, BookieIndex, EntryId, LedgerId
 
 NEGATIVE = (NoSuchEntryError, NoSuchLedgerError)  # the bookie is certain that it has no such entry
+_FINAL = (ClientClosedError, UnauthorizedAccessError)  # other responses do not make up for these
 
 
 class Coverage(enum.Enum):
@@ -52,13 +54,18 @@ class LacCoverage:
         if isinstance(error, NEGATIVE):
             return self.record_response(index, INVALID_ENTRY_ID)
         self._invalid.add(index)
-        if not isinstance(self.error, UnauthorizedAccessError):
+        if not isinstance(self.error, _FINAL):
             self.error = error
         return self.state
 
     @property
+    def has_lower_bound(self) -> bool:
+        """Whether `last_add_confirmed` suffices for a follower, which needs only one bookie's response."""
+        return bool(self._valid) and not isinstance(self.error, _FINAL)
+
+    @property
     def state(self) -> Coverage:
-        if isinstance(self.error, UnauthorizedAccessError):
+        if isinstance(self.error, _FINAL):
             return Coverage.FAILED
         if self._schedule.covers_ensemble(self._valid):
             return Coverage.COVERED
@@ -90,7 +97,7 @@ class TailPoll:
     """Decides when a long poll of an ensemble for the entry after `previous_lac` is complete.
 
     It completes when any bookie reports a higher LAC, or when so many report no progress that no ack quorum
-    can have more.
+    can have more. It fails only if no bookie responds, or if one denies access.
     """
 
     def __init__(self, schedule: RoundRobinSchedule, previous_lac: EntryId) -> None:
@@ -111,6 +118,17 @@ class TailPoll:
         return self._coverage.last_add_confirmed
 
     @property
+    def has_lower_bound(self) -> bool:
+        """Whether a bookie has responded, so that the poll may end without the others."""
+        return self._coverage.has_lower_bound
+
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether all bookies have responded or failed, and only those that failed can know of progress."""
+        return self.last_add_confirmed <= self._previous_lac and self._coverage.state is Coverage.FAILED
+
+    @property
     def error(self) -> BookKeeperError | None:
         """The reason why the poll failed, or None."""
-        return self._coverage.error if self._coverage.state is Coverage.FAILED else None
+        failed = self._coverage.state is Coverage.FAILED and not self.has_lower_bound
+        return self._coverage.error if failed else None

@@ -74,7 +74,7 @@ def replicas_in_order(
     return sorted(write_set, key=lambda index: (index in avoid, index not in near))
 
 
-def entry_ids_between(first: EntryId, last: EntryId) -> Sequence[EntryId]:
+def entry_ids_between(first: int, last: int) -> Sequence[EntryId]:
     """Return the ids first..last, inclusive."""
     return cast(Sequence[EntryId], range(first, last + 1))
 

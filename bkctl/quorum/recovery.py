@@ -70,6 +70,8 @@ from bkctl.types import (
 )
 
 WINDOW_ENTRIES = 64  # how far reads and rewrites may run ahead of the last acknowledged rewrite
+READS_MAX = 8  # entries of unknown size that are requested, or that wait for an earlier one
+REWRITE_BYTES_MAX = 8 << 20  # no read starts while the unacknowledged rewrites exceed this
 
 
 class RecoveryState(enum.Enum):
@@ -210,8 +212,12 @@ class LedgerRecovery:
         """Read further entries, as far as the window allows."""
         assert self._pending is not None
         first = max(self._reads, default=self._pending.last_pushed) + 1
-        last = self._pending.acked + self._window_entries
-        if self.state is not RecoveryState.REWRITING or first > last:
+        last = min(self._pending.acked + self._window_entries, self._pending.last_pushed + READS_MAX)
+        if (
+            self.state is not RecoveryState.REWRITING
+            or first > last
+            or self._pending.bytes > REWRITE_BYTES_MAX
+        ):
             return []
         return self._read([EntryId(entry_id) for entry_id in range(first, last + 1)])
 

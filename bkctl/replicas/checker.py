@@ -341,25 +341,19 @@ class LedgerChecker(ReplicaLister):
         self, ledger_id: LedgerId, bookie_id: BookieId, stripe: Stripe, sampling: Sampling, given_up: EntrySet
     ) -> StripeReport:
         found, unknown, error = GapFinder(stripe, GAPS_KEPT_MAX), 0, None
-
-        async def fetch(entry_ids: list[int]) -> list[tuple[int, bytes | BookKeeperError]]:
-            responses = await self._reader.read(bookie_id, ledger_id, entry_ids)
-            return list(zip(entry_ids, responses, strict=True))
-
         ends_only = sampling is Sampling.ENDS
         ends = (
             sorted({stripe.next_at(stripe.first), stripe.last_at(stripe.last)}) if stripe.entry_count else []
         )
         wanted = (e for e in ends if e not in given_up) if ends_only else stripe.entry_ids()
-        async for batch in self._reader.pipelined(self._reader.batches(wanted), fetch):
-            for entry_id, response in batch:
-                if isinstance(response, NEGATIVE) and ends_only:
-                    found = GapFinder(stripe, GAPS_KEPT_MAX)
-                    found.missing(stripe.first, stripe.last)
-                elif isinstance(response, NEGATIVE):
-                    found.missing(entry_id, entry_id)
-                elif isinstance(response, BookKeeperError):
-                    unknown, error = unknown + 1, str(response)
+        async for entry_id, response in self._reader.unreadable(bookie_id, ledger_id, wanted):
+            if isinstance(response, NEGATIVE) and ends_only:
+                found = GapFinder(stripe, GAPS_KEPT_MAX)
+                found.missing(stripe.first, stripe.last)
+            elif isinstance(response, NEGATIVE):
+                found.missing(entry_id, entry_id)
+            else:
+                unknown, error = unknown + 1, str(response)
         return StripeReport(found.end(), unknown=unknown, error=error)
 
 

@@ -2,19 +2,21 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from itertools import islice
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
+from bkctl.client.read.in_parts import Part, read_in_parts
+from bkctl.client.transport.channel import BookieChannel
 from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, RequestTimeoutError
+from bkctl.quorum.spans import ReadLimits
 from bkctl.runtime.rate_limiter import RateLimiter
-from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId
 
 NO_RESPONSE = (BookieHandleNotAvailableError, RequestTimeoutError)
-BATCH_ENTRIES_MAX = 64
-BATCH_BYTES = 1 << 20  # the size a batch should have, estimated from the entries seen before
-BATCHES_AHEAD = 3  # requested while one batch is checked
-_FIRST_BATCH_ENTRIES = 16
+BATCH_BYTES = 1 << 20
+LIMITS = ReadLimits(batch_entries=64, batch_bytes=BATCH_BYTES // 2, batches=4)  # for each replica
+_CHECKED_FIRST, _CHECKED_MAX = 16, 256  # entries in flight while checking their presence
 _FAILURES_MAX = 2  # consecutive batches without a response, after which the back-off starts
 _BACKOFF_S = 30.0
 
@@ -22,74 +24,64 @@ T = TypeVar("T")
 Responses = list[bytes | BookKeeperError]
 
 
-class Channel(Protocol):
-    """The part of a bookie channel that reads entries."""
-
-    async def read_entries(self, ledger_id: int, entry_ids: Sequence[int]) -> Responses: ...
-
-
 class ReplicaReader:
-    """Reads for all ledgers of a run. It remembers unresponsive bookies and the size of entries."""
+    """Reads for all ledgers of a run. It remembers unresponsive bookies.
 
-    def __init__(self, channel: Callable[[BookieId], Channel], *, entries_per_s: float | None = None) -> None:
-        """`entries_per_s` counts entries, not replicas."""
+    Attributes:
+        limiter: The rate limit, which counts entries and not replicas. Callers of `read` apply it.
+    """
+
+    def __init__(
+        self, channel: Callable[[BookieId], BookieChannel], *, entries_per_s: float | None = None
+    ) -> None:
         self._channel = channel
-        self._limiter = RateLimiter(entries_per_s)
+        self.limiter = RateLimiter(entries_per_s)
         self._failures: dict[BookieId, int] = {}
         self._left_alone: dict[BookieId, tuple[float, BookKeeperError]] = {}
-        self._entry_bytes = 0.0  # a mean in which recent entries count more
 
     async def read(self, bookie_id: BookieId, ledger_id: int, entry_ids: Sequence[int]) -> Responses:
         """Return a body or an error for each entry. If the request fails, each entry gets its error."""
+        found = await self._request(bookie_id, lambda channel: channel.read_entries(ledger_id, entry_ids))
+        return [found] * len(entry_ids) if isinstance(found, BookKeeperError) else found
+
+    async def unreadable(
+        self, bookie_id: BookieId, ledger_id: int, entry_ids: Iterator[int]
+    ) -> AsyncIterator[tuple[int, BookKeeperError]]:
+        """Yield the entries that a bookie does not return, in order, with their errors. No entry is kept."""
+        results: dict[int, int | BookKeeperError] = {}  # the size or the error of each entry of a batch
+
+        def record(part: Part) -> None:
+            results.update((e, len(found) if isinstance(found, bytes) else found) for e, found in part)
+
+        count = _CHECKED_FIRST
+        while batch := list(islice(entry_ids, count)):
+            await self.limiter.acquire(len(batch))
+            results.clear()
+            request = partial(read_in_parts, ledger_id=ledger_id, entry_ids=batch, on_part=record)
+            failure = await self._request(bookie_id, request)
+            for entry_id in batch:
+                if isinstance(result := results.get(entry_id, failure), BookKeeperError):
+                    yield entry_id, result
+            # The responses should arrive within the read timeout.
+            largest = max((size for size in results.values() if isinstance(size, int)), default=1)
+            count = max(1, min(_CHECKED_MAX, 4 * BATCH_BYTES // max(1, largest)))
+
+    async def _request(
+        self, bookie_id: BookieId, request: Callable[[BookieChannel], Awaitable[T]]
+    ) -> T | BookKeeperError:
+        """Return the result or the error of a request. A bookie that keeps failing is left alone."""
         loop = asyncio.get_running_loop()
         until, error = self._left_alone.get(bookie_id, (0.0, None))
         if error is not None and loop.time() < until:
-            return [error] * len(entry_ids)
+            return error
         try:
-            found = await self._channel(bookie_id).read_entries(ledger_id, entry_ids)
+            found = await request(self._channel(bookie_id))
         except NO_RESPONSE as failure:
             failures = self._failures[bookie_id] = self._failures.get(bookie_id, 0) + 1
             if failures >= _FAILURES_MAX:
                 self._left_alone[bookie_id] = loop.time() + _BACKOFF_S, failure
-            return [failure] * len(entry_ids)
+            return failure
         except BookKeeperError as failure:
-            return [failure] * len(entry_ids)
+            return failure
         self._failures[bookie_id] = 0
-        self._learn(found)
         return found
-
-    def batches(self, entry_ids: Iterator[int]) -> Iterator[list[int]]:
-        """Cut the ids into batches, by the size of entries as it is known at each step."""
-        while batch := list(islice(entry_ids, self._batch_entries())):
-            yield batch
-
-    async def pipelined(
-        self, batches: Iterator[list[int]], fetch: Callable[[list[int]], Awaitable[T]]
-    ) -> AsyncIterator[T]:
-        """Yield the result of `fetch` for each batch, in order. Further batches are in flight meanwhile."""
-        running: list[asyncio.Future[T]] = []
-        try:
-            while True:
-                while len(running) <= BATCHES_AHEAD and (batch := next(batches, None)) is not None:
-                    await self._limiter.acquire(len(batch))
-                    running.append(asyncio.ensure_future(fetch(batch)))
-                    if not self._entry_bytes:
-                        break  # first learn how large entries are
-                if not running:
-                    return
-                result = await running[0]
-                del running[0]
-                yield result
-        finally:
-            await cancel(running)
-
-    def _batch_entries(self) -> int:
-        if not self._entry_bytes:
-            return _FIRST_BATCH_ENTRIES
-        return max(1, min(BATCH_ENTRIES_MAX, int(BATCH_BYTES / self._entry_bytes)))
-
-    def _learn(self, results: Responses) -> None:
-        sizes = [len(result) for result in results if isinstance(result, bytes)]
-        if sizes:
-            mean = sum(sizes) / len(sizes)
-            self._entry_bytes = mean if not self._entry_bytes else max(mean, self._entry_bytes * 0.9)

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator
 from itertools import islice
 from math import ceil
 
+from bkctl.client.read.in_parts import Part, read_in_parts
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError, DataUnknownError, ReadError
 from bkctl.formats.availability import Availability
@@ -23,7 +24,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.fragments import segments_with_ends
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
 
-_SMALL_BYTES = 1 << 20  # of a replica; also the limit of the responses in flight
+_SMALL_BYTES = 1 << 20  # of a replica; also the expected size of the responses in flight
 _ENTRIES_MIN = 64  # sampled from a large replica
 _AT_ONCE_MAX = 500
 _BAD = (ReadError, *NEGATIVE)  # corrupt or missing
@@ -97,21 +98,25 @@ class ReplicaSampler:
         at_once: int,
         bad: tuple[type[BookKeeperError], ...] = _BAD,
     ) -> AsyncIterator[tuple[list[int], list[int]]]:
-        """Yield batches of entry ids, each with its intact entries."""
+        """Yield batches of entry ids, each with its intact entries. No entry is kept after its check."""
         digester, left = Digester.of(metadata), iter(entry_ids)
-        while asked := list(islice(left, at_once)):
-            results = await self._pool.channel(bookie_id).read_entries(ledger_id, asked)
-            bodies: dict[int, bytes] = {}
-            for entry_id, result in zip(asked, results, strict=True):
-                if isinstance(result, bytes):
-                    bodies[entry_id] = result
-                elif not isinstance(result, bad):
-                    raise result
+        intact: set[int] = set()
+        errors: list[BookKeeperError] = []
+
+        def check(part: Part) -> None:
+            bodies = {entry_id: result for entry_id, result in part if isinstance(result, bytes)}
+            errors.extend(e for _, e in part if isinstance(e, BookKeeperError) and not isinstance(e, bad))
             payloads = digester.open_entries([*bodies.values()], ledger_id, [*bodies])
-            yield (
-                asked,
-                [e for e, payload in zip(bodies, payloads, strict=True) if isinstance(payload, bytes)],
+            intact.update(
+                e for e, payload in zip(bodies, payloads, strict=True) if isinstance(payload, bytes)
             )
+
+        while asked := list(islice(left, at_once)):
+            intact.clear()
+            await read_in_parts(self._pool.channel(bookie_id), ledger_id, asked, check)
+            if errors:
+                raise errors.pop(0)
+            yield asked, [entry_id for entry_id in asked if entry_id in intact]
 
 
 def _stripes(metadata: LedgerMetadata, confirmed: EntryId, bookie_id: BookieId) -> list[Stripe]:

@@ -7,6 +7,7 @@ from bkctl.client.repair.entry_copier import BATCH_ENTRIES_MAX, EntryCopier, Sal
 from bkctl.errors import ReadError
 from bkctl.formats.entry import Digester
 from bkctl.formats.entry_set import EntrySet
+from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, Segment
 
@@ -29,6 +30,8 @@ class SegmentReader:
         self.digester = Digester.of(metadata)
         self.entry_bytes = mean_entry_bytes(metadata)
         self.batch_entries = max(1, min(BATCH_ENTRIES_MAX, _BATCH_BYTES // self.entry_bytes))
+        # Whatever the mean, a single entry may fill a frame.
+        self.batch_bytes_max = min(FRAME_BYTES_MAX, metadata.length) if metadata.closed else FRAME_BYTES_MAX
         self._copier = copier
         self._schedule = RoundRobinSchedule.of(metadata)
         self._bookies = {BookieIndex(i): b for i, b in enumerate(segment.ensemble) if b in registered}

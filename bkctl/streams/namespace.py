@@ -28,6 +28,7 @@ from bkctl.errors import (
     BadInputError,
     ConflictError,
     CorruptDataError,
+    EntryGivenUpError,
     MetadataStoreError,
     NodeExistsError,
     NoNodeError,
@@ -40,10 +41,11 @@ from bkctl.formats.log_binding import Binding
 from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.metadata.api import MetadataTree, SessionState
 from bkctl.metadata.migration_guard import guard_of
+from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.positions import Positions
-from bkctl.streams.reader import LogReader
+from bkctl.streams.reader import RETRY_S, TRANSIENT, LogReader
 from bkctl.streams.reader_state import Gap, ReaderState
 from bkctl.streams.recovery import LedgerShape, StreamLedgers
 from bkctl.streams.retention import Upkeep
@@ -286,7 +288,8 @@ class LogNamespace:
             start: Where to start: `OLDEST`, `NEWEST`, a `Dlsn`, `AtTxid`, `AtTime` or `Last`. Only `OLDEST`
                 and the position 1,0,0 mean the oldest remaining record. From any other position, truncated
                 records count as a gap.
-            follows: Wait for new records instead of stopping at the current end.
+            follows: Wait for new records instead of stopping at the current end. Opening and reading
+                then also wait while bookies are unavailable.
             subscriber_id: If this subscriber has committed a position, resume after it and ignore `start`.
             skip_gaps: If records were removed before they were read, continue after them and list the gap in
                 the reader's `gaps`. Otherwise, the reader raises `RecordsGoneError`.
@@ -303,14 +306,25 @@ class LogNamespace:
             raise no_stream_error(name)
         position = None if subscriber_id is None else await self.upkeep(name).resume_position(subscriber_id)
         resumes = position is not None or not _means_oldest(start)
-        position = position or await self._resolve(name, start)
+        position = position or await (self._await_start if follows else self._resolve)(name, start)
         reading = ReaderState(position, resumes=resumes, skip_gaps=skip_gaps, on_gap=on_gap)
         reader = LogReader(self.store, self.client, name, self._shape.password, reading, follows=follows)
         self._readers.add(reader)
         return reader
 
-    async def _resolve(self, name: str, start: Start) -> Dlsn:
-        positions = self.positions(name)
+    async def _await_start(self, name: str, start: Start) -> Dlsn:
+        """Resolve the start of a follower, and wait through an outage of bookies."""
+        while True:
+            try:
+                return await self._resolve(name, start, follows=True)
+            except (EntryGivenUpError, *STORE_UNAVAILABLE):  # the store has had `open_timeout_ms`
+                raise
+            except TRANSIENT as error:
+                log.warning("stream %s: reader is retrying after an error: %s", name, error)
+            await asyncio.sleep(RETRY_S)
+
+    async def _resolve(self, name: str, start: Start, *, follows: bool = False) -> Dlsn:
+        positions = Positions(self.store, self.client, name, self.password, follows=follows)
         match start:
             case Dlsn():
                 return Dlsn(*start)

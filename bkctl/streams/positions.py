@@ -27,7 +27,7 @@ from bkctl.streams.segments import (
 from bkctl.streams.store import StreamStore
 from bkctl.types import EntryId
 
-_ENTRIES_BACK = 64  # entries per read when scanning backwards
+_ENTRIES_BACK = 16  # entries per read when scanning backwards; each has up to about 1 MB
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +52,12 @@ class Positions:
     stream does not exist, and `BookKeeperError` if a ledger cannot be read.
     """
 
-    def __init__(self, store: StreamStore, client: BookKeeper, name: str, password: bytes) -> None:
+    def __init__(
+        self, store: StreamStore, client: BookKeeper, name: str, password: bytes, *, follows: bool = False
+    ) -> None:
         self._name = name
         self._segments = partial(store.segments, name)
-        self._open = partial(client.open_ledger_no_recovery, password=password)
+        self._open = partial(client.open_ledger_no_recovery, password=password, follows=follows)
 
     async def oldest(self) -> Dlsn:
         """Return the oldest position that is not truncated."""

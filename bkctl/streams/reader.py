@@ -37,10 +37,10 @@ from bkctl.streams.store import StreamStore
 from bkctl.types import EntryId
 
 _LIST_AGAIN_S = 120  # in case a watch was lost
-_RETRY_S = 0.5
+RETRY_S = 0.5
 _GONE_CHECKS = 10
 _GONE = (NoSuchLedgerOnMetadataServerError, NoSuchLedgerError, NoSuchEntryError)
-_TRANSIENT = (
+TRANSIENT = (
     BookieHandleNotAvailableError,
     DataUnknownError,
     ReadError,
@@ -204,7 +204,7 @@ class LogReader:
             self._segments = await self._list(state.next.segment - 1)
         if state.needs_count(self._segments):
             positions = Positions(self._store, self._client, self.name, self._password)
-            with suppress(BookKeeperError):  # then the gap is reported without a count
+            with suppress(BookKeeperError, *STORE_UNAVAILABLE):  # then the gap is reported without a count
                 state.expected = await positions.records_before(self._segments, state.position)
 
     async def _list(self, first_number: int) -> list[LogSegment]:
@@ -239,7 +239,7 @@ class LogReader:
         if isinstance(error, STORE_UNAVAILABLE):
             await self._unless_closed(RetryPolicy(self._store.tree, None).wait(error))
         else:
-            await asyncio.sleep(_RETRY_S)
+            await asyncio.sleep(RETRY_S)
 
     async def _entries(self, step: ReadSegment) -> AsyncGenerator[Entry, None]:
         """Yield a segment's entries until its ledger is closed or gone, or without `follows` to its LAC.
@@ -253,7 +253,8 @@ class LogReader:
         try:
             async with AsyncExitStack() as exits:
                 reader = await self._open(segment, exits)
-                source = reader.tail(first) if self._follows else reader.entries(first)
+                # `tail` would keep waiting for an unreadable entry after a truncation has removed it.
+                source = reader.tail(first) if self._follows and not reader.closed else reader.entries(first)
                 async with aclosing(_one_by_one(reader, first) if singly else source) as entries:
                     async for entry in entries:
                         if state.next is not at:
@@ -276,7 +277,7 @@ class LogReader:
                 raise
         except _GONE as error:
             await self._await_truncation(segment, error)
-        except _TRANSIENT as error:
+        except TRANSIENT as error:
             await self._pause(error)
 
     async def _open(self, segment: LogSegment, exits: AsyncExitStack) -> LedgerReader:
@@ -284,7 +285,9 @@ class LogReader:
 
         This is not an asynchronous generator, because a loop that shuts down closes those in any order.
         """
-        opening = self._client.open_ledger_no_recovery(segment.ledger_id, self._password)
+        opening = self._client.open_ledger_no_recovery(
+            segment.ledger_id, self._password, follows=self._follows
+        )
         reader = await exits.enter_async_context(await self._unless_closed(opening))
         self._require_open()
         self._ledgers.add(reader)
@@ -302,7 +305,7 @@ class LogReader:
             there = [s for s in self._segments if s.ledger_id == segment.ledger_id]
             if not there or there[0].truncation is Truncation.TRUNCATED:
                 return
-            await self._wait(_RETRY_S)
+            await self._wait(RETRY_S)
         raise error or NoSuchLedgerOnMetadataServerError(
             f"stream {self.name}: ledger {segment.ledger_id} of segment {segment.number} was deleted"
         )

@@ -365,7 +365,8 @@ class FragmentReplicator:
             if attempt:
                 await asyncio.sleep(_READ_AGAIN_S)
             failed: set[BookieId] = set()
-            async with self._throttle.batch(target, len(entry_ids) * sources.entry_bytes) as batch:
+            expected_bytes = len(entry_ids) * sources.entry_bytes
+            async with self._throttle.batch(target, expected_bytes, sources.batch_bytes_max) as batch:
                 salvage = await self.statistics.measure_read(sources.read(entry_ids, failed))
                 if salvage is None:
                     continue

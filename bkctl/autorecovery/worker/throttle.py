@@ -79,14 +79,19 @@ class ReplicationThrottle:
         await self._limiter.acquire(count)
 
     @asynccontextmanager
-    async def batch(self, target: BookieId, count: int) -> AsyncIterator["ThrottledBatch"]:
-        """Wait until a batch of about `count` bytes may be read, and sent to `target`."""
+    async def batch(
+        self, target: BookieId, count: int, count_max: int = 0
+    ) -> AsyncIterator["ThrottledBatch"]:
+        """Wait until a batch of about `count` bytes may be read, and sent to `target`.
+
+        Memory is reserved for `count_max` bytes if the batch may turn out to be that large.
+        """
         adaptive, is_limited = self._adaptive_throttles[target], self._limiter.is_limited
         window = self._windows.setdefault(
             target, _ByteSemaphore(lambda: WINDOW_BYTES_MAX if is_limited else adaptive.allowed_bytes)
         )
         async with window.of(count):
-            async with self._memory.of(count):
+            async with self._memory.of(max(count, count_max)):
                 batch = ThrottledBatch(adaptive)
                 yield batch
             if not is_limited and (pause_s := adaptive.pause_s(count, batch.took_s)):

@@ -6,7 +6,7 @@ read succeeds or fails independently of the others.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine
 from itertools import chain
 from typing import Any
 
@@ -19,9 +19,7 @@ from bkctl.types import EntryId, LedgerMetadata
 
 _RELEASE_AGAIN_S = 0.1
 
-Finish = Callable[
-    [LedgerMetadata, Sequence[EntryId], Awaitable[SegmentRead]], Coroutine[Any, Any, list[Entry]]
-]
+Finish = Callable[[LedgerMetadata, SegmentRead], Awaitable[list[Entry]]]
 
 
 class ReadDispatcher:
@@ -38,7 +36,7 @@ class ReadDispatcher:
 
         Args:
             confirmed: Called when an entry carries a higher LAC.
-            finish: Awaits a read, retries entries that have moved to other bookies, and returns all entries
+            finish: Retries the entries of a read that have moved to other bookies, and returns all entries
                 or raises. Its first argument is the metadata with which the read started.
         """
         self._finish = finish
@@ -98,13 +96,15 @@ class ReadDispatcher:
     def _wait_for(
         self, waiters: Waiters, before: LedgerMetadata, reading: Coroutine[Any, Any, SegmentRead]
     ) -> None:
-        task = self._loop.create_task(self._settle(waiters, self._finish(before, [*waiters], reading)))
+        task = self._loop.create_task(self._settle(waiters, before, reading))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _settle(self, waiters: Waiters, reading: Awaitable[list[Entry]]) -> None:
+    async def _settle(
+        self, waiters: Waiters, before: LedgerMetadata, reading: Awaitable[SegmentRead]
+    ) -> None:
         try:
-            entries = await reading
+            entries = await self._finish(before, await reading)
         except Exception as error:  # even an internal error must not leave callers waiting forever
             self._fail(waiters, error)
             return

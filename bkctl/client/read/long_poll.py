@@ -17,6 +17,8 @@ from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, Ledger
 from bkctl.wire.events import LongPollResponse
 
 _OTHERS_AFTER_S = 0.02
+_GRACE_S = 0.1  # after the timeout, for the bookies that have not responded yet
+_INCONCLUSIVE_S_MIN = 1.0  # bookies may fail and deny at once, and a caller polls in a loop
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +59,7 @@ class LongPoll:
         self._in_flight: dict[asyncio.Future[LongPollResponse], BookieIndex] = {}
         # None once the other bookies are polled.
         self._first: BookieIndex | None = schedule.long_poll_index(entry_id)
+        self._started_s = loop.time()
         self._send(self._first)
         # With a write quorum of one, the first bookie may never learn the new LAC, so poll all at once.
         self._timer = loop.call_later(
@@ -93,6 +96,20 @@ class LongPoll:
             for index in range(len(self._ensemble)):
                 if index != first:
                     self._send(BookieIndex(index))
+            self._end_after(self._timeout_ms / 1000 + _GRACE_S)
+
+    def _end_after(self, delay_s: float) -> None:
+        self._timer.cancel()
+        self._timer = self.over.get_loop().call_later(delay_s, self._end_if_responded)
+
+    def _end_if_responded(self) -> None:
+        """Stop waiting for unresponsive bookies, because the others are no longer polled meanwhile."""
+        if self.over.done():
+            return
+        if self._poll.has_lower_bound:
+            self.over.set_result(None)
+        else:
+            self._end_after(_GRACE_S)
 
     def _on_response(self, request: "asyncio.Future[LongPollResponse]") -> None:
         index = self._in_flight.pop(request)
@@ -108,7 +125,10 @@ class LongPoll:
         else:
             if not over:
                 self._send_to_others()
-            if over or not self._in_flight:
+            if self._poll.is_inconclusive and self._poll.has_lower_bound:
+                elapsed_s = self.over.get_loop().time() - self._started_s
+                self._end_after(max(0, min(_INCONCLUSIVE_S_MIN, self._timeout_ms / 1000) - elapsed_s))
+            elif over or not self._in_flight:
                 self.over.set_result(None)
 
     def _process(self, index: BookieIndex, request: "asyncio.Future[LongPollResponse]") -> bool:

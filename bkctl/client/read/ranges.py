@@ -14,7 +14,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError
 from bkctl.formats.entry import Digester
-from bkctl.quorum.reads import Groups, SegmentRead
+from bkctl.quorum.reads import Groups, SegmentRead, replicas_in_order
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
@@ -66,6 +66,28 @@ class RangeReader:
             parallel=self.settings.parallel_reads,
         )
         return await self._run(read, ensemble, read.start())
+
+    async def read_prefix(self, ensemble: tuple[BookieId, ...], entry_ids: Sequence[EntryId]) -> SegmentRead:
+        """Read the first of consecutive entries, and as many others as fit into one batch read.
+
+        This needs no knowledge of their sizes, because the bookie applies the limit.
+        """
+        avoid, near = self.quarantined(ensemble), self.chooser.local_indexes(ensemble)
+        index = replicas_in_order(self.schedule, entry_ids[0], self._count, avoid, near)[0]
+        channel = self.pool.channel(ensemble[index])
+        if channel.supports_batch_reads:
+            self._count += 1
+            try:
+                async with asyncio.timeout(self.slow_s):
+                    bodies = await channel.batch_read(
+                        self.ledger_id, entry_ids[0], len(entry_ids), self.settings.read_batch_bytes
+                    )
+            except (BookKeeperError, TimeoutError):  # the general path tries the next replica first
+                pass
+            else:
+                bodies = bodies[: len(entry_ids)]
+                return await self.resume(ensemble, entry_ids[: len(bodies)], index, bodies)
+        return await self.read(ensemble, entry_ids[:1])
 
     async def resume(
         self, ensemble: tuple[BookieId, ...], entry_ids: Sequence[EntryId], index: BookieIndex, response: Any

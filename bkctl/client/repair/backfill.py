@@ -218,9 +218,10 @@ class _BookieBackfill:
             if bodies:
                 await self._deliver(backlog, bodies)
                 self._wait_s = _RETRY_S
-            if ids[0] in bodies:
-                first = next((entry_id for entry_id in ids if entry_id not in bodies), ids[-1] + 1)
-            else:  # no source has the first entry, so skip the entries that were tried with it
+            if bodies:  # no source has the entries before them
+                start = min(bodies)
+                first = next((e for e in ids if e > start and e not in bodies), ids[-1] + 1)
+            else:  # skip the entries that were tried
                 first = ids[:SINGLE_READS][-1] + 1
             await self._sender.pause(_PAUSE * (loop.time() - began))
 

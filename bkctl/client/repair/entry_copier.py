@@ -11,10 +11,12 @@ from itertools import chain
 from typing import NamedTuple
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
+from bkctl.client.read.in_parts import Part, read_in_parts
 from bkctl.client.settings import ClientSettings
+from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError, DataUnknownError, DigestMatchError, ReadError, RequestTimeoutError
-from bkctl.formats.entry import Digester
+from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.frame import LENGTH_BYTES
 from bkctl.formats.request_v2 import ADD_ENTRY, ADD_PREFIX, RECOVERY_ADD, VERSION, pack_header
 from bkctl.quorum.lac import NEGATIVE
@@ -23,8 +25,8 @@ from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
 
 BATCH_ENTRIES_MAX = 1_000
 BATCH_BYTES = 1 << 20  # a batch ends with the read that reaches this size
-SINGLE_READS = 8  # concurrent reads while the entry size is unknown, because each may fill a frame
-_SALVAGED_AT_ONCE_MAX = 256
+SINGLE_READS = 8  # a source is asked for this many entries before a read returns none
+_SALVAGED_AT_ONCE_MAX = 64
 
 log = logging.getLogger(__name__)
 
@@ -89,47 +91,14 @@ class EntryCopier:
                 break
             self._reads_in_flight[bookie_id] += 1
             try:
-                responses = await self._read_from(bookie_id, ledger_id, wanted)
+                channel = self._pool.channel(bookie_id, replication=True)
+                found |= await _SourceRead(channel, ledger_id, digester).read(wanted)
             except BookKeeperError as error:
                 log.info("replicas of ledger %d: %s", ledger_id, error)
                 failed.add(bookie_id)
                 continue
             finally:
                 self._reads_in_flight[bookie_id] -= 1
-            opened = digester.open_entries([*responses.values()], ledger_id, [*responses])
-            good = [e for e, payload in zip(responses, opened, strict=True) if isinstance(payload, bytes)]
-            found |= {entry_id: responses[entry_id] for entry_id in good}
-        return found
-
-    async def _read_from(
-        self, bookie_id: BookieId, ledger_id: LedgerId, entry_ids: list[EntryId]
-    ) -> dict[EntryId, bytes]:
-        """Read a batch of `entry_ids` from one bookie, and return those that it has.
-
-        Raises:
-            BookKeeperError: The bookie did not respond.
-        """
-        channel = self._pool.channel(bookie_id, replication=True)
-        is_run = entry_ids[-1] - entry_ids[0] == len(entry_ids) - 1
-        if is_run and channel.supports_batch_reads:
-            try:
-                bodies = await channel.batch_read(ledger_id, entry_ids[0], len(entry_ids), BATCH_BYTES)
-                return dict(zip(entry_ids, bodies, strict=False))
-            except RequestTimeoutError:
-                raise
-            except BookKeeperError:  # the bookie is too old or lacks the first entry; single reads tell which
-                pass
-        found: dict[EntryId, bytes] = {}
-        start, count, bytes_left = 0, SINGLE_READS, BATCH_BYTES
-        while start < len(entry_ids) and count > 0:
-            requested = entry_ids[start : start + count]
-            responses = await channel.read_entries(ledger_id, requested)
-            good = {e: body for e, body in zip(requested, responses, strict=True) if isinstance(body, bytes)}
-            found |= good
-            if len(good) < len(requested):
-                break
-            start, bytes_left = start + len(requested), bytes_left - sum(map(len, good.values()))
-            count = bytes_left // max(map(len, good.values()))
         return found
 
     async def salvage(
@@ -143,7 +112,8 @@ class EntryCopier:
     ) -> Salvage:
         """Read entries, and report those that no source can provide. The report stops at an intact entry.
 
-        An entry that may be on a bookie in `failed` is left undecided.
+        An entry that may be on a bookie in `failed` is left undecided, and so are intact entries that exceed
+        the size of a batch.
         """
         result = Salvage({}, [], [])
         start, count = 0, SINGLE_READS
@@ -176,21 +146,16 @@ class EntryCopier:
         entry_ids: list[EntryId],
         failed: set[BookieId],
     ) -> dict[EntryId, bytes | BookKeeperError]:
-        """Return an intact entry or an error for each id, or nothing if the bookie does not respond."""
+        """Return what `_SourceRead.examine` does, or nothing if the bookie does not respond."""
         if not entry_ids or bookie_id in failed:
             return {}
         try:
-            responses = await self._pool.channel(bookie_id, replication=True).read_entries(
-                ledger_id, entry_ids
-            )
+            channel = self._pool.channel(bookie_id, replication=True)
+            return await _SourceRead(channel, ledger_id, digester).examine(entry_ids)
         except BookKeeperError as error:
             log.info("replicas of ledger %d: %s", ledger_id, error)
             failed.add(bookie_id)
             return {}
-        by_id = dict(zip(entry_ids, responses, strict=True))
-        bodies = {entry_id: body for entry_id, body in by_id.items() if isinstance(body, bytes)}
-        opened = zip(bodies, digester.open_entries([*bodies.values()], ledger_id, [*bodies]), strict=True)
-        return by_id | {entry_id: error for entry_id, error in opened if not isinstance(error, bytes)}
 
     async def store(
         self,
@@ -228,6 +193,84 @@ class EntryCopier:
             if not router.in_flight:
                 channel.detach(ledger_id)
                 del self._routers[key]
+
+
+class _SourceRead:
+    """Reads one batch from one bookie. It holds at most two entries more than `BATCH_BYTES`."""
+
+    def __init__(self, channel: BookieChannel, ledger_id: LedgerId, digester: Digester) -> None:
+        self._channel = channel
+        self._ledger_id = ledger_id
+        self._digester = digester
+
+    async def read(self, entry_ids: Sequence[EntryId]) -> dict[EntryId, bytes]:
+        """Return some intact entries, which include the first one if the bookie has it.
+
+        Raises:
+            BookKeeperError: The bookie did not respond.
+        """
+        is_run = entry_ids[-1] - entry_ids[0] == len(entry_ids) - 1
+        if is_run and self._channel.supports_batch_reads:
+            try:
+                bodies = await self._channel.batch_read(
+                    self._ledger_id, entry_ids[0], len(entry_ids), BATCH_BYTES
+                )
+                if found := self._intact(entry_ids, bodies):
+                    return found
+            except RequestTimeoutError:
+                raise
+            except BookKeeperError:  # the bookie is too old or lacks the first entry; single reads tell which
+                pass
+        if found := await self._read(entry_ids[:1]):
+            return found | await self._read_following(found[entry_ids[0]], entry_ids[1:])
+        results = await self.examine(entry_ids[1:SINGLE_READS]) if len(entry_ids) > 1 else {}
+        return {entry_id: body for entry_id, body in results.items() if isinstance(body, bytes)}
+
+    async def examine(self, entry_ids: Sequence[EntryId]) -> dict[EntryId, bytes | BookKeeperError]:
+        """Return an intact entry or an error for each id. Raises as `read` does.
+
+        Once the entries fill a batch, further intact ones are omitted, except for the first of `entry_ids`.
+        """
+        results: dict[EntryId, bytes | BookKeeperError] = {}
+        size_bytes = 0
+
+        def check(part: Part) -> None:
+            nonlocal size_bytes
+            for entry_id, response in part:
+                if isinstance(response, BookKeeperError):
+                    results[EntryId(entry_id)] = response
+                elif self._digester.open_one(self._ledger_id, entry_id, response) is None:
+                    results[EntryId(entry_id)] = DigestMatchError(f"entry {entry_id} is corrupt")
+                elif size_bytes < BATCH_BYTES or entry_id == entry_ids[0]:
+                    results[EntryId(entry_id)] = response
+                    size_bytes += len(response)
+
+        await read_in_parts(self._channel, self._ledger_id, entry_ids, check)
+        return results
+
+    async def _read_following(self, previous: bytes, entry_ids: Sequence[EntryId]) -> dict[EntryId, bytes]:
+        """Read as many of the entries after `previous` as are known to fit; see `quorum.spans`."""
+        count = min(len(entry_ids), BATCH_BYTES // len(previous) - 1)
+        while count > 0:
+            probe = await self._read(entry_ids[count - 1 : count])
+            if not probe:
+                count //= 2
+                continue
+            size_bytes = abs(read_header(*probe.values()).length - read_header(previous).length)
+            if count == 1 or size_bytes <= BATCH_BYTES:
+                return await self._read(entry_ids[: count - 1]) | probe
+            count = max(1, min(count // 2, count * BATCH_BYTES // size_bytes))
+        return {}
+
+    async def _read(self, entry_ids: Sequence[EntryId]) -> dict[EntryId, bytes]:
+        return self._intact(entry_ids, await self._channel.read_entries(self._ledger_id, entry_ids))
+
+    def _intact(
+        self, entry_ids: Sequence[EntryId], responses: Sequence[bytes | BookKeeperError]
+    ) -> dict[EntryId, bytes]:
+        bodies = {e: body for e, body in zip(entry_ids, responses, strict=False) if isinstance(body, bytes)}
+        opened = self._digester.open_entries([*bodies.values()], self._ledger_id, [*bodies])
+        return {e: bodies[e] for e, payload in zip(bodies, opened, strict=True) if isinstance(payload, bytes)}
 
 
 def _frames(master_key: bytes, bodies: Collection[bytes]) -> bytes:

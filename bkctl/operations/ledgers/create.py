@@ -176,11 +176,15 @@ def attach_writer(
     )
 
 
-async def open_reader(client: "BookKeeper", ledger_id: LedgerId, password: bytes | None) -> "LedgerReader":
+async def open_reader(
+    client: "BookKeeper", ledger_id: LedgerId, password: bytes | None, *, follows: bool = False
+) -> "LedgerReader":
     """Open a ledger without fencing it. If `password` is None, use the one in its metadata."""
     if password is None:
-        password = (await client.metadata.ledgers.read(ledger_id)).value.password or b""
-    return await client.open_ledger_no_recovery(ledger_id, password)
+        ledgers = client.metadata.ledgers
+        retry = ledgers.retry_policy(client.settings.store_patience_ms if follows else 0)
+        password = (await retry.call(lambda: ledgers.read(ledger_id))).value.password or b""
+    return await client.open_ledger_no_recovery(ledger_id, password, follows=follows)
 
 
 async def create_or_undo(create: Awaitable[T], delete: Callable[[T], Awaitable[object]]) -> T:

@@ -94,7 +94,9 @@ class SimClient:
         await self.travel()
         return SimReader(self, ledger_id, ledger)
 
-    async def open_ledger_no_recovery(self, ledger_id: LedgerId, password: bytes = b"") -> "SimReader":
+    async def open_ledger_no_recovery(
+        self, ledger_id: LedgerId, password: bytes = b"", *, follows: bool = False
+    ) -> "SimReader":
         await self.travel()
         self.require_bookies()
         reader = SimReader(self, ledger_id, self._ledgers.find(ledger_id))

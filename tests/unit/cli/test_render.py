@@ -319,3 +319,17 @@ def test_lost_bookies_are_red_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> 
 )
 def test_format_bytes(count: int, text: str) -> None:
     assert format_bytes(count) == text
+
+
+@pytest.mark.fault("F75")
+@pytest.mark.parametrize("form", [Output.JSON, Output.JSONL, Output.CSV])
+def test_large_rows_have_the_same_text_as_others(form: Output) -> None:
+    rows = [{"id": number, "text": '\0"é😀' * 20_000, "flag": None} for number in range(3)]
+    texts = []
+    for method in RowWriter.write, RowWriter.write_large:
+        stream, columns = io.StringIO(), [Column("id"), Column("text"), Column("flag")]
+        writer = RowWriter("List", columns, GlobalOptions(output=form, limit=2), stream=stream)
+        method(writer, rows)
+        writer.end()
+        texts.append(stream.getvalue())
+    assert texts[0] == texts[1]

@@ -176,7 +176,7 @@ class FakeChannel:
     async def batch_read(
         self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int
     ) -> list[bytes]:
-        """Like a bookie: a prefix, here of at most 400 entries."""
+        """Like a bookie: a prefix, here of at most 400 entries, and within `bytes_max`."""
         assert self.supports_batch_reads
         self._bookie.reads.append(list(range(first_entry_id, first_entry_id + count_max)))
         await self._reached()
@@ -186,6 +186,9 @@ class FakeChannel:
             if isinstance(answer, BookKeeperError):
                 if not found:
                     raise answer
+                break
+            bytes_max -= len(answer)
+            if found and bytes_max < 0:
                 break
             found.append(answer)
         return found

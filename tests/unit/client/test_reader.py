@@ -63,7 +63,7 @@ async def test_a_batch_is_asked_of_one_bookie_at_once_and_batches_go_round() -> 
         assert len(await reader.read(EntryId(0), EntryId(1999))) == 2000
         assert all(bookie.reads for bookie in cluster.bookies.values())
         asked = sorted(ids for bookie in cluster.bookies.values() for ids in bookie.reads)
-        assert [(ids[0], ids[-1]) for ids in asked[:4]] == [(0, 15), (16, 515), (416, 515), (516, 1015)]
+        assert [(ids[0], ids[-1]) for ids in asked[:4]] == [(0, 499), (400, 899), (800, 899), (900, 1399)]
 
 
 async def test_bookies_that_know_no_batch_reads_are_asked_for_some_entries_at_once() -> None:

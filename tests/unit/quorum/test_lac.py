@@ -69,5 +69,13 @@ def test_a_poll_ends_with_progress_or_when_none_is_possible() -> None:
     failing = TailPoll(THREE, EntryId(4))
     assert not failing.failed(BookieIndex(0), FAILURE)
     assert not failing.failed(BookieIndex(1), FAILURE)
-    assert failing.record_response(BookieIndex(2), EntryId(4))
+    assert failing.failed(BookieIndex(2), FAILURE)
     assert failing.error is FAILURE
+
+
+def test_one_response_suffices_for_a_poll() -> None:
+    poll = TailPoll(THREE, EntryId(4))
+    assert not poll.failed(BookieIndex(0), FAILURE)
+    assert not poll.failed(BookieIndex(1), FAILURE)
+    assert poll.record_response(BookieIndex(2), EntryId(4))
+    assert (poll.error, poll.is_inconclusive) == (None, True)

@@ -30,7 +30,7 @@ from bkctl.quorum.actions import (
     WriteMetadata,
 )
 from bkctl.quorum.pending import entries_in
-from bkctl.quorum.recovery import WINDOW_ENTRIES, LedgerRecovery, RecoveryState
+from bkctl.quorum.recovery import READS_MAX, REWRITE_BYTES_MAX, WINDOW_ENTRIES, LedgerRecovery, RecoveryState
 from bkctl.types import (
     BookieId,
     BookieIndex,
@@ -121,12 +121,23 @@ def test_reads_go_to_the_whole_write_set_and_ahead_within_the_window() -> None:
     recovery.fenced(BookieIndex(0), NONE)
     reads = recovery.fenced(BookieIndex(1), NO_LEDGER)
     assert sorted(read.bookie_id for read in reads) == [A, B, C]
-    assert all(read.entry_ids == tuple(range(WINDOW_ENTRIES)) for read in reads)
-    more = _of(_read(recovery, 0, _entry(0, -1)), ReadForRecovery)
-    assert more == []  # entry 0 is not stored yet
+    assert all(read.entry_ids == tuple(range(READS_MAX)) for read in reads)
+    for entry_id in range(WINDOW_ENTRIES):
+        more = _of(_read(recovery, entry_id, _entry(entry_id, -1)), ReadForRecovery)
+        following = entry_id + READS_MAX
+        assert [read.entry_ids for read in more] == [(following,)] * 3 * (following < WINDOW_ENTRIES)
     recovery.stored(A, 0, 0)
     (one, *_) = _of(recovery.stored(B, 0, 0), ReadForRecovery)
     assert one.entry_ids == (WINDOW_ENTRIES,)
+
+
+@pytest.mark.fault("F75")
+def test_no_read_starts_while_large_rewrites_are_not_stored() -> None:
+    recovery = _reading()
+    (body,), _ = DIGESTER.pack_entries(LEDGER_ID, 4, 3, 40, [bytes(REWRITE_BYTES_MAX)])
+    assert not _of(_read(recovery, 4, body), ReadForRecovery)
+    recovery.stored(A, 4, 4)
+    assert _of(recovery.stored(B, 4, 4), ReadForRecovery)
 
 
 def test_2614_an_entry_on_one_bookie_is_kept_whatever_the_others_say() -> None:
@@ -240,9 +251,12 @@ def test_bk355_bk581_a_replaced_bookie_stays_local_until_the_close() -> None:
     assert not _of(actions, WriteMetadata)
     assert [send.bookie_id for send in _of(actions, SendAdds)] == [D]
     assert recovery.stored(A, 4, 4) == []
-    reads = _of(recovery.stored(D, 4, 4), ReadForRecovery)
+    assert recovery.stored(D, 4, 4) == []
+    reads = _of(_read(recovery, 5, _entry(5, 3)), ReadForRecovery)
     assert sorted(read.bookie_id for read in reads) == [A, B, C]
-    (write,) = _read(recovery, 5, NONE, NONE)
+    recovery.stored(A, 5, 5)
+    recovery.stored(D, 5, 5)
+    (write,) = _read(recovery, 6, NONE, NONE)
     assert write.metadata.segments == (Segment(0, (A, B, C)), Segment(4, (A, B, D)))
 
 

@@ -41,7 +41,6 @@ from bkctl.types import EntryId, LedgerId, LedgerMetadata
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.reader import LedgerReader
-    from bkctl.quorum.reads import Entry
 
 RangeArgument = Annotated[
     str,
@@ -53,8 +52,6 @@ Decode = Annotated[
     str | None,
     typer.Option("--decode", metavar="pulsar", help="Show the messages of Apache Pulsar in the entries."),
 ]
-
-_GROUP = 512  # entries in one write to stdout
 
 
 def read(
@@ -116,6 +113,8 @@ def tail(
 
     `bkctl ledger tail 42`
     `bkctl ledger tail 42 --decode pulsar`
+
+    While bookies or the metadata store are unavailable, the command waits for them, up to --timeout.
     """
     sink = _sink_factory(raw, entry_per, hexadecimal, decode)
     ledger_id, password = parse_ledger_id(ledger), read_password(password_file)
@@ -244,22 +243,16 @@ async def print_entries(reader: "LedgerReader", first: EntryId, last: EntryId, s
 
 
 async def _print_range(reader: "LedgerReader", first: EntryId, last: EntryId, sink: Sink) -> None:
-    group: list[Entry] = []
     try:
-        async with aclosing(reader.entries(first, last)) as entries:
-            async for entry in entries:
-                group.append(entry)
-                if len(group) >= _GROUP:
-                    sink.write(group)
-                    group = []
-                    if sink.full:
-                        break
+        async with aclosing(reader.batches(first, last)) as batches:
+            async for batch in batches:
+                sink.write(batch)
+                if sink.full:
+                    break
     except EntryGivenUpError as error:
-        sink.write(group)
         sink.flush()
         error.add_note(f"read the other entries by range, as {reader.ledger_id}:FIRST-LAST")
         raise
-    sink.write(group)
 
 
 async def _tail(
@@ -268,7 +261,7 @@ async def _tail(
     from bkctl.client.bookkeeper import BookKeeper
 
     async with await BookKeeper.connect(uri) as client:
-        reader = await open_reader(client, ledger_id, password)
+        reader = await open_reader(client, ledger_id, password, follows=True)
         sink = await sink_of(client, reader.metadata)
         if first is None:
             first = max(0, reader.last_add_confirmed + 1 - count)

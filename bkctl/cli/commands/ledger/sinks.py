@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 
 _PREVIEW_CHARS = 64
+_LARGE_BYTES = 1 << 20
 _COLUMNS = [
     Column("entry_id"),
     Column("length"),
@@ -76,7 +77,8 @@ class RowSink:
         return self._rows.full
 
     def write(self, entries: "Sequence[Entry]") -> None:
-        self._rows.write(self._row(entry) for entry in entries)
+        is_large = max((len(entry.payload) for entry in entries), default=0) > _LARGE_BYTES
+        (self._rows.write_large if is_large else self._rows.write)(map(self._row, entries))
 
     def flush(self) -> None:
         self._rows.flush()

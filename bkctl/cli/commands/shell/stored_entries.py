@@ -25,7 +25,7 @@ _COLUMNS = [
     Column("last_add_confirmed"),
     Column("entry_hex", wide=True),
 ]
-_GROUP = 8  # entries in flight, each up to the size of a frame
+_GROUP = 4  # entries in flight, each up to the size of a frame
 
 Stored = tuple[int, bytes | BookKeeperError]
 

@@ -70,11 +70,11 @@ def bookie_text(bookie_id: str, address: Address | None, ip: str | None, host_na
     return f"BookieID:{bookie_id}, IP:{ip or 'UNKNOWN'}, Port:{address.port}, Hostname:{host_name}"
 
 
-def payload_lines(payload: bytes, settings: ShellSettings) -> list[str]:
+def payload_lines(payload: bytes, settings: ShellSettings) -> Iterator[str]:
     """Format an entry's body in the selected entry format."""
     if settings.entry_format == "hex":
-        return [*map(PlainLine, _hex_lines(payload))]
-    return [*map(PlainLine, payload.decode(errors="replace").split("\n"))]
+        return map(PlainLine, _hex_lines(payload))
+    return map(PlainLine, payload.decode(errors="replace").split("\n"))
 
 
 def _hex_lines(data: bytes) -> Iterator[str]:
