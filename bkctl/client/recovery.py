@@ -211,6 +211,9 @@ class RecoveryRun:
             return
         try:
             self._execute(step(*arguments))
+        except BkctlError as error:
+            self._perform(_abort, error)
+            return
         except Exception as error:
             self._fail(error)
             return

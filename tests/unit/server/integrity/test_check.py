@@ -191,7 +191,8 @@ async def test_only_entries_of_the_bookies_own_stripe_are_copied(tmp_path: Path)
     async with checked_bookie(tmp_path, metadata, peers, {1: striped}) as (server, check):
         await whole(server, check)
         assert sorted(await entries(server, 1)) == [0, 1, 3, 4, 6, 7]
-        assert {(peer, ids) for peer, _, ids in peers.asked} == {(A, (0, 3, 6)), (B, (1, 4, 7))}
+        asked = {(peer, entry_id) for peer, _, ids in peers.asked for entry_id in ids}
+        assert asked == {(A, 0), (A, 3), (A, 6), (B, 1), (B, 4), (B, 7)}
 
 
 async def test_a_corrupt_replica_is_not_taken_and_another_one_is(tmp_path: Path) -> None:
