@@ -203,7 +203,9 @@ class RecoveryRun:
         """End the recovery after an unexpected error, because its next event may never come."""
         if not self._outcome.done():
             log.error("ledger %d: internal error in its recovery", self._ledger_id, exc_info=error)
-            failure = UnexpectedConditionError(f"ledger {self._ledger_id}: internal error: {error!r}")
+            failure = UnexpectedConditionError(
+                f"ledger {self._ledger_id}: internal error: {type(error).__name__}: {error}"
+            )
             self._outcome.set_result(RecoveryAborted(failure))
 
     def _perform(self, step: Callable[..., list[Action]], *arguments: Any) -> None:

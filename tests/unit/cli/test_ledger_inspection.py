@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from bkctl.cli import progress
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.formats import underreplication
 from bkctl.formats.result_code import ResultCode
@@ -419,10 +420,10 @@ def test_replicas_on_a_bookie_that_is_down_are_one_row(bkctl: Bkctl, cluster: Sc
 def test_a_ledger_deleted_meanwhile_has_no_bad_replicas(
     bkctl: Bkctl, cluster: ScriptedCluster, hasty: None
 ) -> None:
-    cluster.ledger(42, [b"x"] * 100)
+    cluster.ledger(42, [b"x"] * 300)
 
-    def collected(request: Any) -> None:
-        if getattr(request, "entry_id", 0) == 50 and 42 in cluster["a"].entries:
+    def collected(request: Any) -> None:  # this entry is requested after the first batch has been checked
+        if getattr(request, "entry_id", 0) == 280 and 42 in cluster["a"].entries:
             cluster.write_metadata(42, None)
             for bookie in cluster.bookies.values():
                 bookie.entries.pop(42, None)
@@ -487,7 +488,7 @@ def test_a_rate_slows_it_down(bkctl: Bkctl, cluster: ScriptedCluster) -> None:
     cluster.ledger(42, [b"x"] * 100)
     began = time.monotonic()
     assert bkctl("ledger", "verify", "42", "--rate", "200").code == 0
-    assert time.monotonic() - began >= (16 + 64) / 200  # the last batch leaves when the ones before are due
+    assert time.monotonic() - began >= 64 / 200  # the last batch leaves when the ones before are due
 
 
 def test_off_a_terminal_progress_is_a_line_now_and_then(
@@ -497,8 +498,8 @@ def test_off_a_terminal_progress_is_a_line_now_and_then(
     assert "verifying" not in bkctl("ledger", "verify", "42").err
     monkeypatch.setattr(progress, "_LINE_INTERVAL_S", 0.0)
     told = bkctl("ledger", "verify", "42").err.splitlines()
-    assert len(told) == 4  # batches of 16, 64 and 20 entries, and the summary
-    assert told[2].startswith("verifying: 100 entries, at ledger 42, ")
+    assert len(told) == 3  # batches of 64 and 36 entries, and the summary
+    assert told[1].startswith("verifying: 100 entries, at ledger 42, ")
     assert bkctl("ledger", "verify", "42", "-q").err == ""
 
 
@@ -556,7 +557,7 @@ def test_diagnose_as_data(bkctl: Bkctl, cluster: ScriptedCluster) -> None:
     }  # fmt: skip
 
 
-@pytest.mark.parametrize("verb", ["read", "tail", "recover"])
+@pytest.mark.parametrize("verb", ["read", "recover"])
 def test_a_ledger_whose_bookies_are_unavailable_leads_to_its_diagnosis(
     bkctl: Bkctl, cluster: ScriptedCluster, verb: str
 ) -> None:
@@ -565,6 +566,13 @@ def test_a_ledger_whose_bookies_are_unavailable_leads_to_its_diagnosis(
     result = bkctl("ledger", verb, "42", "--yes")
     assert result.code == 6
     assert result.err.endswith("connection refused; why: bkctl ledger diagnose 42\n")
+
+
+@pytest.mark.fault("F76")
+def test_tail_waits_for_unavailable_bookies_until_its_timeout(bkctl: Bkctl, cluster: ScriptedCluster) -> None:
+    cluster.ledger(42, state=IN_RECOVERY)
+    cluster.down("a", "b", "c")
+    assert bkctl("ledger", "tail", "42", "--timeout", "1").code == ExitCode.TIMED_OUT
 
 
 def test_diagnose_in_words_ends_with_verdict_and_next_command(bkctl: Bkctl, cluster: ScriptedCluster) -> None:
