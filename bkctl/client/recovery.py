@@ -206,6 +206,7 @@ class RecoveryRun:
             failure = UnexpectedConditionError(
                 f"ledger {self._ledger_id}: internal error: {type(error).__name__}: {error}"
             )
+            failure.__cause__ = error
             self._outcome.set_result(RecoveryAborted(failure))
 
     def _perform(self, step: Callable[..., list[Action]], *arguments: Any) -> None:

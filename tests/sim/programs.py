@@ -139,6 +139,8 @@ class Program:
 
 def check_error(error: BkctlError | None) -> None:
     """Check that a call did not fail because of an internal invariant of the client."""
+    if isinstance(error, UnexpectedConditionError) and isinstance(error.__cause__, AssertionError):
+        raise error.__cause__  # it may be a violation that an observer has found in one of the client's tasks
     assert not isinstance(error, UnexpectedConditionError), error
 
 

@@ -520,7 +520,7 @@ def test_old_commands_leave_the_disks_as_they_are(bkctl: Bkctl, conf: str) -> No
 def test_hex_dumps_are_those_of_java() -> None:
     """`-entryformat hex` is Commons IO's HexDump, `readledger -b -m` Netty's prettyHexDump."""
     data = bytes(range(0x30, 0x41)) + b"\x00\xff"
-    assert payload_lines(data, ShellSettings(entry_format="hex")) == [
+    assert list(payload_lines(data, ShellSettings(entry_format="hex"))) == [
         "00000000 30 31 32 33 34 35 36 37 38 39 3A 3B 3C 3D 3E 3F 0123456789:;<=>?",
         "00000010 40 00 FF                                        @..",
     ]
@@ -532,13 +532,13 @@ def test_hex_dumps_are_those_of_java() -> None:
         "|00000010| 40 00 ff                                        |@..             |",
         "+--------+-------------------------------------------------+----------------+",
     ]
-    assert list(netty_lines(b"")) == payload_lines(b"", ShellSettings(entry_format="hex")) == []
+    assert list(netty_lines(b"")) == list(payload_lines(b"", ShellSettings(entry_format="hex"))) == []
 
 
 def test_payloads_do_not_drive_a_terminal(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    lines = payload_lines(b"caf\xc3\xa9\n\x1b[2J\xff", ShellSettings())
+    lines = list(payload_lines(b"caf\xc3\xa9\n\x1b[2J\xff", ShellSettings()))
     print_lines(lines)
     assert capsys.readouterr().out == "café\n\x1b[2J\ufffd\n"
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
