@@ -5,14 +5,12 @@ import re
 import sys
 import uuid
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.quantities import parse_duration_ms
 from bkctl.errors import BadInputError
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime import text as user_text
@@ -156,22 +154,6 @@ def parse_ledger_range(text: str) -> LedgerRange:
     if first > _INT64_MAX or (last is not None and not first <= last <= _INT64_MAX):
         raise BadInputError(f"the range '{entries}' ends before it begins; write the lower entry first")
     return LedgerRange(ledger_id, EntryId(first), None if last is None else EntryId(last))
-
-
-def parse_since(text: str, now_ms: int) -> int:
-    """Parse a duration before `now_ms`, or an ISO 8601 time (UTC by default), into milliseconds since 1970.
-
-    Raises BadInputError.
-    """
-    if re.fullmatch(r"[0-9.][0-9.smhdw]*[a-y]", text.strip().lower()):  # a bare number may be a date
-        return now_ms - parse_duration_ms(text)
-    try:
-        moment = datetime.fromisoformat(text.strip())
-    except ValueError:
-        raise BadInputError(
-            f"'{text}' is not a valid time; use 30m, 4h or 2d, or a timestamp like 2026-01-31T12:00:00Z"
-        ) from None
-    return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000)
 
 
 def parse_digest(text: str) -> DigestType:

@@ -1,6 +1,6 @@
 """Lays out tables that are wider than the terminal.
 
-Titles and times are shortened, the common parts of names are elided, and cells that still do not fit are
+Times are shortened, the common parts of names are elided, and cells that still do not fit are
 printed below their row:
 
     BOOKIE           STATE  SOURCE
@@ -18,14 +18,6 @@ _GAP = 2
 _INDENT = "  "
 _NAME_WIDTHS = (64, 56, 48, 40, 32, 24, 16)  # tried in this order
 _NAMES = {"bookie_id", "bookie", "name", "bookies", "subject", "subjects", "address", "path", "directory"}
-_TITLES = {
-    "ensemble_size": "E",
-    "write_quorum_size": "W",
-    "ack_quorum_size": "A",
-    "last_entry_id": "LAST ENTRY",
-    "last_add_confirmed": "LAC",
-    "deleted_ledgers": "DELETED",
-}
 _WORD = re.compile(r"[^\s,]+")
 _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)\.\d{3}Z")
 
@@ -33,8 +25,15 @@ _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)\.\d{3}Z")
 class NarrowTable:
     """Chooses a layout from the column keys and the cells of the first rows, and formats rows with it."""
 
-    def __init__(self, keys: Sequence[str], rows: Sequence[Sequence[str]], room: int, encoding: str) -> None:
-        self._titles = [_TITLES.get(key) or _shorter(key) for key in keys]
+    def __init__(
+        self,
+        keys: Sequence[str],
+        titles: Sequence[str],
+        rows: Sequence[Sequence[str]],
+        room: int,
+        encoding: str,
+    ) -> None:
+        self._titles = titles
         self._room = room
         # one character wide in either encoding
         self._cut = "…" if encoding.lower().startswith("utf") else "~"
@@ -92,7 +91,3 @@ class NarrowTable:
 
     def _line(self, cells: Sequence[str]) -> str:
         return (" " * _GAP).join(cells[index].ljust(self._widths[index]) for index in self._beside).rstrip()
-
-
-def _shorter(key: str) -> str:
-    return re.sub("_(id|bytes)$", "", key).upper().replace("_", " ")

@@ -144,8 +144,8 @@ SHARED_OPTIONS: tuple[TyperOption, ...] = (
         panel=_ROWS,
         multiple=True,
         metavar="EXPR",
-        help="Show only rows with COLUMN=value; also !=, <, >, <=, >= and ~ (contains). Repeatable: all "
-        "must hold.",
+        help="Show only rows with COLUMN=value; also !=, <, >, <=, >= and ~ (contains). Values have units, "
+        "as in size>1.5G, used>80% or age>30d. Repeatable: all must hold.",
     ),
     _option(
         "--limit",

@@ -4,24 +4,26 @@ Rows are JSON-compatible dicts with snake_case keys, numeric ids, sizes in bytes
 The JSON document is `{"apiVersion":"bkctl/v1","kind":…,"items":[…]}` for any number of rows. Rows are
 streamed, so memory does not grow with their number. Only `yaml`, --query, and --sort without --limit,
 buffer all rows.
+
+Without `-o`, a table on a terminal is laid out for people: it has plain titles, and omits empty columns.
 """
 
 import json
-import operator
 import os
-import re
 import shutil
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, TextIO, TypeVar
 
+from bkctl.cli.column_names import full_title, plain_title, type_of
 from bkctl.cli.narrow_table import NarrowTable
 from bkctl.cli.options import GlobalOptions, Output, global_options
-from bkctl.cli.quantities import parse_size
-from bkctl.errors import BadInputError
+from bkctl.filters.conditions import Field, column_of, find_field, normal_name, parse_condition
+from bkctl.filters.values import ValueType, time_ms_of
 from bkctl.formats.long_names import natural_sort_key
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import format_bytes, format_span, one_line
+from bkctl.runtime.timestamps import now_ms
 
 Row = Mapping[str, Any]
 Name = TypeVar("Name", bound=str)
@@ -29,12 +31,14 @@ Name = TypeVar("Name", bound=str)
 _encode_json = json.JSONEncoder(separators=(",", ":")).encode
 
 API_VERSION = "bkctl/v1"
+NO_RESULTS = "no results"
 _MEASURED_ROWS = 200  # a table's column widths come from its first rows; longer cells may follow
 _MEASURED_CHARS = 8 << 20  # fewer rows are measured if their text is this long
 _PIECE_CHARS = 1 << 16  # of a long string, whose JSON form can be six times as long
 _SORTED_SLACK_ROWS = 4_096  # buffered beyond the limit before they are sorted and truncated
 _COLORS = {"red": 31, "green": 32, "yellow": 33}
 _WORD_KEYS = ("state", "severity", "kind", "phase")  # filters on these keys ignore case
+_WITH_UNIT = (ValueType.SIZE, ValueType.SECONDS, ValueType.RATIO)
 _STATE_COLORS = {
     "rw": "green",
     "ro": "yellow",
@@ -63,6 +67,46 @@ class Column:
     text: Callable[[Any], str] | None = None
     words: Collection[str] = ()
 
+    @property
+    def value_type(self) -> ValueType | None:
+        """The type of the values, or None if only they can show it; see `column_names`."""
+        if self.words or self.text is format_bytes:
+            return ValueType.TEXT if self.words else ValueType.SIZE
+        implied = type_of(self.key)
+        return None if implied is ValueType.TEXT and self.text else implied  # it may format a whole object
+
+    @property
+    def title(self) -> str:
+        """The title on a terminal."""
+        return plain_title(
+            self.key, has_unit=self.value_type in _WITH_UNIT and not self.key.endswith("_per_s")
+        )
+
+    def field(self) -> Field[Row]:
+        """Return the column as the filter language sees it."""
+        return Field(
+            (self.key, self.title),
+            lambda row: row.get(self.key),
+            self.value_type,
+            lambda row: (self.cell(row), self.plain_cell(row), Column(self.key).cell(row)),
+            self.words,
+            ignore_case=bool(self.words) or self.key in _WORD_KEYS,
+        )
+
+    def plain_cell(self, row: Row) -> str:
+        """Return the cell for a terminal, where sizes and durations have units, and times whole seconds."""
+        value = row.get(self.key)
+        if self.text is None and value is not None and not isinstance(value, bool):
+            value_type = self.value_type or ValueType.of(value)
+            if value_type is ValueType.TIME and time_ms_of(value) is not None:
+                return f"{value[:19]}Z" if value.endswith("Z") else str(value)
+            if isinstance(value, int | float):
+                if value_type is ValueType.SIZE:
+                    return format_bytes(round(value))
+                if value_type is ValueType.SECONDS:
+                    return format_span(value * 1000) if value >= 60 else f"{value:.3g}s"
+        return self.cell(row)
+
     def cell(self, row: Row) -> str:
         value = row.get(self.key)
         if value is None:
@@ -87,15 +131,33 @@ def emit(
     *,
     default: Output = Output.TABLE,
     stream: TextIO | None = None,
+    empty: str = NO_RESULTS,
 ) -> None:
-    """Write `rows` in the format of -o. `-o name` prints the first column.
+    """Write `rows` in the format of -o. `-o name` prints the first column. For `empty`, see `RowWriter`.
 
     Raises BadInputError for a column, filter or sort key that the rows do not have.
     """
     options = global_options()
-    writer = RowWriter(kind, columns, options, default=default, stream=stream or sys.stdout)
+    writer = RowWriter(kind, columns, options, default=default, stream=stream or sys.stdout, empty=empty)
     writer.write(rows)
     writer.end()
+
+
+def emit_count(kind: str, key: str, count: int) -> None:
+    """Write the result of --count, which is a bare number unless -o is given."""
+    options = global_options()
+    writer = RowWriter(kind, [Column(key)], options, default=_count_format(options), stream=sys.stdout)
+    writer.write([{key: count}])
+    writer.end()
+
+
+def _count_format(options: GlobalOptions) -> Output:
+    return Output.NAME if options.query is None else Output.TABLE  # -o name would change a query's result
+
+
+def is_for_people(stream: TextIO | None = None) -> bool:
+    """Return whether output may be laid out for people. Pipes and `-o` keep the form that scripts rely on."""
+    return global_options().output is None and (stream or sys.stdout).isatty()
 
 
 def sort_for_output(names: Iterable[Name]) -> list[Name]:
@@ -106,7 +168,8 @@ def sort_for_output(names: Iterable[Name]) -> list[Name]:
 class RowWriter:
     """Streams rows to the output. Call `write` any number of times, and then `end`.
 
-    If the command fails before `end`, the output is visibly incomplete.
+    If the command fails before `end`, the output is visibly incomplete. If there are no rows, a terminal
+    shows the note `empty` instead of a header, unless that is "".
     """
 
     def __init__(
@@ -117,14 +180,17 @@ class RowWriter:
         *,
         default: Output = Output.TABLE,
         stream: TextIO,
+        empty: str = NO_RESULTS,
     ) -> None:
         self._kind = kind
+        self._for_people = options.output is None and stream.isatty()
+        self._empty = "" if options.quiet else "no row matches the filter" if options.filters else empty
         self._form = options.output or default
         self._columns = _shown_columns(columns, options, self._form)
         self._known = [column.key for column in columns]
         self._keys = [column.key for column in self._columns] if options.columns else None
-        self._tests = [_row_test(expression, columns) for expression in options.filters]
-        self._sort = _sort_key(options.sort, self._known) if options.sort else None
+        self._tests = _row_tests(options.filters, columns)
+        self._sort = _sort_key(options.sort, columns) if options.sort else None
         self._left = options.limit
         self._query = options.query
         self._has_header = not options.no_headers
@@ -187,7 +253,7 @@ class RowWriter:
         elif self._form is Output.JSON:
             self._stream.write(("" if self._started else self._json_head()) + "]}\n")
         elif self._form in (Output.TABLE, Output.WIDE) and not self._started:
-            self._write_table_head()
+            self._write_whole_table()
         elif self._form is Output.CSV and not self._started:
             self._write_csv([])
         self._stream.flush()
@@ -287,15 +353,31 @@ class RowWriter:
             self._write_table_head()
         self._stream.writelines(_lines(rows, lambda row: self._table_line(self._cells(row), row)))
 
+    def _write_whole_table(self) -> None:
+        """Write a table whose rows are all known, so that a terminal can omit what is empty."""
+        if self._for_people and not self._held:
+            if self._empty:
+                print(self._empty, file=sys.stderr)
+            return
+        if self._for_people and self._keys is None:
+            first, *others = self._columns
+            self._columns = [
+                first,
+                *(c for c in others if any(c.cell(row).strip() not in ("", "-") for row in self._held)),
+            ]
+        self._write_table_head()
+
     def _write_table_head(self) -> None:
-        titles = [column.key.upper().replace("_", " ") for column in self._columns]
+        titles = (
+            _plain_titles(self._columns) if self._for_people else [full_title(c.key) for c in self._columns]
+        )
         lines = [self._cells(row) for row in self._held]
         self._widths = [max(map(len, column)) for column in zip(titles, *lines, strict=True)]
         head = _padded(titles, self._widths)
         width = sum(self._widths) + 2 * (len(titles) - 1)
         if self._room is not None and width > self._room and self._form is Output.TABLE:
             keys, encoding = [column.key for column in self._columns], self._stream.encoding or "utf-8"
-            self._narrow = NarrowTable(keys, lines, self._room, encoding)
+            self._narrow = NarrowTable(keys, _plain_titles(self._columns), lines, self._room, encoding)
             head = self._narrow.head()
         if self._has_header:
             self._stream.write((f"\x1b[1m{head}\x1b[0m" if self._color else head) + "\n")
@@ -306,7 +388,8 @@ class RowWriter:
         self._started = True
 
     def _cells(self, row: Row) -> list[str]:
-        cells = [column.cell(row) for column in self._columns]
+        cell = Column.plain_cell if self._for_people else Column.cell
+        cells = [cell(column, row) for column in self._columns]
         return cells if "".join(cells).isprintable() else list(map(one_line, cells))
 
     def _table_line(self, cells: list[str], row: Row) -> str:
@@ -327,8 +410,14 @@ class RowCounter(RowWriter):
     def __init__(self, kind: str, key: str, columns: Sequence[Column], options: GlobalOptions) -> None:
         on_rows = row_filters(options, key)
         on_count = tuple(expression for expression in options.filters if expression not in on_rows)
-        super().__init__(kind, [Column(key)], replace(options, filters=on_count), stream=sys.stdout)
-        self._row_tests = [_row_test(expression, columns) for expression in on_rows]
+        super().__init__(
+            kind,
+            [Column(key)],
+            replace(options, filters=on_count),
+            default=_count_format(options),
+            stream=sys.stdout,
+        )
+        self._row_tests = _row_tests(on_rows, columns)
         self._key = key
         self._count = 0
 
@@ -346,8 +435,7 @@ class RowCounter(RowWriter):
 
 def row_filters(options: GlobalOptions, count_key: str) -> list[str]:
     """Return the filters that select the rows to count, as opposed to those on the column `count_key`."""
-    on_count = re.compile(rf"\s*{count_key.replace('_', '[-_ ]')}\s*[!<>=~]", re.IGNORECASE)
-    return [expression for expression in options.filters if not on_count.match(expression)]
+    return [expression for expression in options.filters if column_of(expression) != count_key]
 
 
 class _SanitizedTerminal:
@@ -399,71 +487,44 @@ def _padded(cells: Sequence[str], widths: Sequence[int]) -> str:
     return "  ".join(map(str.ljust, cells, widths)).rstrip()
 
 
+def _row_tests(expressions: Sequence[str], columns: Sequence[Column]) -> list[Callable[[Row], bool]]:
+    """Parse the values of --filter. A row's `ctime` can also be compared as its `age`."""
+    if not expressions:
+        return []
+    time_ms, fields = now_ms(), [column.field() for column in columns]
+
+    def age_s(row: Row) -> float | None:
+        created_ms = time_ms_of(row.get("ctime"))
+        return None if created_ms is None else (time_ms - created_ms) / 1000
+
+    if any(column.key == "ctime" for column in columns):
+        fields.append(Field(("age",), age_s, ValueType.SECONDS))
+    return [parse_condition(expression, fields, time_ms) for expression in expressions]
+
+
 def _shown_columns(columns: Sequence[Column], options: GlobalOptions, form: Output) -> list[Column]:
     if not options.columns:
         return [column for column in columns if form is Output.WIDE or not column.wide]
     by_key = {column.key: column for column in columns}
-    return [by_key[_known_key(name, list(by_key))] for name in options.columns]
+    return [by_key[_known_key(name, columns)] for name in options.columns]
 
 
-def _known_key(name: str, known: Sequence[str]) -> str:
-    key = name.lower().replace("-", "_").replace(" ", "_")
-    if key not in known:
-        raise BadInputError(f"no column '{name}' here; the columns are {', '.join(known)}")
-    return key
+def _known_key(name: str, columns: Sequence[Column]) -> str:
+    return find_field(name, [column.field() for column in columns]).names[0]
 
 
-_COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
-    "=": operator.eq,
-    "!=": operator.ne,
-    "<": operator.lt,
-    "<=": operator.le,
-    ">": operator.gt,
-    ">=": operator.ge,
-    "~": lambda value, wanted: wanted in value,
-}
+def _plain_titles(columns: Sequence[Column]) -> list[str]:
+    """Return the titles for a terminal. A column keeps its full title if the plain one would be ambiguous."""
+    names = [normal_name(name) for column in columns for name in {column.key, normal_name(column.title)}]
+    return [
+        column.title if names.count(normal_name(column.title)) == 1 else full_title(column.key)
+        for column in columns
+    ]
 
 
-def _row_test(expression: str, columns: Sequence[Column]) -> Callable[[Row], bool]:
-    match = re.fullmatch(r"\s*([\w -]+?)\s*(!=|<=|>=|=|<|>|~)\s*(.*?)\s*", expression, re.DOTALL)
-    if match is None:
-        raise BadInputError(f"invalid filter '{expression}'; use COLUMN=value, !=, <, >, <=, >= or ~")
-    key, sign, wanted = _known_key(match[1], [column.key for column in columns]), match[2], match[3]
-    compare = _COMPARISONS[sign]
-    words = next(column.words for column in columns if column.key == key)
-    if key in _WORD_KEYS:
-        wanted = wanted.lower()
-    occurs = operator.eq if sign == "!=" else compare
-    if words and wanted and not any(occurs(word.lower(), wanted) for word in words):
-        raise BadInputError(f"filter '{expression}' matches no {key}; possible values are {', '.join(words)}")
-
-    def test(row: Row) -> bool:
-        value = row.get(key)
-        if key in _WORD_KEYS and isinstance(value, str):
-            value = value.lower()
-        if value is None or not wanted:  # `length=` finds rows without a length
-            return sign in ("=", "!=") and compare("" if value is None else Column(key).cell(row), wanted)
-        if isinstance(value, int | float) and not isinstance(value, bool) and sign != "~":
-            return compare(value, _number(wanted, expression))
-        return compare(value if isinstance(value, str) else Column(key).cell(row), wanted)
-
-    return test
-
-
-def _number(text: str, expression: str) -> float:
-    try:
-        return int(text, 16) if text.lower().startswith("0x") else float(text) if "." in text else int(text)
-    except ValueError:
-        pass
-    try:
-        return parse_size(text)  # tables show sizes with units
-    except BadInputError:
-        raise BadInputError(f"filter '{expression}' compares a number with '{text}'") from None
-
-
-def _sort_key(wish: str, known: Sequence[str]) -> tuple[Callable[[Row], Any], bool]:
+def _sort_key(wish: str, columns: Sequence[Column]) -> tuple[Callable[[Row], Any], bool]:
     """Return a natural sort key for the value of --sort, and whether the order is descending."""
-    key = _known_key(wish.removeprefix("-"), known)
+    key = _known_key(wish.removeprefix("-"), columns)
 
     def rank(row: Row) -> tuple[bool, float, Any]:
         value = row.get(key)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from bkctl.errors import BadInputError, MetadataSerializationError
-from bkctl.monitoring.row_filter import parse_filter
+from bkctl.monitoring.ledger_filter import parse_ledger_filter
 from bkctl.monitoring.settings import PollerSettings
 from bkctl.monitoring.snapshot import (
     BookieState,
@@ -34,6 +34,7 @@ from bkctl.pulsar.owners import describe_owner
 from bkctl.runtime import connection_errors
 from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 WINDOW_MAX = 10_000  # limit on a query's offset plus its row count
@@ -54,16 +55,6 @@ SORT_KEYS: dict[str, Callable[[LedgerRow], Any]] = {
     "owner": lambda row: (row.owner == "", row.owner, row.ledger_id),
 }
 
-FILTER_COLUMNS: dict[str, Callable[[LedgerRow], Any]] = {
-    "ledger_id": lambda row: row.ledger_id,
-    "state": lambda row: row.state,
-    "entries": lambda row: None if row.last_entry_id is None else row.last_entry_id + 1,
-    "length": lambda row: row.length_bytes,
-    "segments": lambda row: row.segment_count,
-    "owner": lambda row: row.owner,
-    "bookies": lambda row: " ".join(row.bookies),
-}
-
 
 class LedgerScan:
     """Accumulates the counts and the page of one scan. Raises BadInputError if the query is invalid."""
@@ -74,7 +65,7 @@ class LedgerScan:
                 f"ledgers cannot be sorted by {query.sort}; choose from {', '.join(SORT_KEYS)}"
             )
         self._query = query
-        self._test = parse_filter(query.text, frozenset(FILTER_COLUMNS)) if query.text else None
+        self._test = parse_ledger_filter(query.text, now_ms()) if query.text else None
         self._keep = min(max(query.offset, 0) + max(query.limit, 1), WINDOW_MAX)
         self._rows: list[LedgerRow] = []
         self._matched = 0
@@ -187,7 +178,7 @@ class LedgerScan:
         found = (
             (not query.state or query.state == row.state)
             and (not query.bookie_id or any(query.bookie_id in s.ensemble for s in metadata.segments))
-            and (test is None or test({name: value(row) for name, value in FILTER_COLUMNS.items()}))
+            and (test is None or test(row))
         )
         return found != query.inverse
 

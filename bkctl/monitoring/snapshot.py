@@ -450,7 +450,7 @@ class LedgerQuery:
 
     Attributes:
         state: OPEN, IN_RECOVERY or CLOSED; empty for any state.
-        text: a filter expression (see `row_filter`).
+        text: a filter expression (see `ledger_filter`).
         inverse: select the ledgers that do not match.
     """
 

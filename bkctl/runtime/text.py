@@ -6,7 +6,9 @@ could move the cursor, rename the window or reverse a line.
 
 import codecs
 import re
+from itertools import pairwise
 
+_SECONDS = ((86_400, "d"), (3_600, "h"), (60, "m"), (1, "s"))
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # must precede UTF-16, whose mark is a prefix of this one
@@ -74,6 +76,27 @@ def format_bytes(count: int) -> str:
     while abs(size) >= 1024 and larger_units:
         size, unit = size / 1024, larger_units.pop()
     return f"{count} B" if unit == "B" else f"{size:.1f} {unit}"
+
+
+def format_short_bytes(count: float) -> str:
+    """Format a size in at most eight characters, such as 12 B, 1.5 KiB or 400 GiB."""
+    for unit in ("B", "KiB", "MiB", "GiB", "TiB", "PiB"):
+        if abs(count) < 999.5 or unit == "PiB":
+            short = unit == "B" or abs(count) >= 99.95
+            return f"{count:.0f} {unit}" if short else f"{count:.1f} {unit}"
+        count /= 1024
+    raise AssertionError("unreachable")
+
+
+def format_span(span_ms: float) -> str:
+    """Format a duration with its two largest units, such as 45s, 3m20s, 5h or 2d4h."""
+    seconds = int(max(span_ms, 0) // 1000)
+    for (length, unit), (smaller_length, smaller) in pairwise(_SECONDS):
+        if seconds >= length:
+            whole, rest = divmod(seconds, length)
+            below = rest // smaller_length
+            return f"{whole}{unit}" + (f"{below}{smaller}" if below and whole < 100 else "")
+    return f"{seconds}s"
 
 
 def count_of(count: int, singular: str, plural: str = "") -> str:

@@ -18,9 +18,9 @@ from textual.filter import LineFilter
 from textual.geometry import Size
 from textual.widgets import Input, Static
 
-from bkctl.errors import BkctlError
+from bkctl.errors import BadInputError, BkctlError
+from bkctl.filters.search import invert_filter
 from bkctl.monitoring.history import History
-from bkctl.monitoring.row_filter import invert_filter
 from bkctl.monitoring.snapshot import Snapshot
 from bkctl.tui import graphs, numbers, tasks
 from bkctl.tui.actions import Contexts, RunCommand
@@ -193,7 +193,7 @@ class TopApp(TopHost):
         yield TabLine()
         yield WhereLine()
         yield Container(id="body")
-        yield Input(placeholder="filter: words, !word, column>number", id="filter", select_on_focus=False)
+        yield Input(placeholder="filter: words, !word, column>value", id="filter", select_on_focus=False)
         yield KeyLine()
         yield Static("", id="too-small", markup=False)
 
@@ -399,18 +399,24 @@ class TopApp(TopHost):
             self._set_filter(message.value, asked=False)
 
     def on_input_submitted(self, message: Input.Submitted) -> None:
-        self._end_filter()
-        self._set_filter(message.value, asked=True)
+        if self._set_filter(message.value, asked=True):  # otherwise the user can correct the line
+            self._end_filter()
 
-    def _set_filter(self, text: str, *, asked: bool) -> None:
-        """Apply a filter.
+    def _set_filter(self, text: str, *, asked: bool) -> bool:
+        """Apply a filter, and return whether it is valid. An error is shown only once it is submitted.
 
         The ledger screen applies it only when it is submitted, because that starts a scan.
         """
-        self._filter_texts[self._view] = text
         if asked or not isinstance(self._view, Ledgers):
-            self._view.filter_by(text)
+            try:
+                self._view.filter_by(text)
+            except BadInputError as error:
+                if asked:
+                    self.notify(str(error), severity="error", markup=False)
+                return False
+        self._filter_texts[self._view] = text
         self._draw_where()
+        return True
 
     def _end_filter(self) -> None:
         line = self.query_one("#filter", Input)

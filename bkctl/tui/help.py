@@ -17,7 +17,7 @@ KEYS = (
     ("Enter, click", "open the row under the cursor"),
     ("Esc", "go back, or clear the filter"),
     ("↑ ↓ k j PgUp PgDn Home End", "move; Tab: to the next box"),
-    ("/", "filter: words (regular expressions), !word, column>number"),
+    ("/", "filter: words (regular expressions), !word, column>value, as for --filter"),
     ("!", "show the rows that the filter hides"),
     ("s < >  S  click on a title", "sort by another column, reverse, by this column"),
     ("w", "all columns, at full width; ← → move sideways"),

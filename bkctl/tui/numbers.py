@@ -3,8 +3,9 @@
 import math
 import time
 
+from bkctl.runtime.text import format_short_bytes, format_span
+
 _NOTHING = "-"
-_SECONDS = ((86_400, "d"), (3_600, "h"), (60, "m"))
 
 
 def count(value: float | None) -> str:
@@ -38,14 +39,7 @@ def tail(text: str, width: int) -> str:
 
 def size(value: float | None) -> str:
     """Format a byte count in at most eight characters, such as 12 B, 1.5 KiB or 400 GiB."""
-    if value is None:
-        return _NOTHING
-    for unit in ("B", "KiB", "MiB", "GiB", "TiB", "PiB"):
-        if abs(value) < 999.5 or unit == "PiB":
-            short = unit == "B" or abs(value) >= 99.95
-            return f"{value:.0f} {unit}" if short else f"{value:.1f} {unit}"
-        value /= 1024
-    raise AssertionError("unreachable")
+    return _NOTHING if value is None else format_short_bytes(value)
 
 
 def milliseconds(value: float | None) -> str:
@@ -63,16 +57,7 @@ def percent(ratio: float | None) -> str:
 
 def span(value_ms: float | None) -> str:
     """Format a duration with its two largest units, such as 45s, 3m20s, 5h or 2d4h."""
-    if value_ms is None:
-        return _NOTHING
-    seconds = int(max(value_ms, 0) // 1000)
-    for index, (length, unit) in enumerate(_SECONDS):
-        if seconds >= length:
-            whole_part, rest = divmod(seconds, length)
-            smaller_length, smaller = _SECONDS[index + 1] if index + 1 < len(_SECONDS) else (1, "s")
-            below = rest // smaller_length
-            return f"{whole_part}{unit}" + (f"{below}{smaller}" if below and whole_part < 100 else "")
-    return f"{seconds}s"
+    return _NOTHING if value_ms is None else format_span(value_ms)
 
 
 def date(time_ms: int | None) -> str:

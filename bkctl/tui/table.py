@@ -19,8 +19,11 @@ from textual.message import Message
 from textual.strip import Strip
 from textual.widget import Widget
 
+from bkctl.filters.conditions import Field
+from bkctl.filters.search import parse_filter
+from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import Shortener, natural_sort_key
-from bkctl.monitoring.row_filter import parse_filter
+from bkctl.runtime.timestamps import now_ms
 from bkctl.tui.palette import PALETTES, Palette
 
 R = TypeVar("R")
@@ -47,6 +50,8 @@ class Column(Generic[R]):
         names: whether the value is a space-separated list of bookie or directory names. Long names are
             shortened in a way that keeps them distinguishable, and those of failed bookies are red.
         current: whether the cell keeps its colours in a stale row, because it does not depend on that data.
+        type: the type of the value in filters.
+        filtered: returns the value for filters, if `value` serves only for sorting.
     """
 
     key: str
@@ -61,6 +66,17 @@ class Column(Generic[R]):
     drawn: bool = False
     names: bool = False
     current: bool = False
+    type: ValueType = ValueType.TEXT
+    filtered: Callable[[R], Any] | None = None
+
+    def field(self) -> Field[R]:
+        """Return the column as the filter language sees it."""
+
+        def displays(row: R) -> list[str]:
+            return [] if self.cell is None else [str(self.cell(row, PALETTES[0], self.width_max))]
+
+        names = (self.key, self.title) if isinstance(self.title, str) and self.title else (self.key,)
+        return Field(names, self.filtered or self.value, self.type, displays, ignore_case=True)
 
 
 class _Placed(NamedTuple):
@@ -157,7 +173,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self.banded = False  # give the titles a background, which separates tables that have no border
         self._all: Sequence[R] = ()
         self.rows: list[R] = []
-        self._filter = ""
+        self._filter: Callable[[R], bool] | None = None
         self._cursor = 0
         self._top = 0
         self.wide = False  # show all columns at full width, with horizontal scrolling
@@ -176,7 +192,10 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self._arrange()
 
     def filter_by(self, text: str) -> None:
-        self._filter = text
+        """Show only the matching rows. Raises BadInputError, and then keeps the previous filter."""
+        fields = [column.field() for column in self._columns if not column.drawn]
+        test = parse_filter(text, fields, now_ms())
+        self._filter = test if text else None
         self._arrange()
 
     @property
@@ -228,9 +247,8 @@ class RowTable(Widget, Generic[R], can_focus=True):
         at_top = self._ranked and self._cursor == 0
         chosen = None if self.chosen is None or at_top else self._row_id(self.chosen)
         rows: Iterable[R] = self._all
-        if self._filter:
-            test = parse_filter(self._filter, frozenset(column.key for column in self._columns))
-            rows = (row for row in rows if test({c.key: c.value(row) for c in self._columns if not c.drawn}))
+        if self._filter is not None:
+            rows = filter(self._filter, rows)
         self.rows = list(rows)
         column = next((c for c in self._columns if c.key == self.sort_key), None)
         if column is not None and self._sorts is None:

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.app import single_command
-from bkctl.cli.arguments import parse_since
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.errors import BadInputError, MetadataStoreError
+from bkctl.filters.quantities import parse_since
 from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bkctl.cli.quantities import parse_duration_ms
 from bkctl.errors import CorruptDataError
+from bkctl.filters.quantities import parse_duration_ms
 from bkctl.formats.bounded_json import parse_json
 from bkctl.runtime.files import replace_file
 

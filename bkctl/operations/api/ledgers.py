@@ -1,6 +1,6 @@
 """The methods of `BookKeeperAdmin` that list, delete, export and import ledgers."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -25,6 +25,8 @@ class LedgerOperations(AdminBase):
         *,
         state: MetadataState | str | None = None,
         bookie: str | None = None,
+        custom_metadata: Mapping[str, bytes] | None = None,
+        older_than_ms: float | None = None,
         progress: ProgressCallback | None = None,
     ) -> "LedgerListing":
         """List ledgers with their metadata. Corrupt ledgers and stray nodes are skipped with a warning.
@@ -34,18 +36,22 @@ class LedgerOperations(AdminBase):
         Args:
             state: Selects the ledgers in this state: "open", "in_recovery" or "closed".
             bookie: Selects the ledgers that have entries on this bookie.
+            custom_metadata: Selects the ledgers that have exactly these values for these keys.
+            older_than_ms: Selects the ledgers that were created longer ago, by the clocks of both this
+                machine and the metadata store.
             progress: Receives progress events and warnings.
 
         Returns:
             The selected ledgers. Every ledger that existed during the whole scan has been considered.
 
         Raises:
-            BadInputError: The state or the bookie id is invalid.
+            BadInputError: A criterion is invalid.
         """
         from bkctl.operations.ledgers.scan import LedgerFilter, LedgerListing, SkipReport, select_ledgers
 
         skipped = SkipReport(progress)
-        groups = select_ledgers(self._store.ledgers, LedgerFilter.of(state, bookie), skipped, progress)
+        wanted = await LedgerFilter.of(state, bookie, custom_metadata).older_than(older_than_ms, self._store)
+        groups = select_ledgers(self._store.ledgers, wanted, skipped, progress)
         ledgers = {ledger_id: metadata async for group in groups for ledger_id, metadata in group}
         skipped.finish()
         return LedgerListing(ledgers, skipped.count)
@@ -55,6 +61,8 @@ class LedgerOperations(AdminBase):
         *,
         state: MetadataState | str | None = None,
         bookie: str | None = None,
+        custom_metadata: Mapping[str, bytes] | None = None,
+        older_than_ms: float | None = None,
         progress: ProgressCallback | None = None,
     ) -> "LedgerCount":
         """Count ledgers. Without a filter this reads no metadata, so it also counts corrupt ledgers.
@@ -62,17 +70,21 @@ class LedgerOperations(AdminBase):
         Args:
             state: Selects the ledgers in this state: "open", "in_recovery" or "closed".
             bookie: Selects the ledgers that have entries on this bookie.
+            custom_metadata: Selects the ledgers that have exactly these values for these keys.
+            older_than_ms: Selects the ledgers that were created longer ago, by the clocks of both this
+                machine and the metadata store.
             progress: Receives progress events and warnings.
 
         Returns:
             The number of selected ledgers.
 
         Raises:
-            BadInputError: The state or the bookie id is invalid.
+            BadInputError: A criterion is invalid.
         """
         from bkctl.operations.ledgers.scan import LedgerFilter, count_ledgers
 
-        return await count_ledgers(self._store.ledgers, LedgerFilter.of(state, bookie), progress)
+        wanted = await LedgerFilter.of(state, bookie, custom_metadata).older_than(older_than_ms, self._store)
+        return await count_ledgers(self._store.ledgers, wanted, progress)
 
     async def plan_ledger_deletion(
         self, targets: Iterable[int | str], *, progress: ProgressCallback | None = None

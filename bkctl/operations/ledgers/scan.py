@@ -1,16 +1,18 @@
 """Reads the metadata of all ledgers, and reports the ledgers and nodes that have to be skipped."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from bkctl.errors import BadInputError, MetadataSerializationError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.timestamps import is_older, now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 if TYPE_CHECKING:
     from bkctl.metadata.ledgers import LedgerManager
+    from bkctl.metadata.store import MetadataStore
 
 _REPORTED_MAX = 20  # further skipped ledgers are only counted
 
@@ -52,28 +54,72 @@ async def all_metadata(
 
 
 @dataclass(frozen=True, slots=True)
+class AgeLimit:
+    """An age, and the current time on the clocks of this machine and of the metadata store."""
+
+    age_ms: float
+    local_ms: int
+    store_ms: int
+
+    def is_exceeded_by(self, metadata: LedgerMetadata) -> bool:
+        """Return whether the ledger is older on both clocks, so that one wrong clock selects no young one."""
+        if metadata.created_ms is None:
+            return False
+        written_ms = metadata.created_ms if metadata.ctime_ms is None else metadata.ctime_ms
+        return is_older(self.age_ms, self.local_ms - written_ms, self.store_ms - metadata.created_ms)
+
+
+@dataclass(frozen=True, slots=True)
 class LedgerFilter:
-    """Selects ledgers by their state, by a bookie that stores their entries, or by both."""
+    """Selects the ledgers that satisfy all of the given criteria.
+
+    Attributes:
+        bookie_id: A bookie that stores entries of the ledger.
+        custom_metadata: Keys that the ledger must have, with exactly these values.
+        age: The minimum age; see `older_than`.
+    """
 
     state: MetadataState | None = None
     bookie_id: BookieId | None = None
+    custom_metadata: tuple[tuple[str, bytes], ...] = ()
+    age: AgeLimit | None = None
 
     @classmethod
-    def of(cls, state: MetadataState | str | None, bookie: str | None) -> "LedgerFilter":
+    def of(
+        cls,
+        state: MetadataState | str | None,
+        bookie: str | None,
+        custom_metadata: Mapping[str, bytes] | None = None,
+    ) -> "LedgerFilter":
         """Parse the name of a state and the id of a bookie. Raises BadInputError."""
         if isinstance(state, str):
             try:
                 state = MetadataState[state.upper().replace("-", "_")]
             except KeyError:
                 raise BadInputError(f"unknown state '{state}'; use open, in_recovery or closed") from None
-        return cls(state, None if bookie is None else parse_bookie_id(bookie))
+        pairs = tuple((custom_metadata or {}).items())
+        if not all(isinstance(value, bytes) for _, value in pairs):
+            raise BadInputError("the values of custom_metadata must be bytes; use str.encode()")
+        return cls(state, None if bookie is None else parse_bookie_id(bookie), pairs)
+
+    async def older_than(self, age_ms: float | None, store: "MetadataStore") -> "LedgerFilter":
+        """Return a filter that also requires this age, if it is given. Raises BadInputError."""
+        if age_ms is None:
+            return self
+        if not age_ms >= 0:
+            raise BadInputError(f"the age must not be negative, but is {age_ms}")
+        return replace(self, age=AgeLimit(age_ms, now_ms(), await store.maintenance.now_ms()))
 
     @property
     def selects_all(self) -> bool:
-        return self.state is None and self.bookie_id is None
+        return self == LedgerFilter()
 
     def matches(self, metadata: LedgerMetadata) -> bool:
         if self.state not in (None, metadata.state):
+            return False
+        if any(metadata.custom_metadata.get(key) != value for key, value in self.custom_metadata):
+            return False
+        if self.age is not None and not self.age.is_exceeded_by(metadata):
             return False
         if self.bookie_id is None:
             return True

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from rich.text import Text
 
+from bkctl.filters.values import ValueType
 from bkctl.monitoring.snapshot import Bookie, BookieStatistics
 from bkctl.tui import graphs, numbers
 from bkctl.tui.bookie_text import note_text
@@ -100,39 +101,45 @@ class BookieTable(RowTable[Bookie]):
             Column(
                 "state", "STATE", 7, self._state, lambda b, p, w: state_text(self._state(b), p), current=True,
             ),
-            Column("disk", "DISK", 13, _used, lambda b, p, w: disk_bar(_used(b), w, p)),
+            Column("disk", "DISK", 13, _used, lambda b, p, w: disk_bar(_used(b), w, p), type=ValueType.RATIO),
             Column(
                 "adds", "ADDS/s", 7, lambda b: _statistics(b).add.per_second,
                 lambda b, p, w: number(_statistics(b).add.per_second), right=True, rank=1,
+                type=ValueType.NUMBER,
             ),
             Column("trend", "", _SPARK, lambda b: None, self._spark, rank=6, drawn=True),
             Column(
                 "reads", "READS/s", 8, lambda b: _statistics(b).read.per_second,
                 lambda b, p, w: number(_statistics(b).read.per_second), right=True, rank=2,
+                type=ValueType.NUMBER,
             ),
             Column(
                 "in", "IN/s", 8, lambda b: _statistics(b).add.bytes_per_second,
                 lambda b, p, w: numbers.size(_statistics(b).add.bytes_per_second), right=True, rank=5,
+                type=ValueType.SIZE,
             ),
             Column(
                 "p99", "P99 ms", 7, lambda b: _statistics(b).add.p99_ms,
                 lambda b, p, w: numbers.milliseconds(_statistics(b).add.p99_ms), right=True, rank=2,
+                type=ValueType.MILLISECONDS,
             ),
             Column(
                 "readp99", "RD P99", 7, lambda b: _statistics(b).read.p99_ms,
                 lambda b, p, w: numbers.milliseconds(_statistics(b).read.p99_ms), right=True, rank=7,
+                type=ValueType.MILLISECONDS,
             ),
             Column(
                 "sync", "SYNC ms", 7, lambda b: _statistics(b).journal.sync_p99_ms,
                 lambda b, p, w: numbers.milliseconds(_statistics(b).journal.sync_p99_ms), right=True, rank=7,
+                type=ValueType.MILLISECONDS,
             ),
             Column(
                 "queue", "QUEUE", 8, lambda b: _statistics(b).journal.queue_bytes,
-                lambda b, p, w: _queue(b), right=True, rank=8,
+                lambda b, p, w: _queue(b), right=True, rank=8, type=ValueType.SIZE,
             ),
             Column(
                 "cache", "CACHE", 5, _cache_ratio,
-                lambda b, p, w: numbers.percent(_cache_ratio(b)), right=True, rank=8,
+                lambda b, p, w: numbers.percent(_cache_ratio(b)), right=True, rank=8, type=ValueType.RATIO,
             ),
             Column("gc", "GC", 10, _gc, rank=9, flexible=True, width_max=20),
             Column(
@@ -142,6 +149,10 @@ class BookieTable(RowTable[Bookie]):
             Column(
                 "uptime", "UPTIME", 7, lambda b: _statistics(b).uptime_ms,
                 lambda b, p, w: numbers.span(_statistics(b).uptime_ms), right=True, rank=4,
+                type=ValueType.MILLISECONDS,
             ),
-            Column("age", "AGE", 6, self._age, self._age_cell, right=True, current=True),
+            Column(
+                "age", "AGE", 6, self._age, self._age_cell, right=True, current=True,
+                type=ValueType.MILLISECONDS,
+            ),
         ]  # fmt: skip

@@ -7,6 +7,7 @@ from typing import Any, ClassVar
 from rich.text import Text
 from textual.app import ComposeResult
 
+from bkctl.filters.values import ValueType
 from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import Bookie, Directory, GcStatistics
 from bkctl.tui import numbers
@@ -174,22 +175,27 @@ _DISK_COLUMNS: list[Column[Disk]] = [
     Column("bookie", "BOOKIE", 16, lambda d: d.bookie.bookie_id, flexible=True, width_max=32, names=True),
     Column("path", "DIRECTORY", 16, lambda d: d.directory.path, flexible=True, width_max=48, names=True),
     Column("kind", "FOR", 7, lambda d: d.directory.kind, rank=3),
-    Column("used", "USED", 14, lambda d: d.used, lambda d, p, w: disk_bar(d.used, w, p)),
+    Column(
+        "used", "USED", 14, lambda d: d.used, lambda d, p, w: disk_bar(d.used, w, p),
+        type=ValueType.RATIO,
+    ),
     Column(
         "free", "FREE", 8, lambda d: d.directory.free_bytes,
-        lambda d, p, w: numbers.size(d.directory.free_bytes), right=True,
+        lambda d, p, w: numbers.size(d.directory.free_bytes), right=True, type=ValueType.SIZE,
     ),
     Column(
         "size", "SIZE", 8, lambda d: d.directory.total_bytes,
-        lambda d, p, w: numbers.size(d.directory.total_bytes), right=True, rank=2,
+        lambda d, p, w: numbers.size(d.directory.total_bytes), right=True, rank=2, type=ValueType.SIZE,
     ),
     Column(
         "sync", "SYNC ms", 7, lambda d: d.directory.sync_ms,
         lambda d, p, w: numbers.milliseconds(d.directory.sync_ms), right=True, rank=4,
+        type=ValueType.MILLISECONDS,
     ),
     Column(
         "repairs", "REPAIRS", 7, lambda d: d.directory.corruption_incidents,
         lambda d, p, w: numbers.count(d.directory.corruption_incidents), right=True, rank=5,
+        type=ValueType.NUMBER,
     ),
     Column("state", "STATE", 9, lambda d: d.directory.state, _disk_state, flexible=True),
 ]  # fmt: skip
@@ -199,23 +205,25 @@ _GC_COLUMNS: list[Column[Bookie]] = [
     Column("phase", "PHASE", 16, _phase, _phase_cell, flexible=True, width_max=32),
     Column(
         "logs", "LOGS", 5, lambda b: _gc(b).entry_log_count,
-        lambda b, p, w: numbers.count(_gc(b).entry_log_count), right=True, rank=2,
+        lambda b, p, w: numbers.count(_gc(b).entry_log_count), right=True, rank=2, type=ValueType.NUMBER,
     ),
-    Column("live", "LIVE", 12, _live, lambda b, p, w: disk_bar(_live(b), w, p), rank=3),
+    Column("live", "LIVE", 12, _live, lambda b, p, w: disk_bar(_live(b), w, p), rank=3, type=ValueType.RATIO),
     Column(
         "reclaimed", "RECLAIMED", 9, lambda b: _gc(b).reclaimed_bytes,
-        lambda b, p, w: numbers.size(_gc(b).reclaimed_bytes), right=True,
+        lambda b, p, w: numbers.size(_gc(b).reclaimed_bytes), right=True, type=ValueType.SIZE,
     ),
     Column(
         "run", "RAN", 6, lambda b: _gc(b).last_run_ago_ms,
-        lambda b, p, w: numbers.span(_gc(b).last_run_ago_ms), right=True, rank=1,
+        lambda b, p, w: numbers.span(_gc(b).last_run_ago_ms), right=True, rank=1, type=ValueType.MILLISECONDS,
     ),
     Column(
         "minor", "MINOR", 6, lambda b: _gc(b).last_minor_ago_ms,
         lambda b, p, w: numbers.span(_gc(b).last_minor_ago_ms), right=True, rank=4,
+        type=ValueType.MILLISECONDS,
     ),
     Column(
         "major", "MAJOR", 6, lambda b: _gc(b).last_major_ago_ms,
         lambda b, p, w: numbers.span(_gc(b).last_major_ago_ms), right=True, rank=4,
+        type=ValueType.MILLISECONDS,
     ),
 ]  # fmt: skip

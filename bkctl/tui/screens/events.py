@@ -5,6 +5,7 @@ from typing import Any, ClassVar
 from rich.text import Text
 from textual.app import ComposeResult
 
+from bkctl.filters.values import ValueType
 from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import Event, Severity
 from bkctl.tui import numbers
@@ -49,20 +50,25 @@ class Events(View):
     def document(self, row: tuple[int, Event]) -> Any:
         return to_document(row[1])
 
-    def _ago(self, item: tuple[int, Event]) -> str:
-        return "-" if self.frame is None else numbers.span(self.frame.now_ms - item[1].time_ms)
+    def _age_ms(self, item: tuple[int, Event]) -> int | None:
+        return None if self.frame is None else self.frame.now_ms - item[1].time_ms
 
     def _columns(self) -> list[Column[tuple[int, Event]]]:
         return [
             Column(
                 "number", "TIME", 8, lambda item: item[0],
                 lambda item, p, w: Text(numbers.date(item[1].time_ms)[11:], p.muted),
+                filtered=lambda item: numbers.date(item[1].time_ms)[11:],
             ),
             Column(
                 "ago", "AGO", 6, lambda item: item[1].time_ms,
-                lambda item, p, w: self._ago(item), right=True, rank=1,
+                lambda item, p, w: numbers.span(self._age_ms(item)), right=True, rank=1,
+                type=ValueType.MILLISECONDS, filtered=self._age_ms,
             ),
-            Column("severity", "", 1, lambda item: _RANKS[item[1].severity], _severity),
+            Column(
+                "severity", "", 1, lambda item: _RANKS[item[1].severity], _severity,
+                filtered=lambda item: item[1].severity.value,
+            ),
             Column("kind", "KIND", 20, lambda item: item[1].kind, rank=3),
             Column(
                 "subject", "SUBJECT", 14, lambda item: item[1].subject, flexible=True, width_max=32,

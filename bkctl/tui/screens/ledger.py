@@ -6,11 +6,12 @@ from typing import ClassVar
 from rich.text import Text
 from textual.app import ComposeResult
 
+from bkctl.filters.values import ValueType
 from bkctl.monitoring.snapshot import LedgerView, Reading, ReplicaView, SegmentView
 from bkctl.tui import numbers, ribbon
 from bkctl.tui.failures import state_of
 from bkctl.tui.frame import Frame, state_text
-from bkctl.tui.palette import Palette
+from bkctl.tui.palette import PALETTES, Palette
 from bkctl.tui.panel import Panel
 from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
@@ -138,21 +139,22 @@ class LedgerScreen(View):
             Column("state", "STATE", 7, self._condition, self._state, current=True),
             Column(
                 "lac", "LAC", 10, lambda r: r.lac.value,
-                lambda r, p, w: numbers.whole(r.lac.value, w), right=True,
+                lambda r, p, w: numbers.whole(r.lac.value, w), right=True, type=ValueType.NUMBER,
             ),
             Column(
                 "lag", "LAG", 5, self._lag,
-                lambda r, p, w: numbers.count(self._lag(r)), right=True, rank=3,
+                lambda r, p, w: numbers.count(self._lag(r)), right=True, rank=3, type=ValueType.NUMBER,
             ),
             Column(
                 "copies", "STORED", 6, ribbon.replica_counts,
                 lambda r, p, w: ribbon.replica_counts_text(r, p), right=True, rank=1,
+                filtered=lambda r: ribbon.replica_counts_text(r, PALETTES[0]).plain,
             ),
             Column(
                 "map", self._map_title, 20, lambda r: None,
                 lambda r, p, w: ribbon.ribbon(r, w, p), flexible=True, width_max=200, drawn=True,
             ),
-            Column("age", "AGE", 5, self._age_ms, self._age, right=True, rank=2),
+            Column("age", "AGE", 5, self._age_ms, self._age, right=True, rank=2, type=ValueType.MILLISECONDS),
         ]  # fmt: skip
 
 
@@ -162,14 +164,15 @@ def _segment_entries(segment: SegmentView) -> int | None:
 
 
 SEGMENT_COLUMNS: list[Column[SegmentView]] = [
-    Column("first", "FROM", 10, lambda s: s.first_entry_id, right=True),
+    Column("first", "FROM", 10, lambda s: s.first_entry_id, right=True, type=ValueType.NUMBER),
     Column(
         "last", "TO", 10, lambda s: s.last_entry_id,
         lambda s, p, w: "open" if s.last_entry_id is None else str(s.last_entry_id), right=True,
+        type=ValueType.NUMBER,
     ),
     Column(
         "entries", "ENTRIES", 9, _segment_entries,
-        lambda s, p, w: numbers.count(_segment_entries(s)), right=True, rank=1,
+        lambda s, p, w: numbers.count(_segment_entries(s)), right=True, rank=1, type=ValueType.NUMBER,
     ),
     Column(
         "ensemble", "ENSEMBLE", 30, lambda s: "  ".join(s.bookies), flexible=True, width_max=160, names=True,
@@ -200,7 +203,7 @@ def _facts(
     )
     yield _line(
         palette,
-        ("E/W/A", f"{row.ensemble_size}/{row.write_quorum_size}/{row.ack_quorum_size}"),
+        ("E/Qw/Qa", f"{row.ensemble_size}/{row.write_quorum_size}/{row.ack_quorum_size}"),
         ("digest", view.digest_type or "-"),
         ("age", numbers.span(None if row.ctime_ms is None else frame.now_ms - row.ctime_ms)),
         ("metadata", f"version {view.metadata_version}, {'' if reading is None else frame.age(reading)} ago"),

@@ -7,8 +7,9 @@ from rich.text import Text
 from textual.app import ComposeResult
 from textual.message import Message
 
+from bkctl.filters.search import split_inverse
+from bkctl.monitoring.ledger_filter import parse_ledger_filter
 from bkctl.monitoring.ledger_scan import SORT_KEYS, WINDOW_MAX
-from bkctl.monitoring.row_filter import split_inverse
 from bkctl.monitoring.snapshot import LedgerPage, LedgerQuery, LedgerRow
 from bkctl.tui import numbers
 from bkctl.tui.frame import Frame
@@ -20,17 +21,21 @@ _STATES = {"open": "OPEN", "in_recovery": "IN_RECOVERY", "closed": "CLOSED"}
 
 
 def query_of(text: str, query: LedgerQuery) -> LedgerQuery:
-    """Convert a filter line to a query. It accepts `state=…`, `bookie=…` and all terms of `row_filter`."""
+    """Convert a filter line to a query. It accepts `bookie=…` and all terms of `ledger_filter`.
+
+    Raises BadInputError.
+    """
     wanted, inverse = split_inverse(text)
     state, bookie_id, words = "", "", []
     for word in wanted.split():
         key, separator, value = word.partition("=")
-        if separator and key == "state":
-            state = _STATES.get(value.lower(), value.upper())
+        if key == "state" and value.lower() in _STATES and not state:
+            state = _STATES[value.lower()]
         elif separator and key == "bookie":
             bookie_id = value
         else:
             words.append(word)
+    parse_ledger_filter(" ".join(words), 0)  # so that the user sees an error before the scan starts
     inverse = inverse and bool(wanted)
     return replace(query, state=state, bookie_id=bookie_id, text=" ".join(words), inverse=inverse, offset=0)
 
@@ -39,7 +44,7 @@ class Ledgers(View):
     """Shows a page of ledgers. If `subject` is a bookie id, the initial filter selects its ledgers."""
 
     HELP: ClassVar[str] = (
-        "Filter: words, state=open|in_recovery|closed, bookie=ID, entries>N, length>N (bytes), segments>N. "
+        "Filter: words, state=open|in_recovery|closed, bookie=ID, entries>1000, size>1.5G, age>30d. "
         "PgDn beyond the end shows the next page. ✗ marks under-replicated ledgers and failed bookies."
     )
 
@@ -147,7 +152,7 @@ class Ledgers(View):
             Column("ledger_id", "LEDGER", 10, lambda r: r.ledger_id, right=True),
             Column("state", "STATE", 13, lambda r: r.state, self._state),
             Column(
-                "quorums", "E/W/A", 6, lambda r: r.ensemble_size,
+                "quorums", "E/Qw/Qa", 7, lambda r: r.ensemble_size,
                 lambda r, p, w: f"{r.ensemble_size}/{r.write_quorum_size}/{r.ack_quorum_size}", rank=2,
             ),
             Column(

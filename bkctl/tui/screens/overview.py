@@ -7,6 +7,7 @@ from rich.text import Text
 from textual.app import ComposeResult
 from textual.containers import Container, Horizontal
 
+from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import natural_sort_key
 from bkctl.monitoring.busy_ledgers import by_rate
 from bkctl.monitoring.event_log import is_routine
@@ -196,12 +197,16 @@ class Overview(View):
             Column(
                 "rate", "+/s", 5, lambda r: r.entries_per_second,
                 lambda r, p, w: Text(numbers.count(r.entries_per_second), p.adds), right=True,
+                type=ValueType.NUMBER,
             ),
-            Column("lac", "LAC", 10, lambda r: r.lac, lambda r, p, w: numbers.whole(r.lac, w), right=True),
             Column(
-                "quorums", "E/W/A", 5, lambda r: r.ensemble_size,
+                "lac", "LAC", 10, lambda r: r.lac, lambda r, p, w: numbers.whole(r.lac, w), right=True,
+                type=ValueType.NUMBER,
+            ),
+            Column(
+                "quorums", "E/Qw/Qa", 7, lambda r: r.ensemble_size,
                 lambda r, p, w: Text(f"{r.ensemble_size}/{r.write_quorum_size}/{r.ack_quorum_size}", p.muted),
-                rank=4,
+                rank=4, filtered=lambda r: f"{r.ensemble_size}/{r.write_quorum_size}/{r.ack_quorum_size}",
             ),
             Column("bookies", "ENSEMBLE", 42, lambda r: " ".join(r.bookies), flexible=True, names=True),
             Column(
@@ -212,13 +217,22 @@ class Overview(View):
         ]  # fmt: skip
 
     def _ago(self, event: Event, palette: Palette, _width: int) -> Text:
-        return Text(
-            "-" if self.frame is None else numbers.span(self.frame.now_ms - event.time_ms), palette.muted
-        )
+        return Text(numbers.span(self._age_ms(event)), palette.muted)
+
+    def _age_ms(self, event: Event) -> int | None:
+        return None if self.frame is None else self.frame.now_ms - event.time_ms
 
     def _event_columns(self) -> list[Column[Event]]:
         return [
-            Column("time", "AGO", 6, lambda e: e.time_ms, self._ago),
+            Column(
+                "time",
+                "AGO",
+                6,
+                lambda e: e.time_ms,
+                self._ago,
+                type=ValueType.MILLISECONDS,
+                filtered=self._age_ms,
+            ),
             Column("severity", "", 1, lambda e: e.severity.value, _severity),
             Column("text", "EVENT", 20, _event_text, flexible=True, width_max=200),
         ]

@@ -7,6 +7,7 @@ from rich.text import Text
 from textual.app import ComposeResult
 from textual.containers import Horizontal
 
+from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import Shortener
 from bkctl.monitoring.history import CLUSTER
 from bkctl.monitoring.snapshot import Replication, ReplicationMarker
@@ -77,19 +78,21 @@ class ReplicationView(View):
 
     def _columns(self) -> list[Column[ReplicationMarker]]:
         return [
-            Column("ledger", "LEDGER", 10, lambda m: m.ledger_id, right=True),
+            Column("ledger", "LEDGER", 10, lambda m: m.ledger_id, right=True, type=ValueType.NUMBER),
             Column(
                 "marked", "MARKED", 8, lambda m: self._ago_ms(m.marked_ms),
                 lambda m, p, w: numbers.span(self._ago_ms(m.marked_ms)), right=True,
+                type=ValueType.MILLISECONDS,
             ),
             Column(
                 "size", "SIZE", 8, lambda m: m.length_bytes,
-                lambda m, p, w: numbers.size(m.length_bytes), right=True, rank=1,
+                lambda m, p, w: numbers.size(m.length_bytes), right=True, rank=1, type=ValueType.SIZE,
             ),
             Column("worker", "WORKER", 14, _worker_name, _worker, flexible=True, width_max=24),
             Column(
                 "in_work", "LOCKED", 8, lambda m: self._ago_ms(m.locked_ms),
                 lambda m, p, w: numbers.span(self._ago_ms(m.locked_ms)), right=True, rank=2,
+                type=ValueType.MILLISECONDS,
             ),
             Column(
                 "missing", "MISSING", 20, lambda m: " ".join(m.missing),

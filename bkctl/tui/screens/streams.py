@@ -5,6 +5,7 @@ from typing import ClassVar
 from rich.text import Text
 from textual.app import ComposeResult
 
+from bkctl.filters.values import ValueType
 from bkctl.monitoring.snapshot import StreamRow
 from bkctl.tui import numbers
 from bkctl.tui.frame import Frame
@@ -58,13 +59,16 @@ _COLUMNS: list[Column[StreamRow]] = [
     Column("writer", "WRITER", 14, lambda r: r.writer, flexible=True, width_max=32, rank=2, names=True),
     Column(
         "records", "RECORDS", 12, lambda r: r.records,
-        lambda r, p, w: numbers.whole(r.records, w), right=True,
+        lambda r, p, w: numbers.whole(r.records, w), right=True, type=ValueType.NUMBER,
     ),
     Column(
         "rate", "+/s", 6, lambda r: r.records_per_second,
-        lambda r, p, w: Text(numbers.count(r.records_per_second), p.adds), right=True,
+        lambda r, p, w: Text(numbers.count(r.records_per_second), p.adds), right=True, type=ValueType.NUMBER,
     ),
-    Column("segments", "SEG", 5, lambda r: r.segments, right=True, rank=3),
-    Column("lag", "LAG", 8, lambda r: r.lag, lambda r, p, w: numbers.whole(r.lag, w), right=True, rank=1),
+    Column("segments", "SEG", 5, lambda r: r.segments, right=True, rank=3, type=ValueType.NUMBER),
+    Column(
+        "lag", "LAG", 8, lambda r: r.lag, lambda r, p, w: numbers.whole(r.lag, w), right=True, rank=1,
+        type=ValueType.NUMBER,
+    ),
     Column("slowest", "SLOWEST", 12, lambda r: r.slowest, flexible=True, width_max=24, rank=4, names=True),
 ]  # fmt: skip

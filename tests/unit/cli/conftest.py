@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.__main__ import main
+from tests.support.filter_check import all_columns_filterable
 from tests.support.undo_check import all_changes_kept
 
 
@@ -34,7 +35,7 @@ def bkctl(capsys: pytest.CaptureFixture[str]) -> Bkctl:
 
     def run(*arguments: str) -> Result:
         capsys.readouterr()
-        with all_changes_kept():
+        with all_changes_kept(), all_columns_filterable():
             code = main(arguments)
         captured = capsys.readouterr()
         return Result(code, captured.out, captured.err)

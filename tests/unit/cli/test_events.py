@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from bkctl.cli.arguments import parse_since
 from bkctl.errors import BadInputError
+from bkctl.filters.quantities import parse_since
 from bkctl.monitoring.snapshot import BookieState, Replication
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import LedgerId, MetadataState

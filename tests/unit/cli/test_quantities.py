@@ -7,7 +7,8 @@ import pytest
 
 from bkctl.cli import quantities
 from bkctl.cli.command_tree import nodes
-from bkctl.cli.quantities import (
+from bkctl.errors import BadInputError
+from bkctl.filters.quantities import (
     parse_byte_rate,
     parse_count_rate,
     parse_duration_s,
@@ -15,7 +16,6 @@ from bkctl.cli.quantities import (
     parse_ratio,
     parse_size,
 )
-from bkctl.errors import BadInputError
 from tests.unit.cli.conftest import Bkctl
 
 _VALUES: dict[Callable[[str], float], dict[str, float]] = {

@@ -118,10 +118,12 @@ def test_ledgers_fit_a_terminal_of_80_columns() -> None:
     )
     rows = [ledger_row(LedgerId(1_234_567), metadata)]
     assert on_terminal(rows, LEDGER_COLUMNS, 80) == [
-        "LEDGER   STATE   E  W  A  LAST ENTRY  LENGTH   CTIME                 OWNER",
-        "1234567  CLOSED  3  3  2  999         2.8 KiB  2026-10-23T11:30:00Z  -",
+        "LEDGER   STATE   E  Qw  Qa  LAST ENTRY  SIZE     CREATED",
+        "1234567  CLOSED  3  3   2   999         2.8 KiB  2026-10-23T11:30:00Z",
     ]
-    assert on_terminal(rows, LEDGER_COLUMNS, 160)[0].startswith("LEDGER ID  STATE   ENSEMBLE SIZE")
+    assert on_terminal(rows, LEDGER_COLUMNS, 160, output=Output.TABLE)[0].startswith(
+        "LEDGER ID  STATE   ENSEMBLE SIZE"
+    )
     assert "ENSEMBLE SIZE" in on_terminal(rows, LEDGER_COLUMNS, 80, output=Output.WIDE)[0]
 
 

@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from bkctl.monitoring.row_filter import parse_filter
 from bkctl.monitoring.snapshot import LedgerRow, LedgerView, Reading, ReplicaView, SegmentView
 from bkctl.tui import graphs, numbers, ribbon
 from bkctl.tui.palette import PALETTES
@@ -97,23 +96,6 @@ def test_the_time_axis_names_round_ages_and_fits_every_width() -> None:
     assert graphs.time_axis(300_000, 20) == "─ -4m ────────── now"
     assert graphs.time_axis(120_000, 40) == "-2m ─── -90s ───── -1m ──── -30s ─── now"
     assert all(len(graphs.time_axis(300_000, width)) == width for width in range(1, 200))
-
-
-CELLS = {"bookie": "10.0.0.1:3181", "state": "rw", "adds": 1200.0, "p99": None, "name": "a+b"}
-
-
-@pytest.mark.parametrize(
-    ("text", "holds"),
-    [("", True), ("! ", True), ("! ro", True), ("! rw", False), ("! rw adds>5000", True),
-     ("!  rw adds>1000", False), ("! !ro", False),
-     ("10.0.0.1", True), ("RW", True), ("ro", False), ("!ro", True), ("!rw", False), ("!", True),
-     ("adds>1000", True), ("adds>1000 ro", False), ("adds<=1200 rw", True), ("adds=x", False),
-     ("p99>0", False), ("p99!=1", True), ("state=RW", True), ("state!=rw", False), ("state>rw", False),
-     ("unknown>5", False), ("a+b(", False), (r"a\+b", True), ("[", False), (r"^10\.", True),
-     ("bookie=10.0.0.1:3181", True)],
-)  # fmt: skip
-def test_filters(text: str, holds: bool) -> None:
-    assert parse_filter(text, frozenset(CELLS))(CELLS) is holds
 
 
 def replica(expected: tuple[int, ...], present: tuple[int, ...] | None) -> ReplicaView:

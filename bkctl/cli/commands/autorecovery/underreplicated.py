@@ -10,7 +10,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
-from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, row_filters
+from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit_count, row_filters
 from bkctl.cli.shared.ledger_rows import owner_fields
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
@@ -65,8 +65,7 @@ def list_marked(
     """
     wanted = None if bookie is None else parse(bookie)
     if count and not row_filters(global_options(), "marked_ledgers"):
-        rows = [{"marked_ledgers": run(_count(metadata_uri(), wanted))}]
-        emit("MarkedLedgerCount", rows, [Column("marked_ledgers")])
+        emit_count("MarkedLedgerCount", "marked_ledgers", run(_count(metadata_uri(), wanted)))
     else:
         run(_list(metadata_uri(), wanted, count=count))
 

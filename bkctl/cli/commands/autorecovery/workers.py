@@ -9,10 +9,10 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.quantities import parse_duration_ms
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
+from bkctl.filters.quantities import parse_duration_ms
 from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.tui.numbers import span
 

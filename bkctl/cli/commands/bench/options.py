@@ -8,6 +8,7 @@ import typer
 
 from bkctl.cli import quantities
 from bkctl.errors import BadInputError
+from bkctl.filters.quantities import parse_duration_s
 
 
 class _WarmUp(click.ParamType):  # type: ignore[type-arg] # not generic before Click 8.4
@@ -17,7 +18,7 @@ class _WarmUp(click.ParamType):  # type: ignore[type-arg] # not generic before C
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         try:
-            return f"{quantities.parse_duration_s(value, bare_unit=None):.6f}s"
+            return f"{parse_duration_s(value, bare_unit=None):.6f}s"
         except BadInputError:
             return value
 

@@ -12,12 +12,12 @@ from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.shared.replica_moves import Grace, MoveRows, Rate, describe_fencing, live_row_writer
 from bkctl.cli.traits import Traits
+from bkctl.filters.quantities import parse_duration_s
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId

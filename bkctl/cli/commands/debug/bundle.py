@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl import __version__
-from bkctl.cli.arguments import parse_since
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
@@ -29,6 +28,7 @@ from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, emit
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BadInputError, BkctlError, ConflictError, NotFoundError
+from bkctl.filters.quantities import parse_since
 from bkctl.runtime import text as user_text
 from bkctl.runtime.redaction import redact, secrets_in
 from bkctl.runtime.text import format_bytes

@@ -6,8 +6,8 @@ import re
 import textwrap
 
 from bkctl.cli.commands.generate.files import RECOVERY_DELAY, require_plain_text, template
-from bkctl.cli.quantities import parse_size
 from bkctl.errors import BadInputError
+from bkctl.filters.quantities import parse_size
 
 # Without the suffix m, which Kubernetes reads as thousandths of a byte.
 _QUANTITY = re.compile(r"\+?(\d{1,19}(?:\.\d*)?|\.\d+)(?:[KMGTPE]i|[kMGTPE]|[eE]\+?\d\d?)?", re.ASCII)

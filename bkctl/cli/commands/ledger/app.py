@@ -20,6 +20,7 @@ from bkctl.cli.arguments import (
     PasswordFile,
     WriteQuorumSize,
     expand_stdin_arguments,
+    parse_custom_metadata,
     parse_ledger_id,
     parse_new_ledger,
     read_password,
@@ -32,7 +33,7 @@ from bkctl.cli.next_steps import suggest_diagnosis
 from bkctl.cli.operation_events import listing_events, show_notice
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import progress
-from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, row_filters
+from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, emit_count, row_filters
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.ledger_rows import (
     LEDGER_COLUMNS,
@@ -43,7 +44,8 @@ from bkctl.cli.shared.ledger_rows import (
     with_stream,
 )
 from bkctl.cli.traits import Traits
-from bkctl.errors import BkctlError, ConflictError, NoSuchLedgerError, UnauthorizedAccessError
+from bkctl.errors import BadInputError, BkctlError, ConflictError, NoSuchLedgerError, UnauthorizedAccessError
+from bkctl.filters.quantities import parse_duration_ms
 from bkctl.operations.files import require_new_file
 from bkctl.operations.ledgers.scan import LedgerFilter, select_ledgers
 from bkctl.operations.progress import report_step
@@ -114,27 +116,45 @@ def list_ledgers(
         str | None,
         typer.Option("--bookie", metavar="BOOKIE", help="Only ledgers with entries on this bookie."),
     ] = None,
+    meta: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--meta", metavar="KEY=VALUE", help="Only ledgers with this custom metadata. Repeatable."
+        ),
+    ] = None,
+    older_than: Annotated[
+        str | None,
+        typer.Option("--older-than", metavar="DURATION", help="Only ledgers created longer ago: 12h, 30d."),
+    ] = None,
     count: Annotated[bool, typer.Option("--count", help="Print only their number.")] = False,
 ) -> None:
     """List ledgers in ascending order of their ids.
 
     `bkctl ledger list`
     `bkctl ledger list --state open --count`
+    `bkctl ledger list --state closed --meta app=audit --older-than 30d -o name`
     `bkctl ledger list --filter topic=persistent://public/default/orders`
 
     `owner` is the ledger's stream, or else the application that its custom metadata names. Pulsar's ledgers
     also have `component`, `topic` and `subscription`, and those of streams have `stream`, `namespace` and
     `stream_segment`.
     """
-    wanted = LedgerFilter.of(state, bookie)
+    pairs = parse_custom_metadata(meta)
+    if len(pairs) < len(set(meta or ())):
+        raise BadInputError("--meta gives two values for one key, but a ledger must have all of them")
+    wanted = LedgerFilter.of(state, bookie, pairs)
+    # The unit is required, because `30` that was meant as days would select almost everything.
+    age_ms = None if older_than is None else parse_duration_ms(older_than, bare_unit=None)
     if not count or row_filters(global_options(), "count"):
-        run(_list(metadata_uri(), wanted, count=count))
+        run(_list(metadata_uri(), wanted, age_ms, count=count))
         return
     found = run_admin(
         metadata_uri(),
-        lambda admin, progress: admin.count_ledgers(state=state, bookie=bookie, progress=progress),
+        lambda admin, progress: admin.count_ledgers(
+            state=state, bookie=bookie, custom_metadata=pairs, older_than_ms=age_ms, progress=progress
+        ),
     )
-    emit("LedgerCount", [{"count": found.count}], [Column("count")])
+    emit_count("LedgerCount", "count", found.count)
     if found.skipped:
         raise typer.Exit(ExitCode.PARTIAL)
 
@@ -402,7 +422,7 @@ def _full_row(ledger_id: LedgerId, metadata: LedgerMetadata, stream: "StreamOwne
     return with_stream(ledger_row(ledger_id, metadata), stream)
 
 
-async def _list(uri: str, wanted: LedgerFilter, *, count: bool) -> None:
+async def _list(uri: str, wanted: LedgerFilter, age_ms: int | None, *, count: bool) -> None:
     from bkctl.streams.owners import stream_owners
 
     options = global_options()
@@ -410,11 +430,12 @@ async def _list(uri: str, wanted: LedgerFilter, *, count: bool) -> None:
     writer = (
         RowCounter("LedgerCount", "count", columns, options)
         if count
-        else RowWriter("LedgerList", columns, options, stream=sys.stdout)
+        else RowWriter("LedgerList", columns, options, stream=sys.stdout, empty="no ledgers")
     )
     skipped = SkippedLedgers()
     by_name = options.output is Output.NAME and not options.filters and not options.sort
     async with metadata_store(uri) as store:
+        wanted = await wanted.older_than(age_ms, store)
         with listing_events(waits=writer.waits) as events:
             if by_name and wanted.selects_all:
                 with report_step(events, "ledgers", None) as update:

@@ -11,9 +11,9 @@ from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
-from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.symbols import status_symbol
+from bkctl.filters.quantities import parse_duration_s
 from bkctl.runtime.connection_errors import not_responding
 from bkctl.runtime.text import count_of, one_line
 from bkctl.types import LedgerId

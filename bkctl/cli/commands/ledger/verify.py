@@ -18,6 +18,7 @@ from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.errors import BadInputError
+from bkctl.filters.quantities import parse_ratio
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.operations.progress import Notice, Progress
 from bkctl.runtime.text import count_of, format_bytes
@@ -143,7 +144,7 @@ def _sample(text: str | None, seed: int) -> "EntrySample | None":
     if text is None:
         return None
     try:
-        if text.endswith("%") and (ratio := quantities.parse_ratio(text)):
+        if text.endswith("%") and (ratio := parse_ratio(text)):
             return EntrySample(ratio=ratio, seed=seed)
         if text.isascii() and text.isdigit() and 0 < int(text) < 2**63:
             return EntrySample(count=int(text), seed=seed)

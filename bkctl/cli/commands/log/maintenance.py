@@ -16,10 +16,10 @@ from bkctl.cli.confirm import confirm_option
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.quantities import parse_duration_ms
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
+from bkctl.filters.quantities import parse_duration_ms
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
 from bkctl.runtime.text import count_of

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Protocol
 
 import typer
 
-from bkctl.cli.arguments import EntryPer, Hex, Raw, parse_since
+from bkctl.cli.arguments import EntryPer, Hex, Raw
 from bkctl.cli.commands.log.namespace import NamespaceOption, StreamArgument, namespace_to_read
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
@@ -15,6 +15,7 @@ from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
+from bkctl.filters.quantities import parse_since
 from bkctl.operations.ledgers.framing import Framing, frame_entries
 from bkctl.runtime.timestamps import now_ms
 

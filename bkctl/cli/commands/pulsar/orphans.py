@@ -16,11 +16,11 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
-from bkctl.cli.quantities import parse_duration_ms
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.shared.pulsar_stores import ExtraStores, pulsar
 from bkctl.errors import BadInputError, CorruptDataError, NoNodeError, RefusedError
+from bkctl.filters.quantities import parse_duration_ms
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.types import LedgerId

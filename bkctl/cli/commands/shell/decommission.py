@@ -23,10 +23,10 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import global_options
-from bkctl.cli.quantities import parse_duration_s
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError
+from bkctl.filters.quantities import parse_duration_s
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Segment

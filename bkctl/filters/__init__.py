@@ -1,0 +1,1 @@
+"""The filter language of the commands and of `top`, and the quantities that it shares with options."""

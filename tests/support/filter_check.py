@@ -1,0 +1,63 @@
+"""Checks the filter language against the rows that commands really print."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import pytest
+
+from bkctl.cli.render import Column, RowWriter
+from bkctl.errors import BadInputError
+from bkctl.filters.conditions import parse_condition
+from bkctl.filters.values import ValueType
+
+_checked: set[tuple[str, str, type]] = set()
+
+
+def check_column(column: Column, row: dict) -> None:
+    """Assert that the row's value selects it in each displayed form, and that nonsense is rejected."""
+    fields, value = [column.field()], row[column.key]
+    for name, cell in (column.key, column.cell(row)), (column.title, column.plain_cell(row)):
+        assert parse_condition(f"{name}={cell}", fields, 0)(row), f"{name}={cell} does not select {value!r}"
+        assert not parse_condition(f"{name}!={cell}", fields, 0)(row)
+    if value is None:
+        return
+    found, declared = ValueType.of(value), column.value_type
+    if found is ValueType.NUMBER:
+        assert declared not in (ValueType.TEXT, ValueType.TIME), f"{column.key} is a number"
+    elif found is not ValueType.TEXT or declared is not ValueType.TIME:  # a corrupt time is shown as it is
+        assert declared in (None, found), f"{column.key} is {found.value}, not {declared.value}"
+    if found is not ValueType.TEXT or column.words:
+        with pytest.raises(BadInputError):
+            parse_condition(f"{column.key}>nonsense", fields, 0)(row)
+
+
+@contextmanager
+def all_columns_filterable() -> Iterator[None]:
+    """Apply `check_column` to the first value of each type in each column that the block prints."""
+    create, write = RowWriter.__init__, RowWriter.write
+    samples = {}
+
+    def create_and_keep(writer, kind, columns, *arguments, **options):
+        create(writer, kind, columns, *arguments, **options)
+        writer.checked_columns = columns
+
+    def sample(writer, row):
+        for column in writer.checked_columns:
+            key = writer._kind, column.key, type(row.get(column.key))
+            if key not in _checked and column.key in row:
+                samples.setdefault(key, (column, row))
+        return row
+
+    def sample_and_write(writer, rows):
+        sampled = (sample(writer, row) for row in rows)
+        write(writer, list(sampled) if isinstance(rows, list) else sampled)
+
+    with (
+        patch.object(RowWriter, "__init__", create_and_keep),
+        patch.object(RowWriter, "write", sample_and_write),
+    ):
+        yield
+    for key, (column, row) in samples.items():
+        _checked.add(key)
+        check_column(column, row)
