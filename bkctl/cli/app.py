@@ -17,7 +17,6 @@ from typer.core import TyperCommand, TyperGroup
 from bkctl import __version__
 from bkctl.cli.apache_script import SCRIPT
 from bkctl.cli.conventions import apply_conventions
-from bkctl.cli.help_text import HelpText
 from bkctl.cli.option_groups import expand_option_groups
 from bkctl.cli.options import add_shared_options
 from bkctl.cli.traits import Function, traits_of
@@ -66,9 +65,19 @@ _MODULES = {  # by help panel
 _ABOUT_BOOKIES = ("health", "top", "events", "gc", "scrub", "disk", "rack", "autorecovery", "doctor", "bench")
 
 
+class HelpContext(click.Context):
+    """The context of every command, so that all ways to ask for help get the same page."""
+
+    def get_help(self) -> str:
+        from bkctl.cli.help_page import help_page
+
+        return help_page(self)
+
+
 class BkctlGroup(TyperGroup):
     """A group that accepts aliases such as `ls` and `rm`, and suggests the closest match for a typo."""
 
+    context_class = HelpContext
     path: tuple[str, ...] = ()  # the group's words after `bkctl`
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -124,7 +133,6 @@ class LazyGroup(BkctlGroup):
         super().__init__(
             no_args_is_help=True,
             context_settings={"help_option_names": ["-h", "--help"]},
-            rich_markup_mode="markdown",
             epilog="Run `bkctl COMMAND --help` for examples and for the global options.",
             **settings,
         )
@@ -143,7 +151,7 @@ class LazyGroup(BkctlGroup):
         path = (*self.path, name)
         if isinstance(command, BkctlGroup):
             command.path = path
-        return _with_examples_first(apply_conventions(command, path))
+        return _with_help_page(apply_conventions(command, path))
 
 
 class _Root(LazyGroup):
@@ -234,19 +242,18 @@ def _imported_app(module: str) -> click.Command:
     return app.click_group() if isinstance(app, CommandGroup) else _build(app)
 
 
-def _with_examples_first(command: click.Command) -> click.Command:
-    """Move the examples to the top of the help of `command` and of all its subcommands."""
-    if command.help:
-        command.help = HelpText.parse(command.help).markdown()
+def _with_help_page(command: click.Command) -> click.Command:
+    """Give `command` and all its subcommands the layout of `help_page`."""
+    command.context_class = HelpContext
     if isinstance(command, click.Group):
         for child in command.commands.values():
-            _with_examples_first(child)
+            _with_help_page(child)
     return command
 
 
 def single_command() -> typer.Typer:
     """Create the Typer application for a command directly below `bkctl`."""
-    return typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode="markdown")
+    return typer.Typer(add_completion=False, pretty_exceptions_enable=False)
 
 
 def _print_version(ctx: click.Context, _param: click.Parameter, value: Any) -> None:

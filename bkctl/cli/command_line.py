@@ -35,7 +35,7 @@ def _run(arguments: Sequence[str], options: GlobalOptions) -> int:
     except BrokenPipeError:
         return _closed_pipe()
     except SystemExit as error:
-        if isinstance(error.__context__, BrokenPipeError):  # rich, which writes the help, exits like this
+        if isinstance(error.__context__, BrokenPipeError):  # rich exits like this
             return _closed_pipe()
         raise
     except (KeyboardInterrupt, click.Abort):
@@ -61,7 +61,7 @@ def _invoke(arguments: Sequence[str], options: GlobalOptions) -> int:
     except click.exceptions.Exit as exit_request:
         return exit_request.exit_code
     except click.exceptions.NoArgsIsHelpError as error:
-        error.show()
+        click.echo(error.format_message())
         return ExitCode.USAGE
     return int(result) if isinstance(result, int) else ExitCode.DONE
 
@@ -109,25 +109,24 @@ def _usage_message(error: click.ClickException) -> str:
 
 
 def _nearest_option(error: click.NoSuchOption) -> str:
+    from bkctl.cli.option_hints import hint_for_option
+
     if error.ctx is None:
         return ""
-    names = [name for option in error.ctx.command.get_params(error.ctx) for name in option.opts]
-    return _did_you_mean(error.option_name, names)
+    is_group = isinstance(error.ctx.command, click.Group)  # it hides the global options, but accepts them
+    options = [p for p in error.ctx.command.get_params(error.ctx) if isinstance(p, click.Option)]
+    names = [name for option in options if is_group or not option.hidden for name in option.opts]
+    return hint_for_option(error.ctx.command_path, error.option_name, names)
 
 
 def _nearest_choice(error: click.ClickException) -> str:
+    from bkctl.cli.option_hints import hint_for_choice
+
     if not isinstance(error, click.BadParameter) or error.param is None:
         return ""
     wrong = re.match("'(.*)' is not one of ", error.message, re.DOTALL)
     choices = error.param.type.choices if isinstance(error.param.type, click.Choice) else ()
-    return _did_you_mean(wrong[1], [str(choice) for choice in choices]) if wrong else ""
-
-
-def _did_you_mean(wrong: str, names: Sequence[str]) -> str:
-    import difflib
-
-    nearest = difflib.get_close_matches(wrong, names, n=1)
-    return f"; did you mean '{nearest[0]}'?" if nearest else ""
+    return hint_for_choice(wrong[1], [str(choice) for choice in choices]) if wrong else ""
 
 
 def _os_message(error: OSError) -> str:

@@ -1,6 +1,5 @@
 """Exposes the command tree as data, from which man pages and completions are generated."""
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -10,10 +9,6 @@ from bkctl.cli.app import root_command
 from bkctl.cli.help_text import HelpText
 from bkctl.cli.options import SHARED_OPTIONS
 from bkctl.cli.verbs import aliases_in
-
-_METAVAR_WORDS = re.compile(r"[a-z0-9_-]+(\|[a-z0-9_-]+)+")
-
-_NUMBERS = (click.types.IntParamType, click.types.FloatParamType)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,37 +84,3 @@ def nodes() -> Iterator[CommandNode]:
         node = waiting.pop()
         yield node
         waiting.extend(reversed(node.verbs))
-
-
-def takes_value(parameter: click.Parameter) -> bool:
-    return not (isinstance(parameter, click.Option) and (parameter.is_flag or parameter.count))
-
-
-def spellings(option: click.Option) -> list[str]:
-    """Return an option's names. Click keeps those of --help in a set, so they are sorted by length."""
-    names = [*option.opts, *option.secondary_opts]
-    return sorted(names, key=len) if option.name == "help" else names
-
-
-def metavar(parameter: click.Parameter, context: click.Context) -> str:
-    """Return the placeholder of a value, without the brackets of an optional one."""
-    if parameter.metavar is None and isinstance(parameter.type, click.Choice):
-        return "|".join(parameter.type.choices)
-    if parameter.metavar is None and isinstance(parameter.type, _NUMBERS):
-        return "N"
-    name = parameter.metavar or parameter.make_metavar(context)
-    return re.sub(r"^\[(.*?)\]?(\.\.\.)?\]?$", r"\1\2", name) if name.startswith("[") else name
-
-
-def choices(parameter: click.Parameter) -> list[str]:
-    """Return the allowed values, or an empty list if any value is allowed."""
-    if isinstance(parameter.type, click.Choice):
-        return [str(choice) for choice in parameter.type.choices]
-    if parameter.metavar and _METAVAR_WORDS.fullmatch(parameter.metavar):
-        return parameter.metavar.split("|")
-    return []
-
-
-def help_of(parameter: click.Parameter) -> str:
-    """Return the help of a parameter as one line."""
-    return " ".join((getattr(parameter, "help", None) or "").split())

@@ -24,7 +24,6 @@ class HelpText:
 
     @classmethod
     def parse(cls, docstring: str) -> "HelpText":
-        """Parse a docstring. Parsing the output of `markdown` gives the same result."""
         first, *rest = re.split(r"\n\s*\n", inspect.cleandoc(docstring))
         summary, examples, behind = _first_paragraph(" ".join(first.split()))
         paragraphs = [behind] if behind else []
@@ -34,11 +33,6 @@ class HelpText:
             else:
                 paragraphs.append(" ".join(paragraph.split()))
         return cls(summary, tuple(examples), tuple(paragraphs))
-
-    def markdown(self) -> str:
-        """Render the help with the examples after the summary, one per line."""
-        examples = "  \n".join(f"`{example}`" for example in self.examples)
-        return "\n\n".join(part for part in (self.summary, examples, *self.paragraphs) if part)
 
 
 def _first_paragraph(text: str) -> tuple[str, list[str], str]:

@@ -18,6 +18,7 @@ from bkctl.cli import quantities
 
 _SHARED = "Global options"
 _ROWS = "Output"
+COMMON_PANELS = (_ROWS, _SHARED)  # of the help, in their order
 
 
 class Output(enum.StrEnum):
@@ -188,6 +189,7 @@ SHARED_OPTIONS: tuple[TyperOption, ...] = (
     _option("-v", "--verbose", count=True, type=click.INT, metavar="", help="Log to stderr; -vv logs more."),
     _option(
         "--color",
+        metavar="auto|always|never",
         type=click.Choice(["auto", "always", "never"]),
         help="When to colour tables. Default: auto (on a terminal, unless NO_COLOR is set).",
     ),

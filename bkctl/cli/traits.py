@@ -24,6 +24,7 @@ class Traits:
         cluster: It uses -C, -u and -c.
         timeout: Whether --timeout has an effect. By default, it has one if the command uses a `cluster`.
         rows: It prints rows, and takes the output options.
+        one_row: It prints a single row, so that its help omits the options that select and order rows.
         endless: It prints rows until it is stopped, so that there is no complete document for --query.
         watch: --watch repeats it.
     """
@@ -35,6 +36,7 @@ class Traits:
     cluster: bool = True
     timeout: bool | None = None
     rows: bool = True
+    one_row: bool = False
     endless: bool = False
     watch: bool = False
 
@@ -58,8 +60,10 @@ class Traits:
                 return self.prompts
             case "--read-only":
                 return self.changes if self.read_only is None else self.read_only
-            case "--output" | "--columns" | "--sort" | "--filter" | "--limit" | "--color":
+            case "--output" | "--columns" | "--color":
                 return self.rows
+            case "--sort" | "--filter" | "--limit":
+                return self.rows and not self.one_row
         return True
 
 

@@ -39,6 +39,10 @@ _EQUIVALENTS = {  # the commands that users of similar tools mean
     ("scrub pause",): ("scrub stop", "scrub cancel"),
     ("autorecovery off",): ("autorecovery stop", "autorecovery pause"),
     ("autorecovery on",): ("autorecovery resume",),
+    ("ledger write",): ("ledger append", "ledger put", "ledger produce", "ledger send"),
+    ("ledger tail",): ("ledger follow", "ledger consume"),
+    ("log write",): ("log append", "log put", "log produce", "log publish", "log send"),
+    ("log tail",): ("log follow", "log consume", "log subscribe"),
     ("metadata backup",): ("cluster backup",),
 }
 _READING = (

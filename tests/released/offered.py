@@ -27,9 +27,10 @@ from bkctl.admin.http.bookie_routes import BookieRoutes
 from bkctl.admin.http.cluster_routes import ClusterRoutes
 from bkctl.admin.http.server import HttpServer
 from bkctl.admin.v1 import admin_pb2
-from bkctl.cli.command_tree import CommandNode, choices, nodes, spellings, takes_value
+from bkctl.cli.command_tree import CommandNode, nodes
 from bkctl.cli.exit_codes import ExitCode, exit_code_of
 from bkctl.cli.options import SHARED_OPTIONS
+from bkctl.cli.parameters import choices, spellings, takes_value
 from bkctl.client.blocking import BlockingBookKeeper, BlockingLedgerReader, BlockingLedgerWriter
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.reader import LedgerReader, PollResult

@@ -7,7 +7,8 @@ journals may also be specified by path.
 
 import click
 
-from bkctl.cli.command_tree import CommandNode, choices, metavar
+from bkctl.cli.command_tree import CommandNode
+from bkctl.cli.parameters import choices, metavar
 
 FILES = "@files"
 DIRECTORIES = "@directories"

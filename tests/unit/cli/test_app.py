@@ -56,6 +56,9 @@ def test_a_wrong_verb_names_the_nearest_one(bkctl: Bkctl, line: str, nearest: st
         ("ledger list --stat open", "--state"),
         ("ledger list --lmit 3", "--limit"),
         ("--contxt prod version", "--context"),
+        ("ledger list --json", "-o json"),
+        ("ledger delete 1 --force", "--yes"),
+        ("log list --meta a=b", "--filter"),
         ("version -o jsn", "json"),
         ("bookie du --by ledgr", "ledger"),
         ("bookie readonly onn b1:3181", "on"),
@@ -66,6 +69,18 @@ def test_a_wrong_option_or_word_names_the_nearest_one(bkctl: Bkctl, line: str, n
     assert (result.code, result.out) == (ExitCode.USAGE, "")
     assert f"; did you mean '{nearest}'?; see 'bkctl" in result.err
     assert result.err.count("\n") == 1
+
+
+@pytest.mark.parametrize(
+    ("option", "hint"), [("-f", "'bkctl ledger tail' follows"), ("-n", "--limit"), ("--from", "42:10-19")]
+)
+def test_an_option_of_tail_is_explained_for_read(bkctl: Bkctl, option: str, hint: str) -> None:
+    assert hint in bkctl("ledger", "read", "1", option).err
+
+
+@pytest.mark.parametrize("line", ["man --meta", "version --yess", "ledger show 1 --size"])
+def test_an_unrelated_or_hidden_option_is_not_suggested(bkctl: Bkctl, line: str) -> None:
+    assert "did you mean" not in bkctl(*line.split()).err
 
 
 def test_a_word_that_is_near_to_nothing_names_nothing(bkctl: Bkctl) -> None:
@@ -91,7 +106,7 @@ def test_a_command_that_is_none_names_what_was_meant(bkctl: Bkctl, word: str, me
 def test_help_is_a_command_too(bkctl: Bkctl, line: str) -> None:
     words = [word for word in line.split() if word != "help"]
     assert bkctl(*line.split()) == bkctl(*words, "--help")
-    assert bkctl(*line.split()).out.startswith(" ")
+    assert "\nUsage: bkctl " in bkctl(*line.split()).out
 
 
 def test_ls_and_rm_are_aliases(bkctl: Bkctl) -> None:
@@ -154,9 +169,10 @@ def test_the_help_has_a_line_for_each_command(bkctl: Bkctl, monkeypatch: pytest.
     from bkctl.cli.app import root_command
 
     monkeypatch.setenv("COLUMNS", "80")
-    shown = [line.strip("│ ").split()[0] for line in bkctl("--help").out.splitlines() if line[:1] == "│"]
+    listed = bkctl("--help").out.partition("Usage:")[2]
+    shown = [line.split()[0] for line in listed.splitlines() if line.startswith("  ")]
     names = root_command().list_commands(None)  # type: ignore[arg-type]
-    assert shown == ["--version", "--help", *names]
+    assert shown == [*names, "--version", "-h,"]
 
 
 def test_the_manual_has_a_row_for_each_command() -> None:

@@ -14,8 +14,9 @@ from typing import Any
 import pytest
 import yaml
 
-from bkctl.cli.command_tree import root, spellings
+from bkctl.cli.command_tree import root
 from bkctl.cli.options import SHARED_OPTIONS
+from bkctl.cli.parameters import spellings
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.errors import BookieExitCode
 from bkctl.monitoring.snapshot import BookieState

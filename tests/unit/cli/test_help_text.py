@@ -7,6 +7,7 @@ import click
 import pytest
 
 from bkctl.cli.command_tree import CommandNode, nodes, root
+from bkctl.cli.help_page import FIRST_STEPS
 from bkctl.cli.help_text import HelpText
 from bkctl.cli.options import GlobalOptions
 
@@ -32,7 +33,6 @@ _OPERATORS = {"|", ">", ">>", "<", "&&", ";"}
 )
 def test_examples_of_a_docstring_come_behind_its_summary(docstring: str, parsed: HelpText) -> None:
     assert HelpText.parse(docstring) == parsed
-    assert HelpText.parse(parsed.markdown()) == parsed
 
 
 @pytest.mark.parametrize("node", list(nodes()), ids=lambda node: node.line)
@@ -50,9 +50,25 @@ def test_every_command_has_examples_of_itself(node: CommandNode) -> None:
 
 @pytest.mark.parametrize("group", ["bookie", "ledger", "metadata"])
 def test_a_large_group_has_every_command_in_a_panel_and_the_rare_ones_last(bkctl, group):
-    titles = re.findall(r"╭─ (.+?) ─", bkctl(group, "--help").out)
+    titles = re.findall(r"(?m)^(\w[^:\n]*):$", bkctl(group, "--help").out)
     assert "Commands" not in titles
-    assert titles[-1] == "Rarely needed"
+    assert titles[-2:] == ["Rarely needed", "Options"]
+
+
+def test_the_help_begins_with_the_first_steps(bkctl):
+    assert bkctl("--help").out.split("\n\n")[1].startswith("Get started:\n  bkctl cluster up")
+    for line, _ in FIRST_STEPS:
+        (words,) = commands_in(line)
+        parse(words)
+    assert not re.search("create|fence", bkctl("ledger", "--help").out.partition("Rarely needed")[2])
+
+
+def test_a_help_page_has_examples_first_and_fits_80_columns(bkctl, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    page = bkctl("ledger", "create", "--help").out
+    assert re.findall(r"(?m)^(\w[^:\n]*):$", page) == ["Examples", "Options", "Output", "Global options"]
+    assert max(map(len, page.splitlines())) <= 80
+    assert not re.search("--sort|--filter|--limit", page)
 
 
 EXAMPLES = [line for node in LEAVES for line in node.help.examples]

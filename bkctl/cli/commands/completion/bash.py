@@ -9,8 +9,9 @@ from collections.abc import Sequence
 
 import click
 
-from bkctl.cli.command_tree import CommandNode, nodes, root, spellings, takes_value
+from bkctl.cli.command_tree import CommandNode, nodes, root
 from bkctl.cli.options import SHARED_OPTIONS
+from bkctl.cli.parameters import spellings, takes_value
 from bkctl.cli.shared.completion_values import positional_values, values_of
 
 _HEAD = """\

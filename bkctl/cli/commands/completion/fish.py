@@ -5,8 +5,9 @@ Each line has a condition that selects its command. Fish evaluates identical con
 
 import click
 
-from bkctl.cli.command_tree import CommandNode, help_of, nodes, root, spellings, takes_value
+from bkctl.cli.command_tree import CommandNode, nodes, root
 from bkctl.cli.options import SHARED_OPTIONS
+from bkctl.cli.parameters import help_of, spellings, takes_value
 from bkctl.cli.shared.completion_values import ALSO_FILES, DIRECTORIES, FILES, positional_values, values_of
 
 _HEAD = """\

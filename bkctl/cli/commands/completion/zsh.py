@@ -2,8 +2,9 @@
 
 import click
 
-from bkctl.cli.command_tree import CommandNode, help_of, metavar, nodes, root, spellings, takes_value
+from bkctl.cli.command_tree import CommandNode, nodes, root
 from bkctl.cli.options import SHARED_OPTIONS
+from bkctl.cli.parameters import help_of, metavar, spellings, takes_value
 from bkctl.cli.shared.completion_values import ALSO_FILES, DIRECTORIES, FILES, values_of
 
 _HEAD = r"""#compdef bkctl

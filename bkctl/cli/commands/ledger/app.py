@@ -62,10 +62,11 @@ if TYPE_CHECKING:
 app = CommandGroup(
     "Create, write, read, inspect, recover and delete ledgers.",
     {
-        "Read and write": ("list", "show", "read", "tail", "write", "delete"),
-        "Diagnose and repair": ("diagnose", "verify", "replicas", "owner", "recover"),
+        "Read and write": ("list", "show", "create", "write", "read", "tail", "delete"),
+        "Stop a writer": ("fence", "recover"),
+        "Diagnose": ("diagnose", "verify", "replicas", "owner"),
         "Archive": ("export", "import"),
-        "Rarely needed": ("create", "lac", "fence", "accept-loss"),
+        "Rarely needed": ("lac", "accept-loss"),
     },
 )
 app.commands_of("bkctl.cli.commands.ledger.write", "write")
@@ -80,7 +81,7 @@ app.commands_of("bkctl.cli.commands.ledger.import_ledgers", "import")
 
 
 @app.command("create")
-@Traits(changes=True)
+@Traits(changes=True, one_row=True)
 def create(
     ensemble: EnsembleSize = None,
     write_quorum: WriteQuorumSize = None,
@@ -92,7 +93,7 @@ def create(
     ] = None,
     password_file: PasswordFile = None,
 ) -> None:
-    """Create an empty, open ledger for a later `bkctl ledger write LEDGER`.
+    """Create an empty, open ledger for a later 'ledger write LEDGER'.
 
     `bkctl ledger create -E 5 -Q 3 -A 2 --meta owner=me`
     """

@@ -11,9 +11,10 @@ from collections.abc import Iterator
 
 import click
 
-from bkctl.cli.command_tree import CommandNode, help_of, metavar, nodes, spellings, takes_value
+from bkctl.cli.command_tree import CommandNode, nodes
 from bkctl.cli.exit_codes import BOOKIE_START_MEANINGS, MEANINGS
 from bkctl.cli.options import SHARED_OPTIONS
+from bkctl.cli.parameters import help_of, metavar, spellings, takes_value
 
 DATE = "2026-11-23"
 SECTION = "1"

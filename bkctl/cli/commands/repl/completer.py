@@ -2,8 +2,9 @@
 
 from collections.abc import Callable, Sequence
 
-from bkctl.cli.command_tree import CommandNode, root, spellings, takes_value
+from bkctl.cli.command_tree import CommandNode, root
 from bkctl.cli.options import SHARED_OPTIONS
+from bkctl.cli.parameters import spellings, takes_value
 from bkctl.cli.shared.completion_values import positional_values, values_of
 from bkctl.cli.verbs import resolve_alias
 

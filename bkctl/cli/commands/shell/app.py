@@ -39,7 +39,6 @@ app = typer.Typer(
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
-    rich_markup_mode="markdown",
 )
 for module in (
     cluster, clusters, cookies, ledgers, entry_logs, journals, disks, indexes, bookie_format, sanity_tests,

@@ -1,0 +1,131 @@
+"""Lays out `--help`: the summary, the examples and the command's own options, and then the common ones."""
+
+import shutil
+import sys
+import textwrap
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import click
+
+from bkctl.cli.help_text import HelpText
+from bkctl.cli.options import COMMON_PANELS
+from bkctl.cli.parameters import help_of, metavar, spellings, takes_value
+from bkctl.cli.quantities import Quantity
+from bkctl.cli.render import use_color
+
+_WIDTH_MIN, _WIDTH_MAX = 50, 100
+_TERM_WIDTH_MAX = 24  # the description of a longer term begins on the next line
+_INDENT = "  "
+
+FIRST_STEPS = (
+    ("bkctl cluster up --detach", "Run three bookies on this machine."),
+    ("echo hello | bkctl ledger write", "Write a ledger, and print its id."),
+    ("bkctl ledger read 0", "Read its entries."),
+    ("bkctl top", "Watch the cluster."),
+    ("bkctl context add NAME URI", "Use an existing cluster instead."),
+    ("bkctl health", "List its problems and their remedies."),
+)
+
+_Item = tuple[str, str]  # a term and its description
+
+
+def help_page(context: click.Context) -> str:
+    """Return the help of the context's command, wrapped for the terminal."""
+    width = min(max(shutil.get_terminal_size().columns, _WIDTH_MIN), _WIDTH_MAX)
+    page, encoding = "\n\n".join(_sections(context, width)), sys.stdout.encoding or "utf-8"
+    # Click would write UTF-8 to an ASCII stream, and bypass the replacements of `standard_streams`.
+    return page.encode(encoding, sys.stdout.errors or "replace").decode(encoding)
+
+
+def _sections(context: click.Context, width: int) -> Iterator[str]:
+    command, panels = context.command, _panels(context)
+    text = HelpText.parse(command.help or "")
+    is_root = context.parent is None
+    yield _fill(text.summary, width)
+    if is_root:
+        yield _list("Get started", FIRST_STEPS, width, term_width_max=width // 2)
+    yield f"{_title('Usage')} {' '.join([context.command_path, *command.collect_usage_pieces(context)])}"
+    if text.examples:
+        yield "\n".join([_title("Examples"), *(_INDENT + example for example in text.examples)])
+    paragraphs = [_fill(paragraph, width) for paragraph in text.paragraphs]
+    yield from () if is_root else paragraphs
+    for title in sorted(panels, key=lambda title: title in COMMON_PANELS and 1 + COMMON_PANELS.index(title)):
+        yield _list(title, panels[title], width)
+    yield from paragraphs if is_root else ()
+    if command.epilog:
+        yield _fill(command.epilog, width)
+
+
+def _panels(context: click.Context) -> dict[str, list[_Item]]:
+    """Return the subcommands, arguments and options, by the titles of their panels."""
+    command = context.command
+    panels: dict[str, list[_Item]] = {}
+    if isinstance(command, click.Group):
+        for name in command.list_commands(context):
+            child = command.get_command(context, name)
+            if child is not None and not child.hidden:
+                item = name, HelpText.parse(child.help or "").summary
+                panels.setdefault(_panel_of(child, "Commands"), []).append(item)
+    parameters = [each for each in command.get_params(context) if not getattr(each, "hidden", False)]
+    for argument in (each for each in parameters if isinstance(each, click.Argument)):
+        panels.setdefault("Arguments", []).append((metavar(argument, context), help_of(argument)))
+    for option in (each for each in parameters if isinstance(each, click.Option)):
+        panels.setdefault(_panel_of(option, "Options"), []).append(_option_item(option, context))
+    return panels
+
+
+def _panel_of(owner: object, default: str) -> str:
+    panel = getattr(owner, "rich_help_panel", None)  # as typer names it
+    return panel if isinstance(panel, str) else default
+
+
+def _option_item(option: click.Option, context: click.Context) -> _Item:
+    names = sorted(spellings(option), key=lambda name: len(name) > 2)
+    term = ("" if len(names[0]) == 2 else "    ") + ", ".join(names)
+    description = help_of(option)
+    if takes_value(option):
+        term += f" {metavar(option, context)}"
+        if option.required:
+            description += " Required."
+        elif "default" not in description.lower() and (default := _default_of(option)):
+            description += f" Default: {default}."
+    return term, description
+
+
+def _default_of(option: click.Option) -> str:
+    if isinstance(option.show_default, str):
+        return option.show_default
+    default = option.default if option.show_default else None
+    if isinstance(default, int | float) and isinstance(option.type, Quantity):
+        return option.type.spell(default)
+    return str(default) if isinstance(default, str | int | float | Path) else ""
+
+
+def _list(title: str, items: Sequence[_Item], width: int, term_width_max: int = _TERM_WIDTH_MAX) -> str:
+    fitting = [len(term) for term, _ in items if len(term) <= term_width_max]
+    margin = " " * (len(_INDENT) + max(fitting, default=term_width_max) + 2)
+    lines = [_title(title)]
+    for term, description in items:
+        head = f"{_INDENT}{term}  ".ljust(len(margin))
+        if len(head) > len(margin) or not description:
+            lines.append(head.rstrip())
+            head = margin
+        if description:
+            lines.append(_fill(description, width, head, margin))
+    return "\n".join(lines)
+
+
+def _fill(text: str, width: int, first: str = "", margin: str = "") -> str:
+    return textwrap.fill(
+        text,
+        width,
+        initial_indent=first,
+        subsequent_indent=margin,
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+
+
+def _title(title: str) -> str:
+    return click.style(f"{title}:", bold=True) if use_color(sys.stdout, "auto") else f"{title}:"
