@@ -10,6 +10,8 @@ _LEDGER_EVENTS_MAX = 50
 _PAIR_MS = 30_000  # two reports of one event differ by polling intervals and clock skew
 _UNPAIRED_MAX = 64  # for each kind and subject
 _LIFECYCLE = ("ledger_created", "ledger_open", "ledger_closed", "ledger_deleted")
+_DOWN_EVENTS = ("bookie_lost", "bookie_stopped", "bookie_failed")
+_UP_EVENTS = ("bookie_started", "bookie_rw", "bookie_ro")
 _WRITES = ("ledger create", "ledger write", "log write")
 
 
@@ -18,6 +20,14 @@ def is_routine(event: Event) -> bool:
     if event.kind in (OPERATION, OPERATION_STARTED, "events_suppressed"):
         return event.subject in _WRITES and event.severity is Severity.INFO
     return event.kind in _LIFECYCLE
+
+
+def down_since_ms(bookie_id: str, events: Sequence[Event]) -> int | None:
+    """Return when the bookie last lost its registration, or None if no event records that."""
+    for event in reversed(events):
+        if event.subject == bookie_id and event.kind in (*_DOWN_EVENTS, *_UP_EVENTS):
+            return event.time_ms if event.kind in _DOWN_EVENTS else None
+    return None
 
 
 def _is_per_ledger(event: Event) -> bool:

@@ -2,8 +2,9 @@
 
 from collections.abc import Callable, Iterator
 
-from bkctl.monitoring.health_checks import describe_request, describe_under_replicated
+from bkctl.monitoring.health_checks import describe_request
 from bkctl.monitoring.snapshot import Bookie, Event, LedgerRow, LedgerView, Replication, Severity, Snapshot
+from bkctl.monitoring.under_replication import describe_under_replicated
 from bkctl.runtime.connection_errors import not_responding
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time

@@ -13,12 +13,12 @@ from bkctl.errors import ConnectionFault
 from bkctl.formats.scrub import PAUSED, ScrubStatus
 from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.monitoring.disk_health import describe_slow, describe_stuck, describe_unreliable, median_syncs_ms
+from bkctl.monitoring.event_log import down_since_ms
 from bkctl.monitoring.snapshot import (
     Bookie,
     BookieState,
     BookieStatistics,
     Certificate,
-    Event,
     Maintenance,
     Problem,
     Replication,
@@ -28,7 +28,12 @@ from bkctl.monitoring.snapshot import (
     StoreState,
 )
 from bkctl.monitoring.sources.hosts import hosts_of
-from bkctl.monitoring.under_replication import ledgers_on, under_replicated, unreadable_ledgers
+from bkctl.monitoring.under_replication import (
+    describe_replication,
+    ledgers_on,
+    under_replicated,
+    unreadable_ledgers,
+)
 from bkctl.runtime.connection_errors import TIMEOUT_REASON, names, strip_bookie_prefix
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
@@ -61,8 +66,6 @@ LEDGER_SCAN_CODES = frozenset(
 )
 """The codes that only a scan of all ledgers can detect."""
 
-_DOWN_EVENTS = ("bookie_lost", "bookie_stopped", "bookie_failed")
-_UP_EVENTS = ("bookie_started", "bookie_rw", "bookie_ro")
 _RANKS = {Severity.ERROR: 0, Severity.WARNING: 1, Severity.INFO: 2}
 
 
@@ -185,7 +188,7 @@ def _check_quorums(snapshot: Snapshot) -> Iterator[Problem]:
 
 
 def _lost_text(bookie_id: str, snapshot: Snapshot) -> str:
-    since_ms, found = _down_since_ms(bookie_id, snapshot.events), ledgers_on(snapshot, bookie_id)
+    since_ms, found = down_since_ms(bookie_id, snapshot.events), ledgers_on(snapshot, bookie_id)
     text = "is down" if since_ms is None else f"has been down for {_span(snapshot.taken_ms - since_ms)}"
     store = snapshot.store.value
     if store is not None and bookie_id in store.refusing_bookies:
@@ -196,14 +199,6 @@ def _lost_text(bookie_id: str, snapshot: Snapshot) -> str:
     elif found is not None:
         text += "; no ledger needs it"
     return f"{text}; restart it"
-
-
-def _down_since_ms(bookie_id: str, events: tuple[Event, ...]) -> int | None:
-    """Return when the bookie last lost its registration, or None if no event records that."""
-    for event in reversed(events):
-        if event.subject == bookie_id and event.kind in (*_DOWN_EVENTS, *_UP_EVENTS):
-            return event.time_ms if event.kind in _DOWN_EVENTS else None
-    return None
 
 
 def _check_bookie(bookie: Bookie, snapshot: Snapshot) -> Iterator[Problem]:
@@ -416,12 +411,6 @@ def _skew(statistics: BookieStatistics) -> str | None:
     return f"{fullest} is {most:.0%} used, {emptiest} {least:.0%}"
 
 
-def describe_under_replicated(count: int, adverb: str = "") -> str:
-    """Return a phrase for `count` under-replicated ledgers, with an optional adverb such as "still"."""
-    state = f"{adverb} under-replicated" if adverb else "under-replicated"
-    return f"{count_of(count, 'ledger is', 'ledgers are')} {state}"
-
-
 def _check_auditor(replication: Replication, bookies: tuple[Bookie, ...]) -> Iterator[Problem]:
     if replication.running:
         return
@@ -438,15 +427,11 @@ def _check_auditor(replication: Replication, bookies: tuple[Bookie, ...]) -> Ite
 
 def _check_under_replication(snapshot: Snapshot) -> Iterator[Problem]:
     found, replication = under_replicated(snapshot), snapshot.replication.value
-    if found is None or not found.ledgers or replication is None:
+    if replication is None:
         return
-    text = f"{'' if found.complete else 'at least '}{describe_under_replicated(found.ledgers)}"
-    if not (replication.running and replication.enabled):
-        text += f", and autorecovery is {'disabled' if replication.running else 'not running'}"
-    if replication.mark_count:
-        yield Problem("LEDGERS_UNDERREPLICATED", Severity.WARNING, "", text)
-    else:
-        yield _without_markers(Problem("LEDGERS_UNDERREPLICATED", Severity.WARNING, "", text), snapshot)
+    if found is not None and found.ledgers:
+        problem = Problem("LEDGERS_UNDERREPLICATED", Severity.WARNING, "", describe_replication(snapshot))
+        yield problem if replication.mark_count else _without_markers(problem, snapshot)
     if not any(marker.obstacle for marker in replication.marks):
         for problem in _check_obstacles(tuple(unreadable_ledgers(snapshot))):
             yield _without_markers(problem, snapshot)

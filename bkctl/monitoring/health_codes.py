@@ -202,10 +202,10 @@ _ALL = (
     Explanation(
         "LEDGERS_UNDERREPLICATED",
         Severity.WARNING,
-        "Some ledgers are under-replicated. Autorecovery re-replicates them if it is running and enabled. "
-        "If it is not, they are counted from the ledger metadata: those that name a bookie which is not "
-        "registered. If a ledger stays marked, `bkctl ledger diagnose` explains why, and `bkctl ledger "
-        "accept-loss` gives up its corrupt entries.",
+        "Some ledgers have an under-replication marker, or name an unregistered bookie that is not in "
+        "maintenance. If autorecovery is running and enabled, it re-replicates them after the lost-bookie "
+        "delay, which `bkctl autorecovery audit` skips. If a ledger stays marked, `bkctl ledger diagnose` "
+        "explains why, and `bkctl ledger accept-loss` gives up its corrupt entries.",
         "bkctl top --screen replication",
     ),
     Explanation(

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 
 from bkctl.monitoring.snapshot import Bookie, Snapshot
+from bkctl.monitoring.under_replication import under_replicated
 
 POINTS_MAX = 600
 CLUSTER = ""  # the subject of cluster-wide series
@@ -64,6 +65,8 @@ def _points_of(snapshot: Snapshot) -> Iterator[tuple[tuple[str, str], float | No
     yield (CLUSTER, "taken_ms"), float(snapshot.taken_ms)
     replication = snapshot.replication.value
     yield (CLUSTER, "marks"), None if replication is None else float(replication.mark_count)
+    found = under_replicated(snapshot)
+    yield (CLUSTER, "under_replicated"), None if found is None else float(found.ledgers)
 
 
 def _points_of_bookie(bookie: Bookie) -> Iterator[tuple[str, float | None]]:

@@ -8,6 +8,7 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -79,18 +80,29 @@ class LedgerScan:
         self._hosts = NO_HOSTS
         self._shared_host = 0
         self._registered: frozenset[BookieId] | None = None
+        self._writable: frozenset[BookieId] = frozenset()
+        self._in_maintenance: frozenset[BookieId] = frozenset()
         self._on_missing_bookies = 0
+        self._only_in_maintenance = 0
+        self._blocked = 0
+        self._obstacle = ""
         self._unreadable: list[ReplicationMarker] = []
         self._by_lost_bookie: dict[str, int] = {}
         self.missing_stream_ledgers: tuple[MissingLedger, ...] = ()
         self.streams_error = ""
         self.open_rows: deque[LedgerRow] = deque(maxlen=_OPEN_ROWS_MAX)
 
-    def check_bookies(self, members: Collection[Member]) -> None:
+    def check_bookies(self, members: Collection[Member], time_ms: int) -> None:
         """Enable counting the ledgers that have replicas on unregistered bookies, or several on one host."""
         self._hosts = hosts_of(members)
         self._registered = frozenset(m.bookie_id for m in members if m.state is not BookieState.LOST)
         self._by_lost_bookie = {m.bookie_id: 0 for m in members if m.state is BookieState.LOST}
+        self._writable = frozenset(m.bookie_id for m in members if m.state is BookieState.WRITABLE)
+        self._in_maintenance = frozenset(
+            m.bookie_id
+            for m in members
+            if m.state is BookieState.LOST and m.maintenance is not None and m.maintenance.left_ms(time_ms)
+        )
 
     def check_racks(self, racks: Racks) -> None:
         """Enable counting the ledgers that have a write quorum within one rack, if there are several."""
@@ -136,13 +148,18 @@ class LedgerScan:
         self._on_missing_bookies += 1
         for bookie_id in missing & self._by_lost_bookie.keys():
             self._by_lost_bookie[bookie_id] += 1
-        if len(self._unreadable) < _UNREADABLE_MAX:
-            obstacle = find_obstacle(metadata, registered, registered)
-            if obstacle is not None and obstacle.unreadable:
-                marker = ReplicationMarker(
-                    ledger_id, tuple(sorted(missing)), obstacle=obstacle.reason, unreadable=True
-                )
-                self._unreadable.append(marker)
+        obstacle = find_obstacle(metadata, registered, self._writable, self._hosts)
+        if missing <= self._in_maintenance:
+            self._only_in_maintenance += 1
+        elif obstacle is not None:
+            self._blocked += 1
+            if obstacle.unreadable or not self._obstacle:
+                self._obstacle = obstacle.reason
+        if obstacle is not None and obstacle.unreadable and len(self._unreadable) < _UNREADABLE_MAX:
+            marker = ReplicationMarker(
+                ledger_id, tuple(sorted(missing)), obstacle=obstacle.reason, unreadable=True
+            )
+            self._unreadable.append(marker)
 
     def add_damaged(self) -> None:
         """Count a ledger whose metadata is corrupt."""
@@ -167,6 +184,10 @@ class LedgerScan:
             missing_stream_ledgers=self.missing_stream_ledgers,
             streams_error=self.streams_error,
             shared_host=self._shared_host,
+            bookies_in_maintenance=tuple(sorted(self._in_maintenance)),
+            only_in_maintenance=self._only_in_maintenance,
+            blocked=self._blocked,
+            obstacle=self._obstacle,
         )
 
     def page(self) -> LedgerPage:
@@ -241,6 +262,7 @@ class LedgerScanner:
         self._clock = clock
         self._query = LedgerQuery()
         self._task: asyncio.Task[None] | None = None
+        self._due = asyncio.Event()
         self.counts: Reading[LedgerCounts] = Reading()
         self.page: Reading[LedgerPage] = Reading()
         limit_ms = settings.scan_ms_max
@@ -269,6 +291,10 @@ class LedgerScanner:
             self._task.cancel()
         self._task = asyncio.create_task(self._scan_repeatedly(), name="ledger scan")
 
+    def scan_soon(self) -> None:
+        """Shorten the pause before the next scan to twice the duration of the last one."""
+        self._due.set()
+
     async def close(self) -> None:
         await cancel([self._task])
 
@@ -276,9 +302,13 @@ class LedgerScanner:
         loop = asyncio.get_running_loop()
         while True:
             started = loop.time()
+            self._due.clear()
             await self.scan_once()
             took_s = loop.time() - started
-            await asyncio.sleep(max(self._settings.scan_pause_ms / 1000, 2 * took_s))
+            await asyncio.sleep(2 * took_s)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._settings.scan_pause_ms / 1000 - 2 * took_s):
+                    await self._due.wait()
 
     async def scan_once(self, *, unthrottled: bool = False) -> None:
         """Run one scan.
@@ -309,7 +339,7 @@ class LedgerScanner:
         begin = ScanPosition() if longest_ms is None else self.position
         deadline = math.inf if longest_ms is None else loop.time() + longest_ms / 1000
         scan.check_racks(await self._source.racks())
-        scan.check_bookies(await self._source.members())
+        scan.check_bookies(await self._source.members(), self._clock())
         unlisted, complete = await self.streams.refresh(), True
         corrupt = set(await self._still_corrupt(begin.damaged))
         for _ in corrupt:

@@ -32,9 +32,11 @@ from bkctl.monitoring.snapshot import (
     Snapshot,
 )
 from bkctl.monitoring.sources.api import ClusterSource, Member
+from bkctl.monitoring.under_replication import is_scan_outdated, under_replicated
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
 _LAC_SHARE = 0.5  # share of the timeout for a LAC read, so that a hung bookie does not hide the others
+_RESCAN_MS = 60_000  # between ledger scans while only they can show that ledgers have been repaired
 _SLACK_MS = 250  # `collect_once` waits this much beyond the timeout, so that the snapshot shows it
 
 
@@ -185,10 +187,20 @@ class ClusterPoller:
             busiest=self._busy.busiest if self.settings.busiest_max else None,
         )
         snapshot = replace(snapshot, problems=find_problems(snapshot))
+        if self._needs_scan(snapshot):
+            self.scanner.scan_soon()
         derived = () if self._last is None else events_between(self._last, snapshot)
         self._recent.update(self._readings.get("history").value, derived)
         self._last = replace(snapshot, events=self._recent.events)
         return self._last
+
+    def _needs_scan(self, snapshot: Snapshot) -> bool:
+        """Return whether the number of under-replicated ledgers has probably changed since the last scan."""
+        found = under_replicated(snapshot)
+        age_ms = snapshot.counts.age_ms(snapshot.taken_ms) or 0
+        return is_scan_outdated(snapshot) or (
+            found is not None and found.unmarked > 0 and age_ms >= _RESCAN_MS
+        )
 
     def _replication(self) -> Reading[Replication]:
         """Return the autorecovery state, with the stream that owns each under-replicated ledger."""

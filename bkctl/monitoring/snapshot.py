@@ -395,6 +395,10 @@ class LedgerCounts:
         unreadable: the first ledgers whose entries or end cannot be read without those bookies.
         streams_error: why the streams could not be checked for `missing_stream_ledgers`.
         shared_host: the ledgers that have several replicas of some entries on one host.
+        bookies_in_maintenance: those of the lost bookies that were in maintenance.
+        only_in_maintenance: those of `on_missing_bookies` that miss no other bookies than these.
+        blocked: those of the remaining ones that cannot be re-replicated.
+        obstacle: the reason for one of them.
     """
 
     ledgers: int = 0
@@ -413,6 +417,10 @@ class LedgerCounts:
     missing_stream_ledgers: tuple[MissingLedger, ...] = ()
     streams_error: str = ""
     shared_host: int = 0
+    bookies_in_maintenance: tuple[str, ...] = ()
+    only_in_maintenance: int = 0
+    blocked: int = 0
+    obstacle: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -531,6 +539,7 @@ class ReplicationMarker:
         length_bytes: the ledger's length, if it is closed.
         obstacle: why the ledger cannot be re-replicated, if that is known.
         unreadable: whether the reason is that no registered bookie has some of its entries or its end.
+        bookies: the bookies of all its segments, if its metadata was read.
     """
 
     ledger_id: int
@@ -543,6 +552,7 @@ class ReplicationMarker:
     unreadable: bool = False
     owner: str = ""
     worker_id: str | None = None
+    bookies: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -557,6 +567,7 @@ class Replication:
         worker_count: the number of replication workers.
         busy_count: the number of workers that hold a lock.
         complete: False if there are more markers than `mark_count`.
+        configured_delay_s: the operator's delay, if a maintenance has raised `lost_bookie_delay_s`.
     """
 
     enabled: bool = True
@@ -572,6 +583,7 @@ class Replication:
     busy_count: int | None = None
     complete: bool = True
     marks: tuple[ReplicationMarker, ...] = ()
+    configured_delay_s: int | None = None
 
     @property
     def running(self) -> bool:

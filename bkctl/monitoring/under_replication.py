@@ -1,48 +1,126 @@
-"""Derives the number of under-replicated ledgers from a snapshot.
+"""Derives from a snapshot how many ledgers are under-replicated, and when their repair starts.
 
-The auditor's markers give that number only while autorecovery is running and enabled. Otherwise it comes from
-the last ledger scan, which counts the ledgers whose ensembles contain an unregistered bookie.
+A ledger is under-replicated if it has a marker, or if its metadata names an unregistered bookie that is not
+in maintenance. The markers are read often, and the metadata comes from the last ledger scan. All commands,
+screens and metrics take the number from here.
 """
 
 from typing import NamedTuple
 
+from bkctl.errors import ConnectionFault
+from bkctl.monitoring.event_log import down_since_ms
 from bkctl.monitoring.snapshot import BookieState, LedgerCounts, Replication, ReplicationMarker, Snapshot
+from bkctl.runtime.text import count_of, format_span
+
+_SESSION_MS_MAX = 60_000  # a bookie that stays registered for longer is running, even if it does not respond
 
 
 class UnderReplicated(NamedTuple):
     """A count of under-replicated ledgers.
 
     Attributes:
-        complete: False if there may be more.
-        unmarked: True if the count comes from the ledger metadata instead of the markers.
+        complete: False if there may be more. The count is then never 0.
+        unmarked: how many of them the auditor has not marked.
     """
 
     ledgers: int
     complete: bool
-    unmarked: bool = False
+    unmarked: int = 0
 
 
 def under_replicated(snapshot: Snapshot) -> UnderReplicated | None:
     """Return the number of under-replicated ledgers, or None if it is unknown."""
-    replication = snapshot.replication.value
-    return None if replication is None else count_under_replicated(replication, _current_counts(snapshot))
+    replication, counts = snapshot.replication.value, _current_counts(snapshot)
+    if replication is None or snapshot.membership.value is None:
+        return None
+    ledgers, complete = replication.mark_count, replication.complete
+    is_scanned = counts is not None and counts.complete and snapshot.counts.error is None
+    if counts is not None and (exposed := (counts.on_missing_bookies or 0) - counts.only_in_maintenance):
+        others = _marked_for_other_reasons(replication, snapshot)
+        if len(replication.marks) < replication.mark_count and (others or ledgers > exposed):
+            complete = False  # the markers that were not read may or may not be among the scanned ledgers
+        ledgers = max(ledgers, exposed + others)
+    markers_suffice = replication.running and replication.enabled and not _lost_bookies(snapshot)
+    is_current = snapshot.replication.error is None and snapshot.membership.error is None
+    complete = complete and (is_scanned or markers_suffice) and is_current and not failing_bookies(snapshot)
+    if not ledgers and not complete:
+        return None
+    return UnderReplicated(ledgers, complete, ledgers - replication.mark_count)
 
 
-def count_under_replicated(replication: Replication, counts: LedgerCounts | None) -> UnderReplicated | None:
-    """Count the under-replicated ledgers from a scan that saw the current set of lost bookies.
+def failing_bookies(snapshot: Snapshot) -> list[str]:
+    """Return the bookies that have just stopped responding, and whose registration may be about to expire."""
+    return [
+        bookie.bookie_id
+        for bookie in snapshot.bookies
+        if bookie.condition == "down"
+        and not bookie.in_maintenance(snapshot.taken_ms)
+        and bookie.space.fault in (None, ConnectionFault.TIMEOUT)
+        and snapshot.taken_ms - (bookie.space.failing_since_ms or snapshot.taken_ms) < _SESSION_MS_MAX
+    ]
 
-    This is `under_replicated` with the `counts` of that scan.
+
+def describe_under_replicated(count: int, adverb: str = "") -> str:
+    """Return a phrase for `count` under-replicated ledgers, with an optional adverb such as "still"."""
+    state = f"{adverb} under-replicated" if adverb else "under-replicated"
+    return f"{count_of(count, 'ledger is', 'ledgers are')} {state}"
+
+
+def describe_replication(snapshot: Snapshot, *, with_state: bool = True) -> str:
+    """Return the count with the start of the repair, or the reason why the count is unknown.
+
+    `with_state` adds that autorecovery is disabled or not running, if that prevents the repair.
     """
-    marked = UnderReplicated(replication.mark_count, replication.complete)
-    if replication.running and replication.enabled:
-        return marked
-    if counts is None or counts.on_missing_bookies is None:
-        return marked._replace(complete=False) if marked.ledgers else None
-    if counts.on_missing_bookies > marked.ledgers:
-        return UnderReplicated(counts.on_missing_bookies, counts.complete, unmarked=True)
-    if counts.complete:
-        return marked
-    return marked._replace(complete=False) if marked.ledgers else None
+    found, replication = under_replicated(snapshot), snapshot.replication.value
+    if found is None or replication is None:
+        return f"the number of under-replicated ledgers is unknown: {_why_unknown(snapshot)}"
+    text = f"{'' if found.complete else 'at least '}{describe_under_replicated(found.ledgers)}"
+    if not found.ledgers:
+        return "; ".join(filter(None, (text, describe_maintenance(snapshot))))
+    if with_state and not (replication.running and replication.enabled):
+        return f"{text}, and autorecovery is {'disabled' if replication.running else 'not running'}"
+    if start := repair_start(snapshot):
+        text += f"; repair {f'of {found.unmarked:,} ' if replication.mark_count else ''}{start}"
+        if (counts := _current_counts(snapshot)) is not None and counts.blocked:
+            text += f", but is blocked for {counts.blocked:,}: {counts.obstacle}"
+    return text
+
+
+def describe_maintenance(snapshot: Snapshot) -> str:
+    """Return a phrase for the ledgers that only lack replicas on bookies in maintenance, or ""."""
+    counts = _current_counts(snapshot)
+    if counts is None or not counts.only_in_maintenance:
+        return ""
+    ledgers_have = count_of(counts.only_in_maintenance, "ledger has", "ledgers have")
+    return f"{ledgers_have} replicas on a bookie that is down for maintenance"
+
+
+def repair_start(snapshot: Snapshot) -> str:
+    """Return when the auditor marks the unmarked ledgers, such as "starts in 4m20s".
+
+    The result is empty if there are none, or if autorecovery is not working. It follows the rules of
+    `autorecovery.auditor.lost_bookies`.
+    """
+    found, replication = under_replicated(snapshot), snapshot.replication.value
+    counts = _current_counts(snapshot)
+    if found is None or replication is None or counts is None or not found.unmarked:
+        return ""
+    if not (replication.running and replication.enabled):
+        return ""
+    marked = {bookie_id for marker in replication.marks for bookie_id in marker.missing}
+    waiting = [each for each in _lost_bookies(snapshot) if counts.by_lost_bookie[each] and each not in marked]
+    if not waiting:  # the auditor is marking them, or the scan is older than their repair
+        return "" if replication.mark_count else "is due"
+    delay_s = replication.configured_delay_s
+    delay_ms = 1000 * ((replication.lost_bookie_delay_s or 0) if delay_s is None else delay_s)
+    if not delay_ms or len(waiting) + len(counts.bookies_in_maintenance) > 1:
+        return "is due"
+    since_ms = down_since_ms(waiting[0], snapshot.events)
+    if since_ms is None:
+        return f"starts within {format_span(delay_ms)}"
+    # A new auditor starts the delay again.
+    left_ms = max(since_ms, replication.auditor_since_ms or 0) + delay_ms - snapshot.taken_ms
+    return f"starts in {format_span(min(left_ms, delay_ms))}" if left_ms >= 1000 else "is due"
 
 
 def ledgers_on(snapshot: Snapshot, bookie_id: str) -> UnderReplicated | None:
@@ -52,7 +130,7 @@ def ledgers_on(snapshot: Snapshot, bookie_id: str) -> UnderReplicated | None:
         return None
     if store is None or store.refusing_bookies or store.migration_text:  # the metadata may be out of date
         return None
-    found = UnderReplicated(counts.by_lost_bookie[bookie_id], counts.complete and not counts.damaged, True)
+    found = UnderReplicated(counts.by_lost_bookie[bookie_id], counts.complete and not counts.damaged)
     return found if found.ledgers or (found.complete and snapshot.counts.error is None) else None
 
 
@@ -67,8 +145,38 @@ def unreadable_ledgers(snapshot: Snapshot) -> list[ReplicationMarker]:
     return list(counts.unreadable)
 
 
+def is_scan_outdated(snapshot: Snapshot) -> bool:
+    """Return whether the lost bookies or their maintenance have changed since the last scan began."""
+    return snapshot.counts.value is not None and _current_counts(snapshot) is None
+
+
 def _current_counts(snapshot: Snapshot) -> LedgerCounts | None:
-    """Return the counts of the last scan, or None if a bookie was lost or has returned since it began."""
+    """Return the counts of the last scan, or None if it saw other lost bookies than the snapshot has."""
     counts = snapshot.counts.value
     lost = {bookie.bookie_id for bookie in snapshot.bookies if bookie.state is BookieState.LOST}
-    return counts if counts is not None and lost == counts.by_lost_bookie.keys() else None
+    if counts is None or counts.on_missing_bookies is None or lost != counts.by_lost_bookie.keys():
+        return None
+    return counts if lost.difference(_lost_bookies(snapshot)) == set(counts.bookies_in_maintenance) else None
+
+
+def _lost_bookies(snapshot: Snapshot) -> list[str]:
+    """Return the lost bookies that are not in maintenance."""
+    return [
+        bookie.bookie_id
+        for bookie in snapshot.bookies
+        if bookie.state is BookieState.LOST and not bookie.in_maintenance(snapshot.taken_ms)
+    ]
+
+
+def _marked_for_other_reasons(replication: Replication, snapshot: Snapshot) -> int:
+    """Count the listed markers of ledgers that the scan does not count, because no bookie is missing."""
+    present = {bookie.bookie_id for bookie in snapshot.bookies}.difference(_lost_bookies(snapshot))
+    return sum(present.issuperset((*marker.missing, *marker.bookies)) for marker in replication.marks)
+
+
+def _why_unknown(snapshot: Snapshot) -> str:
+    if error := snapshot.membership.error or snapshot.replication.error or snapshot.counts.error:
+        return error
+    if failing := failing_bookies(snapshot):
+        return f"{failing[0]} does not respond, but is still registered"
+    return "not all ledgers have been checked"

@@ -1,6 +1,7 @@
 """Decides which bookies and ledgers are drawn in red, so that all screens agree."""
 
 from bkctl.monitoring.snapshot import Bookie, LedgerRow, Snapshot
+from bkctl.monitoring.under_replication import failing_bookies
 
 
 def state_of(bookie: Bookie, snapshot: Snapshot) -> str:
@@ -15,6 +16,8 @@ class Failures:
         self.bookies = frozenset(
             b.bookie_id for b in snapshot.bookies if state_of(b, snapshot) in ("down", "lost")
         )
+        lost = (b.bookie_id for b in snapshot.bookies if state_of(b, snapshot) == "lost")
+        self._missing = {*lost, *failing_bookies(snapshot)}
         self._known = None if snapshot.membership.value is None else {b.bookie_id for b in snapshot.bookies}
         replication = snapshot.replication.value
         markers = () if replication is None else replication.marks
@@ -26,6 +29,6 @@ class Failures:
         The second test needs no auditor, and does not wait for one.
         """
         return row.ledger_id in self._marked or any(
-            bookie_id in self.bookies or (self._known is not None and bookie_id not in self._known)
+            bookie_id in self._missing or (self._known is not None and bookie_id not in self._known)
             for bookie_id in (*row.bookies, *row.former_bookies)
         )

@@ -4,7 +4,7 @@ from rich.text import Text
 
 from bkctl.monitoring.repair_rate import remaining_ms, repair_rate
 from bkctl.monitoring.snapshot import Replication
-from bkctl.monitoring.under_replication import under_replicated
+from bkctl.monitoring.under_replication import repair_start, under_replicated
 from bkctl.tui import numbers
 from bkctl.tui.frame import Frame
 from bkctl.tui.palette import Palette
@@ -21,9 +21,11 @@ def under_replicated_text(frame: Frame, palette: Palette) -> Text:
 
 
 def time_remaining_text(frame: Frame, replication: Replication) -> str:
-    """Format the estimated remaining time and the rate, such as `3m20s at 12.5/s`."""
+    """Format the estimated remaining time and the rate, such as `3m20s at 12.5/s`, or the wait before it."""
+    if not replication.mark_count:
+        return repair_start(frame.snapshot) or "-"
     rate = repair_rate(frame.history)
-    if not replication.mark_count or not rate:
+    if not rate:
         return "-"
     at_least = "" if replication.complete else "over "
     return f"{at_least}{numbers.span(remaining_ms(replication.mark_count, rate))} at {numbers.count(rate)}/s"

@@ -175,6 +175,10 @@ def test_alerts_are_raised_when_they_should_and_only_then(made: Path) -> None:
         played({"bkctl_health_taken_timestamp_seconds": "0+60x10 stale"}, unknown, "20m"),
         played({"bkctl_health_taken_timestamp_seconds": "0x60"}, unknown, "40m"),
     ]
+    uncounted = {"bkctl_health_underreplicated_ledgers_complete": "0x600"}
+    warning = [{"exp_labels": {"severity": "warning"}}]
+    tests.append(played(uncounted, {"BookKeeperReplicationUnknown": warning}, "7h"))
+    tests.append(played(HEALTHY | uncounted, {"BookKeeperReplicationUnknown": []}, "7h"))
     tests.append(played(HEALTHY, {name: [] for name in severities}, "9h"))
     text = (made / "bookkeeper.rules.yml").read_text()
     # Otherwise each case must repeat them.

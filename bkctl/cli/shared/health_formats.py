@@ -99,12 +99,12 @@ def _write_snapshot(out: MetricsText, snapshot: Snapshot) -> None:
         if is_up and bookie.space.value is not None:
             out.gauge("bkctl_health_bookie_disk_total_bytes", bookie.space.value.total_bytes, labels)
             out.gauge("bkctl_health_bookie_disk_free_bytes", bookie.space.value.free_bytes, labels)
+    if (lacking := under_replicated(snapshot)) is not None:
+        out.gauge("bkctl_health_underreplicated_ledgers", lacking.ledgers)
+    # 0 means that the count is a lower bound, or unknown.
+    out.gauge("bkctl_health_underreplicated_ledgers_complete", int(lacking is not None and lacking.complete))
     replication = snapshot.replication.value
     if replication is not None:
-        if (lacking := under_replicated(snapshot)) is not None:
-            out.gauge("bkctl_health_underreplicated_ledgers", lacking.ledgers)
-            # 0 means that the count is a lower bound
-            out.gauge("bkctl_health_underreplicated_ledgers_complete", int(lacking.complete))
         out.gauge("bkctl_health_replication_enabled", int(replication.enabled))
         out.gauge("bkctl_health_auditor_present", int(replication.auditor is not None))
     counts = snapshot.counts.value

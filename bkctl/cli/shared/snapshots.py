@@ -28,6 +28,7 @@ Refresh = Annotated[
 ]
 
 _SESSION_MS = 10_000
+_HISTORY_MS = 60_000
 
 
 async def take_snapshot(**settings: Any) -> "Snapshot":
@@ -58,9 +59,12 @@ def response_timeout_ms() -> int:
 
 
 async def poll_snapshots(
-    refresh_s: float, query: "LedgerQuery | None" = None
+    refresh_s: float, query: "LedgerQuery | None" = None, *, history: bool = False
 ) -> "AsyncGenerator[Snapshot, None]":
-    """Yield a snapshot at each interval. Raises MetadataStoreError if the store is unavailable."""
+    """Yield a snapshot at each interval. Raises MetadataStoreError if the store is unavailable.
+
+    `history` includes the stored events, which show since when a bookie is lost.
+    """
     refresh_ms = int(refresh_s * 1000)
     collector = create_poller(
         await open_store(),
@@ -69,6 +73,7 @@ async def poll_snapshots(
         replication_every_ms=refresh_ms,
         scan_pause_ms=max(refresh_ms, 1_000),
         lac_rows_max=0,
+        history_every_ms=_HISTORY_MS if history else None,
     )
     try:
         if query is not None:

@@ -174,6 +174,9 @@ class LiveSource:
 
     async def replication(self) -> Replication:
         found = await read_replication(self._store.tree, self._store.root)
+        if stored_s := found.lost_bookie_delay_s:
+            delay_s = (await self._store.maintenance.state_or_empty()).configured_delay_s(stored_s)
+            found = replace(found, configured_delay_s=None if delay_s == stored_s else delay_s)
         if not found.marks:
             return found
         sets = await self._store.registration.sets()

@@ -16,7 +16,7 @@ from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.underreplication import ReplicationLock, ScannedMarker, Underreplication
 from bkctl.monitoring.ledger_scan import ledger_row
-from bkctl.monitoring.snapshot import Replication, ReplicationMarker
+from bkctl.monitoring.snapshot import LedgerRow, Replication, ReplicationMarker
 from bkctl.monitoring.sources.obstacles import Obstacle, find_obstacle
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.types import BookieId, LedgerId
@@ -105,7 +105,7 @@ class ObstacleFinder:
             frozenset(),
             NO_HOSTS,
         )
-        self._known: dict[int, tuple[int, Obstacle | None, str]] = {}  # for closed ledgers only
+        self._known: dict[int, tuple[LedgerRow, Obstacle | None]] = {}  # for closed ledgers only
 
     async def annotate(
         self,
@@ -131,19 +131,19 @@ class ObstacleFinder:
         return replace(replication, marks=tuple(markers))
 
     async def _annotate_marker(self, marker: ReplicationMarker) -> ReplicationMarker:
-        if marker.ledger_id in self._known:
-            length, found, owner = self._known[marker.ledger_id]
-            return _with_obstacle(replace(marker, length_bytes=length, owner=owner), found)
-        try:
-            metadata = (await self._ledgers.read(LedgerId(marker.ledger_id))).value
-        except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
-            return marker
-        found = find_obstacle(metadata, *self._bookies)
-        marker = replace(marker, owner=ledger_row(LedgerId(marker.ledger_id), metadata).owner)
-        if not metadata.closed:
-            return _with_obstacle(marker, found)
-        self._known[marker.ledger_id] = metadata.length, found, marker.owner
-        return _with_obstacle(replace(marker, length_bytes=metadata.length), found)
+        facts = self._known.get(marker.ledger_id)
+        if facts is None:
+            try:
+                metadata = (await self._ledgers.read(LedgerId(marker.ledger_id))).value
+            except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
+                return marker
+            facts = ledger_row(LedgerId(marker.ledger_id), metadata), find_obstacle(metadata, *self._bookies)
+            if metadata.closed:
+                self._known[marker.ledger_id] = facts
+        row, found = facts
+        bookies = (*row.bookies, *row.former_bookies)
+        marker = replace(marker, length_bytes=row.length_bytes, owner=row.owner, bookies=bookies)
+        return _with_obstacle(marker, found)
 
 
 def _with_obstacle(marker: ReplicationMarker, found: Obstacle | None) -> ReplicationMarker:

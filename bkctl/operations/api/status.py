@@ -1,7 +1,6 @@
 """The methods of `BookKeeperAdmin` that read the state of a cluster."""
 
 from collections.abc import Iterable
-from functools import partial
 from typing import TYPE_CHECKING
 
 from bkctl.operations.api.base import AdminBase
@@ -12,7 +11,6 @@ if TYPE_CHECKING:
     from bkctl.admin.rpc.client import AdminClient
     from bkctl.monitoring.ledger_scan import ScanPosition
     from bkctl.monitoring.poller import ClusterPoller
-    from bkctl.monitoring.snapshot import LedgerCounts
     from bkctl.operations.status.autorecovery import AutorecoveryStatus
     from bkctl.operations.status.bookies import BookieInfo
     from bkctl.operations.status.gc import GcStatus
@@ -70,7 +68,8 @@ class StatusOperations(AdminBase):
         """Report whether autorecovery runs, and how many ledgers are under-replicated.
 
         Args:
-            scan: Count from the ledger metadata if autorecovery is disabled or not running.
+            scan: Also count the ledgers that the auditor has not marked. Otherwise the count is unknown
+                or incomplete whenever there may be such ledgers.
             within_s: The scan gets two fifths of this time. By default, it gets 5 s.
 
         Returns:
@@ -81,9 +80,12 @@ class StatusOperations(AdminBase):
         """
         from bkctl.operations.status.autorecovery import read_status
 
-        return await read_status(
-            self._store.underreplication, partial(self._scan, within_s) if scan else None
-        )
+        poller = self._poller(within_s, ledgers=scan, statistics=False)
+        try:
+            snapshot = await poller.collect_once()
+        finally:
+            await poller.close()
+        return await read_status(self._store.underreplication, snapshot)
 
     async def gc_status(self, bookie_id: str) -> "GcStatus":
         """Ask a running bookie for the state of its garbage collector.
@@ -108,21 +110,15 @@ class StatusOperations(AdminBase):
             self._store, parse_bookie_id(bookie_id), call_grpc, read_http_status, self._admin_access
         )
 
-    async def _scan(self, within_s: float | None) -> "LedgerCounts | None":
-        poller = self._poller(within_s)
-        try:
-            await poller.scanner.scan_once(unthrottled=True)
-            return poller.scanner.counts.value
-        finally:
-            await poller.close()
-
-    def _poller(self, within_s: float | None, *, ledgers: bool = True) -> "ClusterPoller":
+    def _poller(self, within_s: float | None, *, ledgers: bool, statistics: bool = True) -> "ClusterPoller":
         from bkctl.monitoring.poller import ClusterPoller
         from bkctl.monitoring.settings import PollerSettings, budget_of, for_single_snapshot
         from bkctl.monitoring.sources.live import LiveSource
 
         require_positive(within_s=within_s)
-        settings = PollerSettings(**for_single_snapshot(budget_of(within_s)), ledgers=ledgers)
+        settings = PollerSettings(
+            **for_single_snapshot(budget_of(within_s)), ledgers=ledgers, statistics=statistics
+        )
         source = LiveSource(
             self._store,
             interval_ms=settings.refresh_ms,

@@ -1,12 +1,11 @@
 """Reads the state of a cluster's autorecovery."""
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.underreplication import Underreplication
-from bkctl.monitoring.snapshot import LedgerCounts, Replication
-from bkctl.monitoring.under_replication import count_under_replicated
+from bkctl.monitoring.snapshot import Snapshot
+from bkctl.monitoring.under_replication import describe_replication, under_replicated
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,13 +18,14 @@ class AutorecoveryStatus:
         auditor: The id of that process.
         auditor_since_ms: When it became a candidate for that role.
         lost_bookie_delay_s: How long a bookie may be unavailable before re-replication, or None if not set.
-        underreplicated: The number of under-replicated ledgers, or None if it is unknown.
+        underreplicated: The number of under-replicated ledgers, marked or not, or None if it is unknown.
         underreplicated_complete: False if there may be more, because not all ledgers were read.
         marked_ledgers: The number of under-replication markers.
         ledgers_in_work: The number of ledgers that workers are re-replicating.
         all_checked_ms: When the auditor last checked all ledgers.
         placement_checked_ms: When it last checked their placement.
         replicas_checked_ms: When it last checked their replicas.
+        summary: The count and the start of the repair, or why either is unknown, for people.
     """
 
     enabled: bool
@@ -40,21 +40,20 @@ class AutorecoveryStatus:
     all_checked_ms: int | None
     placement_checked_ms: int | None
     replicas_checked_ms: int | None
+    summary: str = ""
 
 
-async def read_status(
-    markers: Underreplication, scan: Callable[[], Awaitable[LedgerCounts | None]] | None
-) -> AutorecoveryStatus:
-    """Return the status. `scan` reads the ledger metadata if the markers give no count."""
+async def read_status(markers: Underreplication, snapshot: Snapshot) -> AutorecoveryStatus:
+    """Return the status, based on `snapshot` and on an exact count of the markers."""
     auditor, since_ms = await markers.auditor() or (None, None)
     count = sum([len(ledger_ids) async for ledger_ids in markers.list_marked()])
-    enabled = await markers.disabled_stat() is None
-    replication = Replication(enabled, auditor=auditor, mark_count=count)
-    is_marking = replication.running and enabled
-    found = count_under_replicated(replication, await scan() if scan and not is_marking else None)
+    if (replication := snapshot.replication.value) is not None:
+        replication = replace(replication, mark_count=count, complete=True)
+        snapshot = replace(snapshot, replication=replace(snapshot.replication, value=replication))
+    found = under_replicated(snapshot)
     return AutorecoveryStatus(
-        enabled=enabled,
-        running=replication.running,
+        enabled=await markers.disabled_stat() is None,
+        running=auditor is not None,
         auditor=auditor,
         auditor_since_ms=since_ms,
         lost_bookie_delay_s=await markers.lost_bookie_delay_s(),
@@ -65,4 +64,5 @@ async def read_status(
         all_checked_ms=await markers.last_check_ms(Check.ALL_LEDGERS),
         placement_checked_ms=await markers.last_check_ms(Check.PLACEMENT),
         replicas_checked_ms=await markers.last_check_ms(Check.REPLICAS),
+        summary=describe_replication(snapshot),
     )

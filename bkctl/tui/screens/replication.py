@@ -10,7 +10,8 @@ from textual.containers import Horizontal
 from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import Shortener
 from bkctl.monitoring.history import CLUSTER
-from bkctl.monitoring.snapshot import Replication, ReplicationMarker
+from bkctl.monitoring.snapshot import Replication, ReplicationMarker, Snapshot
+from bkctl.monitoring.under_replication import describe_maintenance, describe_replication, under_replicated
 from bkctl.tui import numbers
 from bkctl.tui.frame import Frame
 from bkctl.tui.graph_panel import GraphPanel
@@ -35,7 +36,7 @@ class ReplicationView(View):
     def compose(self) -> ComposeResult:
         with Horizontal():
             yield Panel("re-replication", id="facts")
-            yield GraphPanel("under-replicated ledgers", "marks")
+            yield GraphPanel("under-replicated ledgers", "under_replicated")
         yield RowTable(
             self._columns(),
             lambda marker: marker.ledger_id,
@@ -64,10 +65,10 @@ class ReplicationView(View):
         facts = self.query_one("#facts", Panel)
         facts.show(lambda w, h, p: _facts(frame, w, p), palette)
         facts.border_subtitle = Text(frame.error_text(reading), palette.error)
-        colour = palette.error if frame.latest(CLUSTER, "marks") else palette.ok
+        colour = palette.error if frame.latest(CLUSTER, "under_replicated") else palette.ok
         self.query_one(GraphPanel).plot(frame, CLUSTER, colour)
         replication = reading.value
-        self.table.empty = frame.error_text(reading) or _empty_text(replication)
+        self.table.empty = frame.error_text(reading) or _empty_text(frame.snapshot)
         self.table.show(() if replication is None else replication.marks, palette)
 
     def target_of(self, row: ReplicationMarker) -> Target:
@@ -110,14 +111,15 @@ class ReplicationView(View):
         ]  # fmt: skip
 
 
-def _empty_text(replication: Replication | None) -> str:
+def _empty_text(snapshot: Snapshot) -> str:
+    replication, found = snapshot.replication.value, under_replicated(snapshot)
     if replication is None:
         return "loading …"
-    return (
-        "no ledger is under-replicated"
-        if replication.running
-        else "no auditor marks ledgers: run bkctl autorecovery start"
-    )
+    if not replication.running:
+        return "no auditor marks ledgers: run bkctl autorecovery start"
+    if found is None or found.ledgers or describe_maintenance(snapshot):
+        return describe_replication(snapshot)
+    return "no ledger is under-replicated"
 
 
 def _facts(frame: Frame, width: int, palette: Palette) -> Iterable[Text]:

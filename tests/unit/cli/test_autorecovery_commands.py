@@ -161,7 +161,11 @@ def test_checks_are_due_again_once_their_times_are_reset(bkctl: Bkctl, uri: str)
     assert row["all_checked"].startswith(long_ago)
     assert row["replicas_checked"].startswith(long_ago)
     assert row["placement_checked"] is None
-    counted = {"underreplicated": 0, "underreplicated_complete": True}
+    counted = {
+        "underreplicated": 0,
+        "underreplicated_complete": True,
+        "summary": "0 ledgers are under-replicated",
+    }
     assert items(bkctl("autorecovery", "status", "-u", uri, "-o", "json")) == [row | counted]
 
 
@@ -182,7 +186,7 @@ def test_the_status_distinguishes_enabled_from_running_and_counts_without_an_aud
     in_store(uri, on_a_lost_bookie)
     assert status("status") == status("on") == (True, False, 2, 0)
     with restoring(uri, "b1:3181"):
-        assert status("status") == (True, True, 0, 0)  # the auditor decides
+        assert status("status") == (True, True, 2, 0)
         assert bkctl("autorecovery", "off", "-u", uri).code == 0
         assert status("status") == (False, True, 2, 0)
 

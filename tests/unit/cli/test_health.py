@@ -68,7 +68,10 @@ def test_the_text_output_has_the_next_commands_and_no_empty_table(
     assert (well.out, well.err) == ("", "healthy: bookies: 3 rw, 0 ro, 0 down, 0 lost\n")
     lose(cluster, 0)
     cluster.source.ledgers[LedgerId(1)] = ledger((0, 1))
-    assert bkctl("health").err.splitlines()[1:] == [f"next, for BOOKIE_LOST: bkctl bookie show {ONE}"]
+    assert bkctl("health").err.splitlines()[1:] == [
+        f"next, for BOOKIE_LOST: bkctl bookie show {ONE}",
+        "next, for LEDGERS_UNDERREPLICATED: bkctl top --screen replication",
+    ]
 
 
 def test_an_info_alone_is_healthy(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
@@ -103,7 +106,7 @@ def test_a_bookie_that_hangs_is_found(bkctl: Bkctl, cluster: FakeMonitoredCluste
 
 def test_ledgers_may_be_left_out(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
     cluster.source.ledgers[LedgerId(1)] = ledger((0, 1, 2, 3), quorums=(4, 3))
-    assert [row["code"] for row in rows(bkctl, 10)] == ["TOO_FEW_WRITABLE"]
+    assert [row["code"] for row in rows(bkctl, 10)] == ["TOO_FEW_WRITABLE", "LEDGERS_UNDERREPLICATED"]
     cluster.source.calls.clear()
     assert rows(bkctl, 0, "--no-ledgers") == []
     assert {"ledger_ranges", "ledger"}.isdisjoint(cluster.source.calls)

@@ -87,7 +87,7 @@ def test_without_markers_ledgers_are_counted_from_the_metadata(
     assert "bkctl_health_underreplicated_ledgers 2" in bkctl("health", "--format", "prom").out
     assert "underreplicated_ledgers=2;" in bkctl("health", "--format", "nagios").out
     assert json.loads(bkctl("cluster", "status", "-o", "json").out)["items"][0]["underreplicated"] == 2
-    assert "underreplicated" not in bkctl("health", "--format", "prom", "--no-ledgers").out
+    assert "underreplicated_ledgers " not in bkctl("health", "--format", "prom", "--no-ledgers").out
 
 
 def test_the_count_from_the_metadata_changes_no_exit_code(
@@ -107,6 +107,7 @@ def test_only_a_lost_bookie_that_no_ledger_needs_is_to_be_decommissioned(
     lose(cluster, 0, 1)
     assert bkctl("health").err.splitlines()[1:] == [
         f"next, for BOOKIE_LOST: bkctl bookie show {ONE}",
+        "next, for LEDGERS_UNDERREPLICATED: bkctl top --screen replication",
         f"BOOKIE_LOST: if it cannot be restarted: bkctl bookie decommission {TWO}",
     ]
     assert "decommission" not in bkctl("health", "--no-ledgers").err

@@ -50,6 +50,10 @@ COUNTS = {
     "missing_stream_ledgers": [],
     "streams_error": "",
     "shared_host": 0,
+    "bookies_in_maintenance": [],
+    "only_in_maintenance": 0,
+    "blocked": 0,
+    "obstacle": "",
 }
 REPLICATION = {
     "enabled": True,
@@ -65,6 +69,7 @@ REPLICATION = {
     "busy_count": None,
     "complete": True,
     "marks": [],
+    "configured_delay_s": None,
 }
 
 

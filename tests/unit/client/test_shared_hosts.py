@@ -148,7 +148,7 @@ async def test_health_reports_shared_hosts(declared: bool) -> None:
         for name in ("x1", "x2", "y1")
     ]
     scan = LedgerScan(LedgerQuery())
-    scan.check_bookies(members)
+    scan.check_bookies(members, 0)
     scan.add(LedgerId(1), ledger("x1", "x2", "y1"))
     bookies = [Bookie(m.bookie_id, m.state, m.endpoints, m.properties) for m in members]
     problems = find_problems(snapshot(*bookies, counts=Reading(scan.counts(complete=True), 0)))

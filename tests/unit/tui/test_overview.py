@@ -45,7 +45,7 @@ def test_the_overview_shows_bookies_ledgers_events_and_a_time_axis(
         assert "7 ledgers are still under-replicated" in stage.text
         assert "add p99 6.5 ms" in stage.text
         assert "m ─" in stage.line_of(" now ─╯")
-        assert stage.colour_of("6 ledgers", "pending") == RED
+        assert stage.colour_of("8 ledgers", "pending") == RED
 
     play(replayed(recording), story, size)
 

@@ -52,6 +52,7 @@ _STATUS_COLUMNS = [
     Column("all_checked", wide=True),
     Column("placement_checked", wide=True),
     Column("replicas_checked", wide=True),
+    Column("summary", wide=True),
 ]
 _CHECK_COLUMNS = [Column("auditor"), *(Column(c.key) for c in _STATUS_COLUMNS if c.key.endswith("_checked"))]
 _AUDITOR_COLUMNS = [Column("auditor"), Column("auditor_since")]
@@ -150,8 +151,10 @@ def status() -> None:
     `bkctl autorecovery status -o json`
 
     `enabled` is the cluster's switch, and `running` says whether a process of bkctl or Apache BookKeeper is
-    the auditor. Ledgers are re-replicated only if both are true. Otherwise `underreplicated` is counted from
-    the ledger metadata, for at most 5 s or two fifths of --timeout.
+    the auditor. Ledgers are re-replicated only if both are true.
+
+    `underreplicated` includes the ledgers of a lost bookie that the auditor has not marked yet. They are
+    counted from the ledger metadata, for at most 5 s or two fifths of --timeout.
 
     `-o wide` also shows when the auditor last completed its periodic checks.
     """
@@ -161,12 +164,13 @@ def status() -> None:
 def _emit_status(rows: list[Row]) -> None:
     emit("AutoRecovery", rows, _STATUS_COLUMNS)
     (row,) = rows
+    note(row["summary"])
     if not row["running"]:
         note(f"autorecovery is not running, so nothing is re-replicated: {_NO_AUDITOR}")
     if not row["enabled"]:
         note("autorecovery is disabled; enable it: bkctl autorecovery on")
     if not row["underreplicated_complete"]:
-        note("not all ledgers were counted; --timeout 300 allows more time")
+        note("not all ledgers may have been counted; in a large cluster, --timeout 300 allows more time")
 
 
 async def _switch(uri: str, *, on: bool) -> list[Row]:

@@ -94,7 +94,7 @@ async def _watch(refresh_s: float) -> None:
     if not _as_screen():
         writer = RowWriter("ClusterStatus", _COLUMNS, global_options(), stream=sys.stdout)
     screens = 0
-    async with aclosing(poll_snapshots(refresh_s)) as snapshots:
+    async with aclosing(poll_snapshots(refresh_s, history=True)) as snapshots:
         async for snapshot in snapshots:
             if writer is None:
                 text = screen(snapshot, color=_colored())
@@ -232,15 +232,11 @@ def _ledgers_text(row: Row) -> str:
 
 
 def _replication_text(snapshot: "Snapshot") -> str:
-    from bkctl.monitoring.health_checks import describe_under_replicated
-    from bkctl.monitoring.under_replication import under_replicated
+    from bkctl.monitoring.under_replication import describe_replication
 
     replication = snapshot.replication.value
     if replication is None:
         return "unknown"
     text = f"auditor {replication.auditor}" if replication.running else "autorecovery is not running"
-    if (found := under_replicated(snapshot)) is None:
-        text += "; the number of under-replicated ledgers is unknown"
-    else:
-        text += f"; {'' if found.complete else 'at least '}{describe_under_replicated(found.ledgers)}"
+    text += f"; {describe_replication(snapshot, with_state=False)}"
     return text if replication.enabled else f"{text}; switched off"

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 _Problems = Mapping[tuple[str, str], "Problem"]  # by code and subject
 
 _UNREACHABLE = "METADATA_UNREACHABLE"
+_UNDER_REPLICATED = "LEDGERS_UNDERREPLICATED"
 # These usually result from settings or hardware, so waiting would not resolve them.
 _NOT_AWAITED = (
     "BOOKIE_UNCHECKED",
@@ -67,7 +68,8 @@ def wait_healthy(
     Use this in rolling restarts. The command prints each problem that appears or is resolved, and ignores
     muted ones. 'bkctl health --codes' lists the codes. The cluster counts as healthy only after every bookie
     has responded again and all ledgers have been checked. BOOKIE_LOST lasts until the bookie returns or is
-    decommissioned, so use --code LEDGERS_UNDERREPLICATED to wait only for re-replication.
+    decommissioned, so use --code LEDGERS_UNDERREPLICATED to wait only for re-replication. That includes the
+    lost-bookie delay, but not the ledgers of a bookie that is down for maintenance.
 
     Exit code 0: healthy; 10: a problem listed in --fail-on appeared; 124: --timeout expired.
     """
@@ -123,6 +125,7 @@ class _Wait:
     def note_remaining_problems(self) -> None:
         """Print the current text and the suggested command of each code that is still awaited."""
         from bkctl.monitoring.advice import suggest_command
+        from bkctl.monitoring.under_replication import describe_replication, under_replicated
 
         first_of_code: dict[str, Problem] = {}
         for problem in filter(self._holds_up, self._known.values()):
@@ -130,20 +133,36 @@ class _Wait:
         for problem in first_of_code.values():
             name = f"{problem.code} {problem.subject}".rstrip()
             note(f"unresolved: {name}: {problem.text}; next: {suggest_command(problem, self._snapshot)}")
+        snapshot = self._snapshot
+        if snapshot is not None and self._awaits_replication() and under_replicated(snapshot) is None:
+            note(f"unresolved: {describe_replication(snapshot)}")
 
     async def _look(self, refresh_s: float) -> str | None:
-        async with aclosing(poll_snapshots(refresh_s)) as snapshots:
+        from bkctl.monitoring.under_replication import describe_maintenance
+
+        async with aclosing(poll_snapshots(refresh_s, history=True)) as snapshots:
             async for snapshot in snapshots:
                 self._snapshot = snapshot
-                counting = [p for p in snapshot.problems if not p.is_muted(self._muted)]
+                counting = [p for p in snapshot.problems if not self._is_muted(p)]
                 self._tell({(p.code, p.subject): p for p in counting}, snapshot.taken_ms)
                 for problem in counting:
                     if problem.code in self._fail_on:
                         return problem.code
                 if not any(map(self._holds_up, counting)) and self._is_conclusive(snapshot):
                     note_unchecked_bookies(snapshot)
+                    if _UNDER_REPLICATED in self._codes and (excused := describe_maintenance(snapshot)):
+                        note(excused)
                     return None
         raise AssertionError("polling ends only with an error")
+
+    def _is_muted(self, problem: "Problem") -> bool:
+        """Return whether to ignore a problem. A code that is awaited is not muted together with its cause."""
+        if problem.code in self._codes and problem.code not in self._muted:
+            return False
+        return problem.is_muted(self._muted)
+
+    def _awaits_replication(self) -> bool:
+        return _UNDER_REPLICATED in self._codes or not (self._codes or self._allow_warnings)
 
     def _holds_up(self, problem: "Problem") -> bool:
         if problem.code in (_UNREACHABLE, "METADATA_MIGRATED"):
@@ -170,12 +189,9 @@ class _Wait:
             and (replication.value is not None and replication.error is None)
             and (
                 (counts.value is not None and counts.value.complete and counts.error is None)
-                or (bool(self._codes) and LEDGER_SCAN_CODES.isdisjoint(self._codes))
+                or (bool(self._codes) and {*LEDGER_SCAN_CODES, _UNDER_REPLICATED}.isdisjoint(self._codes))
             )
-            and (
-                under_replicated(snapshot) is not None
-                or (bool(self._codes) and "LEDGERS_UNDERREPLICATED" not in self._codes)
-            )
+            and (under_replicated(snapshot) is not None or not self._awaits_replication())
             and all(age_ms is not None and age_ms <= fresh_ms for age_ms in ages)
         )
 

@@ -190,12 +190,14 @@ def _counts_text(reading: dict[str, Any]) -> str:
 
 
 def _replication_text(snapshot: "Snapshot") -> str:
-    from bkctl.monitoring.under_replication import under_replicated
+    from bkctl.monitoring.under_replication import repair_start, under_replicated
 
     reported, found = snapshot.replication.value, under_replicated(snapshot)
     if reported is None:
         return "-"
     count = "unknown" if found is None else f"{found.ledgers}{'' if found.complete else '+'} under-replicated"
+    if start := repair_start(snapshot):
+        return f"{count}, repair {start}"
     return (
         f"{count}, repairs {'not running' if not reported.running else 'on' if reported.enabled else 'off'}"
     )

@@ -201,13 +201,21 @@ groups:
         annotations:
           summary: "{{ $labels.code }} {{ $labels.subject }}"
           next: bkctl explain {{ $labels.code }}
+      # The count includes ledgers that the auditor has not marked yet, but not those of bookies in maintenance.
       - alert: BookKeeperLedgersLackCopies
         expr: bkctl_health_underreplicated_ledgers > 0
         for: 6h
         labels: {severity: warning}
         annotations:
           summary: For 6 hours, at least {{ $value }} ledgers have been under-replicated.
-          next: bkctl autorecovery list
+          next: bkctl autorecovery status
+      - alert: BookKeeperReplicationUnknown
+        expr: bkctl_health_underreplicated_ledgers_complete == 0 unless bkctl_health_underreplicated_ledgers
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: For 6 hours, the number of under-replicated ledgers has been unknown.
+          next: bkctl autorecovery status
       - alert: BookKeeperHealthUnknown
         expr: time() - bkctl_health_taken_timestamp_seconds > 1800 or absent(bkctl_health_taken_timestamp_seconds)
         for: 5m
