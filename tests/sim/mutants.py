@@ -4,6 +4,7 @@ A name's prefix gives the origin: M for Apache BookKeeper (with its issue), R fo
 client, A for autorecovery (see `autorecovery_mutants`), and S for defects that this simulator found.
 """
 
+import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
@@ -22,6 +23,7 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.quorum.actions import WriteMetadata
 from bkctl.quorum.add_pipeline import WriterState
 from bkctl.quorum.adds import LedgerAdds
+from bkctl.quorum.ensemble import with_ensemble
 from bkctl.quorum.metadata_update import MetadataUpdate
 from bkctl.quorum.pending import PendingAdds
 from bkctl.quorum.reads import RecoveryRead
@@ -48,9 +50,19 @@ def _reads_without_fence() -> AbstractContextManager[None]:
     return edited(RecoveryRun, "_read", ("fence_key=self._digester.master_key, ", ""))
 
 
-def _no_floor() -> AbstractContextManager[None]:
+@contextmanager
+def _no_floor() -> Iterator[None]:
+    """The check in `with_ensemble` reports a violation here, instead of an internal error of the recovery."""
     floor = "max(self._coverage.last_add_confirmed, before_last)"
-    return edited(LedgerRecovery, "_begin_rewriting", (floor, "self._coverage.last_add_confirmed"))
+
+    def checked(segments: Any, first_entry_id: int, ensemble: Any) -> Any:
+        if first_entry_id < segments[-1].first_entry_id:
+            asyncio.get_running_loop().fail(AssertionError("I7: a recovery changes a closed segment"))
+        return with_ensemble(segments, max(first_entry_id, segments[-1].first_entry_id), ensemble)
+
+    defect = edited(LedgerRecovery, "_begin_rewriting", (floor, "self._coverage.last_add_confirmed"))
+    with defect, patch("bkctl.quorum.recovery.with_ensemble", checked):
+        yield
 
 
 @contextmanager
