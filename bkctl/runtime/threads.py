@@ -29,20 +29,26 @@ def try_start(thread: threading.Thread) -> bool:
     return True
 
 
-async def in_thread(function: Callable[..., T], /, *arguments: Any) -> T:
+async def in_thread(function: Callable[..., T], /, *arguments: Any, abandon: bool = False) -> T:
     """Run a blocking function on a new thread, as `asyncio.to_thread` would on a pooled one.
 
-    The thread is a daemon if the event loop's thread is one.
+    The thread is a daemon if the event loop's thread is one, or with `abandon`, which is for calls that may
+    hang and that the program need not finish before it exits.
     """
     loop = asyncio.get_running_loop()
-    return await loop.run_in_executor(_ThreadPerCall(), partial(copy_context().run, function, *arguments))
+    return await loop.run_in_executor(
+        _ThreadPerCall(abandon or None), partial(copy_context().run, function, *arguments)
+    )
 
 
 class _ThreadPerCall(Executor):
+    def __init__(self, daemon: bool | None) -> None:
+        self._daemon = daemon
+
     def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
         job = partial(_run, future, partial(function, *args, **kwargs))
-        if not try_start(threading.Thread(target=job, name="bkctl-call")):
+        if not try_start(threading.Thread(target=job, name="bkctl-call", daemon=self._daemon)):
             job()
         return future
 

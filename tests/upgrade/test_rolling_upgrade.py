@@ -19,7 +19,7 @@ from tests.upgrade.versions import Version, Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.zookeeper, pytest.mark.timeout(1800)]
 
-PREVIOUS_RELEASE = "bba3dd9c"
+PREVIOUS_RELEASE = "8e2c8579"
 BOOKIES = 4
 # The test owns the bookie processes, so the command only requests a restart and waits for it.
 RESTART = "sh -c 'touch {bookie}.restart; while test -e {bookie}.restart; do sleep 0.2; done'"

@@ -122,7 +122,7 @@ async def _authenticate(
     """Connect and authenticate, and return the handler that holds the connection. Raises as `connect`."""
     from bkctl.client.transport.auth import ClientAuthHandler
 
-    token = await in_thread(login.begin)  # Kerberos may block to obtain a ticket
+    token = await in_thread(login.begin, abandon=True)  # Kerberos may look up names and wait for a ticket
     handler = ClientAuthHandler()
     await _connect(handler, target, keys)
     try:

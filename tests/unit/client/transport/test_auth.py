@@ -1,6 +1,7 @@
 """Client authentication on connections of either protocol."""
 
 import asyncio
+import threading
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -10,7 +11,7 @@ import pytest
 from bkctl.client.transport.handshake import Credentials, connect
 from bkctl.client.transport.pool import BookiePool
 from bkctl.config.security import LoginSettings, TlsSettings
-from bkctl.errors import NoSuchLedgerError, UnauthorizedAccessError
+from bkctl.errors import NoSuchLedgerError, SecurityError, UnauthorizedAccessError
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.pb import wire_pb2 as pb
@@ -160,3 +161,19 @@ async def test_a_bookie_without_authentication_accepts_every_client(tmp_path: Pa
         with pytest.raises(NoSuchLedgerError):
             await pool.channel(BookieId("bookie-1")).read_entry(1, 0)
         await pool.close()
+
+
+@pytest.mark.fault("F73")
+async def test_a_login_that_hangs_cannot_delay_an_exit() -> None:
+    """Kerberos looks up its server with the system's resolver, which may block for minutes."""
+    is_daemon = []
+
+    class Login(DigestClient):
+        def begin(self) -> bytes:
+            is_daemon.append(threading.current_thread().daemon)
+            raise SecurityError("no ticket")
+
+    credentials = Credentials(new_login=lambda _host: Login("hd", "testpwd"))
+    with pytest.raises(SecurityError):
+        await connect(asyncio.Protocol(), BookieTarget(Address("127.0.0.1", 1)), credentials)
+    assert is_daemon == [True]
