@@ -72,7 +72,7 @@ SECTIONS = {
         ),
         "F78": (
             "A bookie misses entries, and their writer is gone",
-            "Autorecovery restores the replicas after the ledger is closed, without a periodic check.",
+            "Autorecovery restores the replicas once the ledger is closed or idle, without a periodic check.",
         ),
     },
     "Addresses, names and clocks": {
@@ -103,7 +103,8 @@ SECTIONS = {
     "Metadata": {
         "F79": (
             "The store cannot write during an ensemble change that the adds do not need",
-            "Adds continue. Each acknowledged entry has an ack quorum whatever the outcome of the change.",
+            "Acknowledgements pause for at most 0.25 s. Each entry has an ack quorum whatever the outcome of"
+            " the change.",
         ),
         "F12": (
             "A writer is partitioned from the metadata store",
