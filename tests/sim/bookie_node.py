@@ -123,6 +123,9 @@ class _Directory(DirectoryStorage):
         self.fill_limit = 1.0
         self.write_cache_hits = 0
 
+    def fetch(self, reads: list[bytes], _bytes_max: int) -> Any:
+        return len(reads), b"", 0, 0, list(reads)  # all are declined, so the general path denies them
+
     def load_last_entry_id(self, _ledger_id: int) -> int:
         return -1
 

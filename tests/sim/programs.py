@@ -15,6 +15,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.client.writer_adv import LedgerWriterAdv
 from bkctl.errors import (
     BkctlError,
+    BookieHandleNotAvailableError,
     DuplicateEntryIdError,
     LedgerClosedError,
     RequestTimeoutError,
@@ -97,6 +98,21 @@ class Program:
     def unsuspend(self) -> None:
         self.stopped = False
         self.loop.unsuspend()
+
+    def reach(self, bookie_ids: Sequence[BookieId]) -> None:
+        """Repeat a read on the ordinary connection to each bookie, until that bookie responds."""
+
+        async def read_until_response(bookie_id: BookieId) -> None:
+            while True:
+                try:
+                    await self.client.pool.channel(bookie_id).read_entry(LEDGER_ID + 1, 0)
+                except (BookieHandleNotAvailableError, RequestTimeoutError):
+                    await asyncio.sleep(self.settings.read_timeout_ms / 1000)
+                except NEGATIVE:
+                    return
+
+        for bookie_id in bookie_ids:
+            self.calls(read_until_response(bookie_id))
 
     def calls(self, call: Coroutine[Any, Any, None]) -> None:
         """Run a call of the client as a task of this program."""

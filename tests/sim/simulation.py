@@ -366,6 +366,8 @@ class Simulation:
         self._wait(lambda: not writer.alive or writer.state not in busy, "the writer never settles")
         for program in self._programs():
             self._returned(program)
+        if self.world.covered["connection goes silent"]:
+            self._reach_all()
         if cluster.oracle.deleted:
             check(self)
             return
@@ -378,6 +380,15 @@ class Simulation:
         self._read_all()
         check(self)
         self._complete()
+
+    def _reach_all(self) -> None:
+        """Check that no program keeps using a silent connection to a bookie that is running."""
+        running = [name for name, node in self.cluster.bookies.items() if node.up]
+        programs = [program for program in (self.writer, *self.readers) if program.alive]
+        for program in programs:
+            program.reach(running)
+        for program in programs:
+            self._wait(lambda p=program: not p.busy, f"{program.name} does not reach all bookies")
 
     def _repair_all(self) -> None:
         """Check that autorecovery fully replicates the ledger, if there are enough bookies."""
