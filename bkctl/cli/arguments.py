@@ -4,6 +4,7 @@ import os
 import re
 import sys
 import uuid
+from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
@@ -26,7 +27,8 @@ _STDIN_BYTES_MAX = 64 << 20
 _PASSWORD_BYTES_MAX = 4096
 
 LedgerArguments = Annotated[
-    list[str], typer.Argument(metavar="LEDGER...", help="Ledger ids; - reads them from stdin.")
+    list[str],
+    typer.Argument(metavar="LEDGER...", help="Ledger ids, as in 1 2 or 1,2; - reads them from stdin."),
 ]
 Ignore = Annotated[
     list[str] | None,
@@ -50,7 +52,12 @@ EntryPer = Annotated[
 ]
 Hex = Annotated[bool, typer.Option("--hex", help="Show payloads in hexadecimal, even if they are text.")]
 OnlyLedgers = Annotated[
-    list[str] | None, typer.Option("--ledger", metavar="LEDGER", help="Select only this ledger. Repeatable.")
+    list[str] | None,
+    typer.Option(
+        "--ledger",
+        metavar="LEDGER",
+        help="Select only these ledgers, as in 1,2; - reads them from stdin. Repeatable.",
+    ),
 ]
 LedgerArgument = Annotated[str, typer.Argument(metavar="LEDGER", help="Ledger id: 42, 0x2a, or a UUID.")]
 PasswordFile = Annotated[
@@ -109,12 +116,29 @@ def parse_ledger_id(text: str) -> LedgerId:
     return LedgerId(value)
 
 
-def expand_stdin_arguments(words: list[str]) -> list[str]:
-    """Replace `-` in `words` with the words on stdin. Raises BadInputError if the result is empty."""
-    found = [w for word in words for w in (_words_on_stdin() if word == "-" else [word])]
-    if not found:
-        raise BadInputError("no ledger ids on stdin")
-    return found
+def parse_ledger_ids(words: Iterable[str]) -> list[LedgerId]:
+    """Parse a list of ledger ids as `expand_list` does, and drop duplicates. Raises BadInputError."""
+    return list(dict.fromkeys(map(parse_ledger_id, expand_list(words))))
+
+
+def expand_list(words: Iterable[str]) -> list[str]:
+    """Split `words` at commas, and replace `-` with the words on stdin, which may be none."""
+    return [each for word in words for each in (_words_on_stdin() if word == "-" else split_commas(word))]
+
+
+def split_commas(word: str) -> list[str]:
+    """Split `1,2` or `1,` into its ids. The path of a node stays whole. Raises BadInputError."""
+    if "," not in word or word.startswith("/"):
+        return [word]
+    if re.fullmatch(r"[0-9]{1,3}(,[0-9]{3})+", word) and ",0" in word:
+        raise BadInputError(
+            f"'{word[:100]}' looks like one number, but commas separate ledger ids; leave them out"
+        )
+    return [part for part in word.split(",") if part] or [word]
+
+
+def _unquoted(word: str) -> str:
+    return word[1:-1] if len(word) > 2 and word[0] == word[-1] in "'\"" else word
 
 
 def _words_on_stdin() -> list[str]:
@@ -130,13 +154,15 @@ def _words_on_stdin() -> list[str]:
         raise BadInputError(f"stdin is not valid {error.encoding}") from None
     found = []
     for number, line in enumerate(text.splitlines(), 1):
-        for word in takewhile(lambda word: not word.startswith("#"), line.split()):
-            found.append(word[1:-1] if len(word) > 2 and word[0] == word[-1] in "'\"" else word)
-            if not found[-1].startswith("/"):
-                try:
-                    parse_ledger_id(found[-1])
-                except BadInputError as error:
-                    raise BadInputError(f"stdin, line {number}: {error}") from None
+        words = takewhile(lambda word: not word.startswith("#"), line.split())
+        try:
+            for word in words:
+                for part in map(_unquoted, split_commas(word)):
+                    if not part.startswith("/"):
+                        parse_ledger_id(part)
+                    found.append(part)
+        except BadInputError as error:
+            raise BadInputError(f"stdin, line {number}: {error}") from None
     return found
 
 
@@ -215,7 +241,7 @@ def parse_new_ledger(
 
 
 def read_words(path: Path) -> list[str]:
-    """Return the words of the file. Raises BadInputError."""
+    """Return the words of the file, which spaces or commas separate. Raises BadInputError."""
     try:
         with path.open("rb") as file:
             data = file.read(_FILE_BYTES_MAX + 1)
@@ -224,6 +250,6 @@ def read_words(path: Path) -> list[str]:
     if len(data) > _FILE_BYTES_MAX:
         raise BadInputError(f"{path} is longer than {_FILE_BYTES_MAX:,} bytes; give it in parts")
     try:
-        return user_text.decode(data).split()
+        return [part for word in user_text.decode(data).split() for part in split_commas(word)]
     except UnicodeError as error:
         raise BadInputError(f"cannot read the ledgers in {path}: {error}") from error

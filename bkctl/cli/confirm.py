@@ -89,19 +89,31 @@ def confirm_option(metavar: str, what: str) -> object:
 
 
 def confirm_destruction(
-    plan: str, *, what: str, expected: str, given: str | None, changes: Iterable[str] = ()
+    plan: str,
+    *,
+    what: str,
+    expected: str,
+    given: str | None,
+    changes: Iterable[str] = (),
+    also_typed: tuple[str, str] | None = None,
 ) -> None:
     """Confirm a change of class D4. The user must type `expected` or pass it with --confirm.
 
-    `what` describes the expected value. Raises RefusedError if it is missing or different.
+    `what` describes the expected value. `also_typed` is the description and the value of an answer that the
+    prompt asks for instead, and accepts besides `expected`. Raises RefusedError if the answer is missing or
+    different.
     """
     assert_declared("--yes")
     preview(plan, changes)
     if given is None:
         if not _can_prompt(global_options()):
             raise _unconfirmed(f"not confirmed: this {plan}; add --confirm {expected} ({what}) to do it")
+        what, asked = also_typed or (what, expected)
         sys.stderr.write(f"This {plan}.\nType {what} to continue: ")
         given = _read_answer()
+        if given == expected:
+            return
+        expected = asked
     if given != expected:
         raise _unconfirmed(f"'{given}' is not {what}, {expected}; nothing was changed")
 

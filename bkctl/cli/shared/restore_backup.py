@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from bkctl.cli.arguments import parse_ledger_id
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
@@ -18,6 +17,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import count_of
+from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
     from bkctl.operations import RestorePlan
@@ -49,7 +49,7 @@ _STEP_COLUMNS = [
 def restore_backup(
     file: Path,
     kinds: Sequence[str] = (),
-    ledgers: Sequence[str] = (),
+    ledger_ids: Sequence[LedgerId] = (),
     streams: Sequence[str] = (),
     streams_under: str | None = None,
 ) -> None:
@@ -57,10 +57,9 @@ def restore_backup(
     from bkctl.operations.metadata.backup_file import read_head
     from bkctl.operations.metadata.restore_plans import select_nodes
 
-    if not (kinds or ledgers or streams):
+    if not (kinds or ledger_ids or streams):
         _restore_all(file, streams_under)
         return
-    ledger_ids = [parse_ledger_id(word) for word in ledgers]
     select_nodes(kinds, ledger_ids, streams)  # bad arguments are reported before a cluster is needed
     if streams_under is not None:
         raise BadInputError("--streams-under needs a full restore, or two streams would share their ledgers")

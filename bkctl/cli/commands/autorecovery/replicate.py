@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from bkctl.cli import quantities
-from bkctl.cli.arguments import LedgerArguments, expand_stdin_arguments, parse_ledger_id
+from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.confirm import confirm_change, preview
 from bkctl.cli.context import metadata_uri_to_change, open_admin
 from bkctl.cli.event_loop import run
@@ -14,6 +14,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column
 from bkctl.cli.shared.impact import assess_impact
+from bkctl.cli.shared.ledger_lists import report_empty_list
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, MetadataUnreachableError
@@ -53,7 +54,10 @@ def replicate(
     Exit code 7: some ledgers could not be re-replicated; else 9: a worker holds some of them, or a writer
     continues without a lost bookie.
     """
-    wanted = list(dict.fromkeys(map(parse_ledger_id, expand_stdin_arguments(ledgers))))
+    wanted = parse_ledger_ids(ledgers)
+    if not wanted:
+        report_empty_list("ReplicationResultList", _COLUMNS)
+        return
     states = run(_replicate(metadata_uri_to_change(), wanted, rate or 0), busy=True)
     if states["failed"]:
         raise typer.Exit(ExitCode.INTEGRITY)

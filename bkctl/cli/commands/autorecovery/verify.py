@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.arguments import expand_stdin_arguments, parse_ledger_id
+from bkctl.cli.arguments import parse_ledger_ids
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change, open_admin
 from bkctl.cli.event_loop import run
@@ -15,6 +15,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
+from bkctl.cli.shared.ledger_lists import report_empty_list
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import count_of
@@ -74,9 +75,10 @@ def verify(
     Exit code 7: ledgers are incomplete; else 9: some could not be checked; 3: the only ledger named does not
     exist.
     """
-    wanted = (
-        None if not ledgers else list(dict.fromkeys(map(parse_ledger_id, expand_stdin_arguments(ledgers))))
-    )
+    wanted = parse_ledger_ids(ledgers) if ledgers else None
+    if wanted == []:
+        report_empty_list("MarkedLedgerVerificationList", _COLUMNS)
+        return
     clear = clear_healthy and not is_dry_run()
     uri = metadata_uri_to_change() if clear else metadata_uri()
     states = run(_verify(uri, wanted, clear), busy=True)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.arguments import OnlyLedgers, parse_ledger_id
+from bkctl.cli.arguments import OnlyLedgers
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
@@ -15,6 +15,7 @@ from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.impact import assess_impact
+from bkctl.cli.shared.ledger_lists import selected_ledgers
 from bkctl.cli.shared.replica_moves import Grace, MoveRows, Rate, describe_fencing, live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.filters.quantities import parse_duration_s
@@ -68,7 +69,7 @@ def recover(
     """
     evacuating = parse_bookie_ids(bookies)
     bytes_per_s, grace_s = math.ceil(rate or 0), parse_duration_s(grace)
-    only = [parse_ledger_id(text) for text in ledger or ()]
+    only = selected_ledgers(ledger)
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
     planned = plan_recovery(uri, evacuating, only, skip_open=skip_open)
     if is_dry_run():

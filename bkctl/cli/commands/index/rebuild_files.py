@@ -7,13 +7,14 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.arguments import parse_ledger_id, read_password
+from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids, read_password
 from bkctl.cli.commands.index.convert import page_size
 from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import LocalBookie, StorageOptions
+from bkctl.cli.shared.ledger_lists import report_empty_list
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime.text import count_of
@@ -31,7 +32,7 @@ _COLUMNS = [
 
 @Traits(changes=True, prompts=True, cluster=False, dry_run="Only show which entries the logs contain.")
 def files(
-    ledger: Annotated[list[str], typer.Argument(metavar="LEDGER...", help="Ledgers: 42, 0x2a, or UUIDs.")],
+    ledger: LedgerArguments,
     local: StorageOptions,
     password_file: Annotated[
         Path | None,
@@ -52,7 +53,10 @@ def files(
     the old file if that is readable. The old file is kept as `2a.idx.BACKUP-TIME`. Exit code 4: the bookie is
     running; 7: a log is corrupt or missing. In both cases, nothing was changed.
     """
-    ledger_ids = [parse_ledger_id(text) for text in ledger]
+    ledger_ids = parse_ledger_ids(ledger)
+    if not ledger_ids:
+        report_empty_list("IndexFileRebuild", _COLUMNS)
+        return
     password = read_password(password_file)
     show(run_files_rebuild(ledger_ids, password, local, dry_run=is_dry_run()))
 

@@ -19,9 +19,10 @@ from bkctl.cli.arguments import (
     LedgerArguments,
     PasswordFile,
     WriteQuorumSize,
-    expand_stdin_arguments,
+    expand_list,
     parse_custom_metadata,
     parse_ledger_id,
+    parse_ledger_ids,
     parse_new_ledger,
     read_password,
 )
@@ -34,7 +35,8 @@ from bkctl.cli.operation_events import listing_events, show_notice
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, emit_count, row_filters
-from bkctl.cli.run_admin import run_admin
+from bkctl.cli.run_admin import run_admin, run_on_store
+from bkctl.cli.shared.ledger_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import (
     LEDGER_COLUMNS,
     STREAM_COLUMNS,
@@ -54,10 +56,14 @@ from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
+    from bkctl.client.recovery import RecoveryReport
     from bkctl.formats.entry import Digester
+    from bkctl.metadata.store import MetadataStore
     from bkctl.operations.ledgers.create import NewLedger
     from bkctl.operations.ledgers.impact import LedgerImpact
     from bkctl.streams.owners import StreamOwner
+
+_RECOVERIES_AT_ONCE = 16
 
 app = CommandGroup(
     "Create, write, read, inspect, recover and delete ledgers.",
@@ -169,7 +175,10 @@ def show(ledgers: LedgerArguments) -> None:
 
     Exit code 9: some ledgers could not be read.
     """
-    ledger_ids = list(dict.fromkeys(map(parse_ledger_id, expand_stdin_arguments(ledgers))))
+    ledger_ids = parse_ledger_ids(ledgers)
+    if not ledger_ids:
+        report_empty_list("LedgerList", [*LEDGER_COLUMNS, *STREAM_COLUMNS])
+        return
     rows, errors = run(_show(metadata_uri(), ledger_ids))
     if errors and len(ledger_ids) == 1:
         raise errors[0]
@@ -198,16 +207,30 @@ def lac(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
 
 @app.command("fence")
 @Traits(changes=True, prompts=True)
-def fence(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
-    """Fence a ledger, so that its writer can add no more entries.
+def fence(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
+    """Fence ledgers, so that their writers can add no more entries.
 
     `bkctl ledger fence 42`
-    `bkctl ledger fence 42 --yes -o json`
+    `bkctl ledger fence 42 43 --yes -o json`
 
     The writer's next add fails. The ledger is not closed; `recover` closes it.
+
+    Exit code 9: some ledgers could not be fenced.
     """
-    ledger_id, uri = parse_ledger_id(ledger), metadata_uri_to_change()
-    impact = _impact(uri, ledger_id)
+    ledger_ids = parse_ledger_ids(ledgers)
+    if not ledger_ids:
+        report_empty_list("LedgerFence", _RECOVERY_LIST_COLUMNS)
+        return
+    uri = metadata_uri_to_change()
+    impact, unclosed = _impact(uri, ledger_ids)
+    if len(ledger_ids) > 1:
+        plan = f"fences {_describe_list(ledger_ids)}, so their writers can add no more entries{impact.users}"
+        confirm.confirm_change(plan, (_describe_target(each, impact) for each in ledger_ids))
+        password = read_password(password_file)
+        outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=True))
+        _report_recoveries("LedgerFence", outcomes, impact)
+        return
+    (ledger_id,) = ledger_ids
     confirm.confirm_change(f"fences ledger {ledger_id}, so its writer can add no more entries{impact.users}")
     with suggest_diagnosis(ledger_id):
         row = run(_recover(uri, ledger_id, read_password(password_file), fence_only=True))
@@ -216,15 +239,31 @@ def fence(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
 
 @app.command("recover")
 @Traits(changes=True, prompts=True)
-def recover(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
-    """Fence a ledger, find and replicate its last entries, and close it.
+def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
+    """Fence ledgers, find and replicate their last entries, and close them.
 
     `bkctl ledger recover 42`
+    `bkctl ledger list --state in_recovery -o name | bkctl ledger recover - --yes`
 
     A ledger that is already closed is not changed, and needs no confirmation.
+
+    Exit code 9: some ledgers could not be recovered.
     """
-    ledger_id, uri = parse_ledger_id(ledger), metadata_uri_to_change()
-    impact = _impact(uri, ledger_id)
+    ledger_ids = parse_ledger_ids(ledgers)
+    if not ledger_ids:
+        report_empty_list("LedgerRecovery", _RECOVERY_LIST_COLUMNS)
+        return
+    uri = metadata_uri_to_change()
+    impact, unclosed = _impact(uri, ledger_ids)
+    if len(ledger_ids) > 1:
+        if unclosed:
+            plan = f"stops the writers of {_describe_list(unclosed)}, and recovers and closes them"
+            confirm.confirm_change(plan + impact.users, (_describe_target(each, impact) for each in unclosed))
+        password = read_password(password_file)
+        outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=False))
+        _report_recoveries("LedgerRecovery", outcomes, impact)
+        return
+    (ledger_id,) = ledger_ids
     if impact.unclosed:
         confirm.confirm_change(
             f"stops the writer of ledger {ledger_id}, recovers the ledger and closes it{impact.users}"
@@ -237,6 +276,14 @@ def recover(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
             row = run(_closed_row(uri, ledger_id, password))
             confirm.note(f"ledger {ledger_id} is already closed; nothing was changed")
     emit("LedgerRecovery", [with_stream(row, impact.streams.get(ledger_id))], _RECOVERY_COLUMNS)
+
+
+def _report_recoveries(kind: str, outcomes: Sequence[Row], impact: "LedgerImpact") -> None:
+    rows = [with_stream(row, impact.streams.get(row["ledger_id"])) for row in outcomes]
+    emit(kind, rows, _RECOVERY_LIST_COLUMNS)
+    if failed := [row["ledger_id"] for row in rows if row["error"] is not None]:
+        confirm.note(f"failed for {_describe_list(failed)}; why: bkctl ledger diagnose {failed[0]}")
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 @app.command("delete")
@@ -269,22 +316,22 @@ def delete(
     """
     if undo_file is not None:
         require_new_file(undo_file)
-    wanted = [
-        word if word.startswith("/") else parse_ledger_id(word) for word in expand_stdin_arguments(ledgers)
-    ]
+    wanted = [word if word.startswith("/") else parse_ledger_id(word) for word in expand_list(ledgers)]
     ledger_ids = list(dict.fromkeys(wanted))
+    if not ledger_ids:
+        report_empty_list("LedgerDeletion", _DELETION_COLUMNS)
+        return
     uri = metadata_uri_to_change()
     plan = run_admin(uri, lambda admin, progress: admin.plan_ledger_deletion(ledger_ids, progress=progress))
     impact = plan.impact
     if confirmed is None:
         _require_any(impact, len(ledger_ids))
-    shown = ", ".join(map(str, ledger_ids[:5])) + (", …" if len(ledger_ids) > 5 else "")
     confirm.confirm_destruction(
-        f"deletes {count_of(len(ledger_ids), 'ledger')} ({shown}) with all entries"
-        f"{_describe_contents(impact)}{impact.users}",
+        f"deletes {_describe_list(ledger_ids)} with all entries{_describe_contents(impact)}{impact.users}",
         what="the number of ledgers",
         expected=str(len(ledger_ids)),
         given=confirmed,
+        also_typed=("the ledger's id", str(ledger_ids[0])) if _is_one_ledger(ledger_ids) else None,
         changes=(_describe_target(target, impact) for target in ledger_ids),
     )
     result = run_admin(
@@ -292,13 +339,22 @@ def delete(
     )
     rows = [_deletion_row(target, result.errors.get(target), impact) for target in ledger_ids]
     errors = list(result.errors.values())
-    emit("LedgerDeletion", rows, [Column("ledger_id"), Column("state"), Column("error"), *_NAMED_STREAM])
+    emit("LedgerDeletion", rows, _DELETION_COLUMNS)
     if len(errors) < len(rows):
         confirm.note("this can be undone until the bookies' next garbage collection: bkctl undo list")
     if errors:
         if len(ledger_ids) == 1:
             raise errors[0]
         raise typer.Exit(ExitCode.PARTIAL)
+
+
+def _is_one_ledger(targets: Sequence[LedgerId | str]) -> bool:
+    return len(targets) == 1 and not isinstance(targets[0], str)
+
+
+def _describe_list(targets: Sequence[LedgerId | str]) -> str:
+    shown = ", ".join(map(str, targets[:5])) + (", …" if len(targets) > 5 else "")
+    return f"{count_of(len(targets), 'ledger')} ({shown})"
 
 
 def _deletion_row(target: LedgerId | str, error: BkctlError | None, impact: "LedgerImpact") -> Row:
@@ -321,12 +377,19 @@ def _describe_contents(impact: "LedgerImpact") -> str:
     return f" ({'; '.join(parts)})" if parts else ""
 
 
-def _impact(uri: str, ledger_id: LedgerId) -> "LedgerImpact":
-    from bkctl.cli.shared.impact import assess_impact
+def _impact(uri: str, ledger_ids: Sequence[LedgerId]) -> "tuple[LedgerImpact, list[LedgerId]]":
+    """Return what depends on the ledgers, and those of them that are not closed."""
+    from bkctl.operations.ledgers.impact import measure_impact
 
-    impact = run(assess_impact(uri, [ledger_id]))
-    _require_any(impact, 1)
-    return impact
+    unclosed: list[LedgerId] = []
+
+    def on_ledger(ledger_id: LedgerId, found: object) -> None:
+        if isinstance(found, LedgerMetadata) and not found.closed:
+            unclosed.append(ledger_id)
+
+    impact = run_on_store(uri, lambda store: measure_impact(store, ledger_ids, on_ledger))
+    _require_any(impact, len(ledger_ids))
+    return impact, unclosed
 
 
 def _require_any(impact: "LedgerImpact", count: int) -> None:
@@ -384,6 +447,54 @@ async def _recover(uri: str, ledger_id: LedgerId, password: bytes | None, *, fen
                     at.entries_rewritten, f"{at.phase}: {count_of(at.entries_rewritten, 'entry')}"
                 ),
             )
+    return _recovery_row(ledger_id, report)
+
+
+async def _recover_all(
+    uri: str,
+    ledger_ids: Sequence[LedgerId],
+    unclosed: Sequence[LedgerId],
+    password: bytes | None,
+    *,
+    fence_only: bool,
+) -> list[Row]:
+    """Return a row for each ledger. Only the `unclosed` ones, which the user has confirmed, are changed."""
+    import asyncio
+
+    rows: dict[LedgerId, Row] = {}
+    remaining, confirmed = iter(ledger_ids), set(unclosed)
+    async with client_to_change(uri) as client:
+        recover = client.fence_ledger if fence_only else client.recover_ledger
+
+        async def row_of(ledger_id: LedgerId) -> Row:
+            try:
+                if ledger_id in confirmed:
+                    row = _recovery_row(ledger_id, await recover(ledger_id, password))
+                else:
+                    row = await _describe_closed(client.metadata, ledger_id, password)
+            except BkctlError as error:
+                row = {"ledger_id": ledger_id, "state": "error", "last_entry_id": None}
+                return {
+                    **row,
+                    "entries_rewritten": None,
+                    "lac_by_bookie": {},
+                    "errors": {},
+                    "error": str(error),
+                }
+            return {**row, "error": None}
+
+        with progress("ledgers", len(ledger_ids)) as update:
+
+            async def work() -> None:
+                for ledger_id in remaining:
+                    rows[ledger_id] = await row_of(ledger_id)
+                    update(len(rows), f"{len(rows):,} done")
+
+            await asyncio.gather(*(work() for _ in range(_RECOVERIES_AT_ONCE)))
+    return [rows[ledger_id] for ledger_id in ledger_ids]
+
+
+def _recovery_row(ledger_id: LedgerId, report: "RecoveryReport") -> Row:
     lacs = report.lac_by_bookie.items()
     return {
         "ledger_id": ledger_id,
@@ -396,9 +507,13 @@ async def _recover(uri: str, ledger_id: LedgerId, password: bytes | None, *, fen
 
 
 async def _closed_row(uri: str, ledger_id: LedgerId, password: bytes | None) -> Row:
-    """Describe a closed ledger as a recovery would, without any request that could fence it."""
     async with metadata_store(uri) as store:
-        metadata = (await store.ledgers.read(ledger_id)).value
+        return await _describe_closed(store, ledger_id, password)
+
+
+async def _describe_closed(store: "MetadataStore", ledger_id: LedgerId, password: bytes | None) -> Row:
+    """Describe a closed ledger as a recovery would, without any request that could fence it."""
+    metadata = (await store.ledgers.read(ledger_id)).value
     if None not in (password, metadata.password) and password != metadata.password:
         raise UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
     if not metadata.closed:
@@ -408,6 +523,7 @@ async def _closed_row(uri: str, ledger_id: LedgerId, password: bytes | None) -> 
 
 
 _NAMED_STREAM = [Column("stream"), *STREAM_COLUMNS[1:]]
+_DELETION_COLUMNS = [Column("ledger_id"), Column("state"), Column("error"), *_NAMED_STREAM]
 _RECOVERY_COLUMNS = [
     Column("ledger_id"),
     Column("state"),
@@ -417,6 +533,7 @@ _RECOVERY_COLUMNS = [
     Column("errors"),
     *_NAMED_STREAM,
 ]
+_RECOVERY_LIST_COLUMNS = [*_RECOVERY_COLUMNS, Column("error")]
 
 
 def _full_row(ledger_id: LedgerId, metadata: LedgerMetadata, stream: "StreamOwner | None") -> dict[str, Any]:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.arguments import LedgerArguments, expand_stdin_arguments, parse_ledger_id
+from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
@@ -44,12 +44,13 @@ def export(
     `42/entries/…` hold payloads in the format of 'bkctl ledger write --entry-per len'.
 
     A ledger with entries that were given up cannot be exported; copy its ranges with 'bkctl ledger read'.
+    An empty list on stdin gives an archive without ledgers, which 'ledger import' accepts.
 
     Exit code 9: some ledgers could not be exported.
     """
     if to == "-" and sys.stdout.isatty():
         raise BadInputError("cannot write a binary archive to a terminal; use --to FILE or a pipe")
-    ledger_ids = list(dict.fromkeys(map(parse_ledger_id, expand_stdin_arguments(ledgers))))
+    ledger_ids = parse_ledger_ids(ledgers)
     destination = sys.stdout.buffer if to == "-" else to
     result = run_admin(
         metadata_uri(),

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from bkctl.cli.arguments import LedgerArguments, expand_stdin_arguments, parse_ledger_id
+from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.shared.ledger_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS, owner_fields, with_stream
 from bkctl.cli.shared.pulsar_stores import ExtraStores, open_catalogue
 from bkctl.errors import BkctlError
@@ -48,7 +49,10 @@ def owner(ledgers: LedgerArguments, also: ExtraStores = None) -> None:
 
     Exit code 9: some ledgers could not be checked.
     """
-    ledger_ids = list(dict.fromkeys(map(parse_ledger_id, expand_stdin_arguments(ledgers))))
+    ledger_ids = parse_ledger_ids(ledgers)
+    if not ledger_ids:
+        report_empty_list("LedgerOwnerList", _COLUMNS)
+        return
     rows, errors = run(_owners(metadata_uri(), ledger_ids, also))
     if errors and len(ledger_ids) == 1:
         raise errors[0]

@@ -9,7 +9,14 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli import quantities
-from bkctl.cli.arguments import LedgerRange, PasswordFile, parse_ledger_range, read_password, read_words
+from bkctl.cli.arguments import (
+    LedgerRange,
+    PasswordFile,
+    parse_ledger_range,
+    read_password,
+    read_words,
+    split_commas,
+)
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, open_admin
 from bkctl.cli.event_loop import run
@@ -168,7 +175,7 @@ class _Ledgers:
             if argument.startswith("@"):
                 named += map(parse_ledger_range, read_words(Path(argument[1:])))
             elif argument != "-":
-                named.append(parse_ledger_range(argument))
+                named += map(parse_ledger_range, split_commas(argument))
         return cls(list(dict.fromkeys(named)), "-" in arguments)
 
     @property

@@ -5,6 +5,8 @@ from typing import Annotated
 
 import typer
 
+from bkctl.cli.arguments import parse_ledger_ids
+from bkctl.cli.shared.ledger_lists import selected_ledgers
 from bkctl.cli.shared.restore_backup import restore_backup
 from bkctl.cli.traits import Traits
 from bkctl.operations.metadata.nodes import RESTORABLE_KINDS
@@ -24,7 +26,9 @@ def restore(
     ledgers: Annotated[
         list[str] | None,
         typer.Option(
-            "--ledger", metavar="LEDGER", help="Restore only this ledger, if it is missing. Repeatable."
+            "--ledger",
+            metavar="LEDGER",
+            help="Restore only these ledgers, if they are missing; - reads them from stdin. Repeatable.",
         ),
     ] = None,
     streams: Annotated[
@@ -62,4 +66,6 @@ def restore(
     ledgers only if they were closed and their entries still exist. The exit codes are then those of 'undo
     apply'.
     """
-    restore_backup(file, only or [], ledgers or [], streams or [], streams_under)
+    # With other selections, an empty list of ledgers leaves something to restore.
+    ledger_ids = parse_ledger_ids(ledgers or ()) if only or streams else selected_ledgers(ledgers)
+    restore_backup(file, only or [], ledger_ids, streams or [], streams_under)

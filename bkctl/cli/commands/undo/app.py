@@ -6,13 +6,14 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.arguments import OnlyLedgers, parse_ledger_id
+from bkctl.cli.arguments import OnlyLedgers
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_tree, metadata_uri, metadata_uri_to_change, resolve_context
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.ledger_lists import selected_ledgers
 from bkctl.cli.shared.restore_backup import describe_consequences, report_steps, restore_backup
 from bkctl.cli.traits import Traits
 from bkctl.config.contexts import read_contexts
@@ -157,9 +158,9 @@ def apply(
     Exit code 9: some nodes were not restored; 7: none was, because entries no longer exist; 8: none was,
     because of later changes.
     """
-    chosen, only = _find_record(name), [parse_ledger_id(word) for word in ledgers or []]
+    chosen, only = _find_record(name), selected_ledgers(ledgers)
     if chosen.backup:
-        restore_backup(Path(chosen.backup), ledgers=ledgers or [])
+        restore_backup(Path(chosen.backup), ledger_ids=only)
         return
     chosen.require_undoable()
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()

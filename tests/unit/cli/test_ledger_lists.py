@@ -1,0 +1,119 @@
+"""Commands that take a list of ledgers: commas, stdin, an empty list, and partial failure."""
+
+import io
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bkctl.cli.arguments import parse_ledger_ids
+from bkctl.errors import BadInputError
+from bkctl.types import MetadataState
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.json_output import items
+from tests.unit.cli.metadata_fixtures import create_ledgers
+from tests.unit.cli.test_confirm import Keyboard
+from tests.unit.cli.threaded_bookie import ThreadedBookie
+
+
+@pytest.fixture(autouse=True)
+def _selected(uri: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("BKCTL_METADATA_URI", uri)
+
+
+@pytest.fixture
+def bookie(uri: str, tmp_path: Path) -> Iterator[None]:
+    running = ThreadedBookie(uri, tmp_path / "bookie")
+    yield
+    running.end()
+
+
+def give(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+
+
+def states(bkctl: Bkctl) -> list[str]:
+    return [row["state"] for row in items(bkctl, "ledger", "list")]
+
+
+def test_commas_separate_ids(bkctl: Bkctl, uri: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    create_ledgers(uri, [MetadataState.CLOSED] * 5)
+    give(monkeypatch, '"3","1", 4\n')
+    assert [row["ledger_id"] for row in items(bkctl, "ledger", "show", "0,1,", "2", "-")] == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("word", ["1,000", "12,034,567", "", "1,x", ","])
+def test_a_word_that_is_no_list_of_ids_is_rejected(word: str) -> None:
+    with pytest.raises(BadInputError):
+        parse_ledger_ids([word])
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        *(f"ledger {verb} -" for verb in ("show", "owner", "verify", "fence", "recover", "delete")),
+        "ledger delete - --confirm 0",
+        "autorecovery verify - --clear-healthy",
+        "autorecovery replicate -",
+        "bookie recover b1:3181 --yes --ledger -",
+        "metadata restore missing.backup --yes --ledger -",
+        "index rebuild files -",
+    ],
+)
+def test_an_empty_list_changes_nothing(
+    bkctl: Bkctl, uri: str, command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_ledgers(uri, [MetadataState.OPEN])
+    give(monkeypatch, "\n")
+    assert items(bkctl, *command.split()) == []
+    assert states(bkctl) == ["OPEN"]
+
+
+def test_an_empty_list_is_exported_as_an_empty_archive(
+    bkctl: Bkctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    give(monkeypatch, "")
+    assert items(bkctl, "ledger", "export", "-", "--to", str(tmp_path / "none.tar")) == []
+    assert items(bkctl, "ledger", "import", str(tmp_path / "none.tar")) == []
+
+
+@pytest.mark.usefixtures("bookie")
+@pytest.mark.parametrize(("verb", "state"), [("fence", "IN_RECOVERY"), ("recover", "CLOSED")])
+def test_a_list_needs_one_confirmation_and_continues_after_a_failure(
+    bkctl: Bkctl, verb: str, state: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for _ in range(4):
+        assert bkctl("ledger", "create").code == 0
+    (single,) = items(bkctl, "ledger", "recover", "0", "--yes")
+    assert "error" not in single
+    assert bkctl("ledger", verb, "1,2").code == 4
+    assert bkctl("ledger", verb, "1,2", "--dry-run").out.endswith("  ledger 1\n  ledger 2\n")
+    assert states(bkctl) == ["CLOSED", "OPEN", "OPEN", "OPEN"]
+
+    give(monkeypatch, "2\n77\n0\n1\n")
+    result = bkctl("ledger", verb, "-", "--yes", "-o", "json")
+    rows = json.loads(result.out)["items"]
+    assert result.code == 9
+    assert [(row["ledger_id"], row["state"], bool(row["error"])) for row in rows] == [
+        (2, state, False),
+        (77, "error", True),
+        (0, "CLOSED", False),
+        (1, state, False),
+    ]
+    assert states(bkctl) == ["CLOSED", state, state, "OPEN"]
+    assert bkctl("ledger", verb, "1", "2", "--yes").code == 0
+
+
+@pytest.mark.parametrize(
+    ("ledgers", "answer", "code"), [("3", "3", 0), ("3", "1", 0), ("3", "2", 4), ("3,0", "3", 4)]
+)
+def test_the_prompt_for_one_ledger_accepts_its_id_or_the_count(
+    bkctl: Bkctl, uri: str, ledgers: str, answer: str, code: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_ledgers(uri, [MetadataState.CLOSED] * 4)
+    assert bkctl("ledger", "delete", ledgers, "--confirm", "3").code == 4
+    monkeypatch.setattr("sys.stdin", Keyboard(f"{answer}\n"))
+    monkeypatch.setattr("bkctl.cli.confirm._can_prompt", lambda options: True)
+    assert bkctl("ledger", "delete", ledgers).code == code
+    assert len(states(bkctl)) == (4 if code else 3)
