@@ -4,6 +4,7 @@
     DIR/bookie-N/            journal/ and ledgers/ of bookie N, counted from 1
     DIR/bookie-N.log         the output of bookie N
     DIR/cluster.json         the processes (bkctl.localcluster.state)
+    DIR/control-PID/         the requests to the supervisor (bkctl.localcluster.control)
     DIR/bookie.conf          the security settings, if there are any (bkctl.localcluster.tls)
 
 Each bookie runs in its own session, so Ctrl-C at the terminal reaches only the supervisor, which then stops
@@ -22,9 +23,19 @@ from collections.abc import Callable
 from pathlib import Path
 
 from bkctl.errors import BadInputError, BookieStartError, ConflictError, NotFoundError
-from bkctl.localcluster.state import BookieState, ClusterState, ProcessIdentity, read_state
+from bkctl.localcluster.control import Action, serve_requests
+from bkctl.localcluster.state import (
+    BookieState,
+    ClusterState,
+    ProcessIdentity,
+    bookie_directory,
+    log_path,
+    read_state,
+)
 from bkctl.localcluster.tls import bookie_conf
+from bkctl.runtime.tasks import cancel
 
+BOOKIES_MAX = 100
 READY_TIMEOUT_S = 90.0
 STOP_TIMEOUT_S = 15.0
 _RESTART_DELAY_S_MIN = 0.5
@@ -43,8 +54,8 @@ class LocalBookie:
         self.number = number
         self.port = port
         self.bookie_id = f"127.0.0.1:{port}"
-        self.log_path = directory / f"bookie-{number}.log"
-        self._data = directory / f"bookie-{number}"
+        self.log_path = log_path(directory, number)
+        self._data = bookie_directory(directory, number)
         self._conf = bookie_conf(directory)
         self._metadata_uri = metadata_uri
         self._lost_after_s = lost_after_s
@@ -175,6 +186,7 @@ class LocalCluster:
             LocalBookie(number, directory, port, self.metadata_uri, lost_after_s)
             for number, port in enumerate(ports, 1)
         ]
+        self._lost_after_s = lost_after_s
         self._report = report
 
     async def init_metadata(self) -> None:
@@ -198,11 +210,49 @@ class LocalCluster:
         took_s = await bookie.start()
         self._report(f"bookie {bookie.bookie_id} ready after {took_s:.1f} s (pid {bookie.pid})")
 
-    async def supervise(self, changed: Callable[[], None]) -> None:
-        """Restart bookies that exit, until cancelled. `changed` is called when a process starts or exits."""
+    async def supervise(self, changed: Callable[[], None], inbox: Path) -> None:
+        """Restart bookies that exit, and handle the requests in `inbox`, until cancelled.
+
+        `changed` is called when a bookie is added, and when a process starts or exits.
+        """
         async with asyncio.TaskGroup() as tasks:
-            for bookie in self.bookies:
-                tasks.create_task(self._supervise(bookie, changed))
+            restarters = {
+                bookie: tasks.create_task(self._supervise(bookie, changed)) for bookie in self.bookies
+            }
+
+            async def handle(action: Action, number: int) -> str:
+                bookie = self._add_bookie() if action is Action.ADD else self._bookie(number)
+                name = f"bookie {bookie.number} ({bookie.bookie_id})"
+                if action is Action.START and bookie.pid is not None:
+                    return f"{name} is already running"
+                await cancel([restarters.pop(bookie, None)])
+                try:
+                    if action in (Action.STOP, Action.KILL):
+                        text = f"{name} {await _take_down(bookie, kill=action is Action.KILL)}"
+                        self._report(text)
+                        return text
+                    changed()  # the port of a new bookie must be recorded before its cookie is
+                    await self._start(bookie)
+                    restarters[bookie] = tasks.create_task(self._supervise(bookie, changed))
+                    return f"{name} is ready"
+                finally:
+                    changed()
+
+            await serve_requests(inbox, handle)
+
+    def _bookie(self, number: int) -> LocalBookie:
+        if not 1 <= number <= len(self.bookies):
+            raise NotFoundError(f"the local cluster has no bookie {number}")
+        return self.bookies[number - 1]
+
+    def _add_bookie(self) -> LocalBookie:
+        if len(self.bookies) >= BOOKIES_MAX:
+            raise BadInputError(f"a local cluster has at most {BOOKIES_MAX} bookies")
+        taken = {bookie.port for bookie in self.bookies}  # that of a stopped bookie appears to be free
+        port = next(each for each in free_ports(len(taken) + 1) if each not in taken)
+        number = len(self.bookies) + 1
+        self.bookies.append(LocalBookie(number, self.directory, port, self.metadata_uri, self._lost_after_s))
+        return self.bookies[-1]
 
     async def _supervise(self, bookie: LocalBookie, changed: Callable[[], None]) -> None:
         delay_s = _RESTART_DELAY_S_MIN
@@ -234,6 +284,19 @@ class LocalCluster:
         """Kill all bookies, which is safe because of their journals."""
         for bookie in self.bookies:
             bookie.signal(signal.SIGKILL)
+
+
+async def _take_down(bookie: LocalBookie, *, kill: bool) -> str:
+    """Stop or kill a bookie, wait until it has exited, and describe what happened."""
+    was_running = bookie.pid is not None
+    if kill:
+        bookie.signal(signal.SIGKILL)
+    is_graceful = await bookie.stop()
+    if not was_running:
+        return "is already stopped"
+    if kill:
+        return "was killed"
+    return "has stopped" if is_graceful else f"did not stop within {STOP_TIMEOUT_S:g} s and was killed"
 
 
 def describe_exit(code: int) -> str:

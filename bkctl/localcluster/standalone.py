@@ -18,6 +18,8 @@ from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, Metada
 from bkctl.formats.small_files import LOST_AND_FOUND
 from bkctl.runtime.files import replace_file
 
+BOOKIE_ID = "standalone"  # not HOST:PORT, so that it can restart on another port
+
 _SYNTAX = re.compile(r"[,?#%\\\x00-\x1f]|\$\{")  # these have a meaning in a configuration file or in a URI
 
 
@@ -39,6 +41,10 @@ class Standalone:
         return self.directory / "bookie.conf"
 
     @property
+    def ledger_directory(self) -> Path:
+        return self.directory / "ledgers"
+
+    @property
     def metadata_uri(self) -> str:
         return f"sqlite://{self.directory / 'metadata.db'}"
 
@@ -50,8 +56,8 @@ class Standalone:
         settings = {
             "metadataServiceUri": self.metadata_uri,
             "journalDirectories": self.directory / "journal",
-            "ledgerDirectories": self.directory / "ledgers",
-            "bookieId": "standalone",  # not HOST:PORT, so that it can restart on another port
+            "ledgerDirectories": self.ledger_directory,
+            "bookieId": BOOKIE_ID,
             "advertisedAddress": "127.0.0.1",  # the bookie then listens only there
             "allowLoopback": "true",
             "bkctl.refuseStrangers": "true",

@@ -95,6 +95,14 @@ def state_path(directory: Path) -> Path:
     return directory / _FILE_NAME
 
 
+def bookie_directory(directory: Path, number: int) -> Path:
+    return directory / f"bookie-{number}"
+
+
+def log_path(directory: Path, number: int) -> Path:
+    return directory / f"bookie-{number}.log"
+
+
 def directory_of(uri: str) -> Path:
     """Return the directory of a local cluster. Raises NotFoundError if the URI is not that of one."""
     if not uri.startswith("sqlite:///"):

@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from bkctl.errors import ConnectionFault
 from bkctl.formats.pause_reasons import DISK_FULL
@@ -12,16 +13,52 @@ from bkctl.monitoring.snapshot import Problem, ReplicationMarker, Severity, Snap
 from bkctl.monitoring.under_replication import ledgers_on, unreadable_ledgers
 
 _PERSISTENT_MARKER_MS = 600_000  # a younger marker is part of normal re-replication
+_LOSS_CODES = ("ENTRIES_UNREPAIRED", "DATA_INCOMPLETE", "LEDGERS_UNDERREPLICATED")
+# These follow from the absence of bookies, so they need no other remedy if all bookies are stopped.
+_ALL_STOPPED_CODES = ("NO_WRITABLE_BOOKIE", "AUDITOR_MISSING", "LEDGERS_UNDERREPLICATED", "MARKS_NOT_MOVING")
 
 
-def suggest_command(problem: Problem, snapshot: Snapshot | None) -> str:
+@dataclass(frozen=True, slots=True)
+class StoppedBookies:
+    """Unavailable bookies whose data is on this machine. `text` states that, and `command` starts them."""
+
+    bookie_ids: tuple[str, ...]
+    text: str
+    command: str
+
+    def __str__(self) -> str:
+        return f"{self.text}; start with: {self.command}"
+
+    def are_all(self, snapshot: Snapshot) -> bool:
+        """Return whether the cluster has no other bookies."""
+        return all(bookie.bookie_id in self.bookie_ids for bookie in snapshot.bookies)
+
+    def explain(self, problem: Problem, snapshot: Snapshot) -> bool:
+        """Return whether starting the bookies is the remedy for a problem."""
+        if problem.code in ("BOOKIE_LOST", "BOOKIE_UNREACHABLE"):
+            return problem.subject in self.bookie_ids
+        if problem.code == "REPLICATION_BLOCKED":
+            unreadable = unreadable_ledgers(snapshot)
+            return not unreadable or any(each in self.bookie_ids for each in unreadable[0].missing)
+        if problem.code == "TOO_FEW_WRITABLE":
+            return True
+        return problem.code in _ALL_STOPPED_CODES and self.are_all(snapshot)
+
+
+def suggest_command(
+    problem: Problem, snapshot: Snapshot | None, stopped: StoppedBookies | None = None
+) -> str:
     """Return the command that an operator should run next."""
+    if snapshot is not None and stopped is not None and stopped.explain(problem, snapshot):
+        return stopped.command
     by_cause = _BY_CAUSE.get(problem.code)
     command = None if by_cause is None or snapshot is None else by_cause(problem, snapshot)
     return command or EXPLANATIONS[problem.code].next_for(problem.subject)
 
 
-def suggest_last_resort(problem: Problem, snapshot: Snapshot | None) -> str | None:
+def suggest_last_resort(
+    problem: Problem, snapshot: Snapshot | None, stopped: StoppedBookies | None = None
+) -> str | None:
     """Return the drastic step that resolves a problem if nothing else does, or None if there is none."""
     if problem.code == "METADATA_STORE_OLDER":
         return "if the current store cannot be restored: bkctl gc accept-store, then start the bookies"
@@ -31,6 +68,8 @@ def suggest_last_resort(problem: Problem, snapshot: Snapshot | None) -> str | No
         )
     if snapshot is None:
         return None
+    if stopped is not None and (problem.code in _LOSS_CODES or stopped.explain(problem, snapshot)):
+        return None  # the stopped bookies may have the entries
     if problem.code == "BOOKIE_LOST" and _lost_bookie(problem, snapshot) is None:
         found = ledgers_on(snapshot, problem.subject)
         if found is not None and not found.ledgers:

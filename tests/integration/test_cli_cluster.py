@@ -89,6 +89,39 @@ def test_a_bookie_that_dies_is_started_again(bkctl: CommandLine, up: Up) -> None
     assert b"exited (SIGKILL); restarting it in 0.5 s" in interrupted(process)[2]
 
 
+def test_a_recovery_can_be_tried(bkctl: CommandLine, up: Up, tmp_path: Path) -> None:
+    def control(*words: str) -> str:
+        result = bkctl.run("cluster", "bookie", *words)
+        assert result.returncode == 0, result.stderr
+        return result.stderr.decode()
+
+    process = up("-n", "2", "--dir", str(tmp_path / "c"))
+    bkctl.items("ledger", "write", stdin=b"one\n")
+    assert "bookie 3 " in control("add")
+    follower = bkctl.start("cluster", "bookie", "logs", "1", "-f")
+    assert "was killed" in control("kill", "1")
+    assert "is already stopped" in control("stop", "1")
+    (lost,) = [row for row in bkctl.run("health").stderr.splitlines() if b"next, for BOOKIE_" in row]
+    assert b"bkctl cluster bookie start 127.0.0.1:" in lost
+    assert bkctl.run("autorecovery", "delay", "1").returncode == 0
+    assert bkctl.run("cluster", "wait-healthy", "--code", "LEDGERS_UNDERREPLICATED").returncode == 0
+    assert bkctl.run("ledger", "verify", "0").returncode == 0
+    assert len(children(process.pid)) == 2
+    assert "is ready" in control("start", lost.split()[-1].decode())
+    assert "is already running" in control("start", "1")
+    with (tmp_path / "c/bookie-1.log").open("ab") as log:
+        log.write(b"appended\n")
+    assert follower.stdout is not None
+    assert b"appended\n" in follower.stdout  # reads lines until this one
+    assert interrupted(follower)[0] == 130
+    assert "has stopped" in control("stop", "3")
+    bookies = children(process.pid)
+    code, _, err = interrupted(process)
+    assert (code, b"restarting" in err, b"bkctl cluster bookie kill 1" in err) == (0, False, True)
+    assert gone(bookies)
+    assert len(json.loads((tmp_path / "c/cluster.json").read_text())["bookies"]) == 3
+
+
 def test_autorecovery_runs_in_the_bookies(bkctl: CommandLine, up: Up) -> None:
     process = up("-n", "1")
     (bookie_id,) = bkctl.run("bookie", "list", "-o", "name").stdout.decode().split()

@@ -4,12 +4,14 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from bkctl.cli.confirm import note
+from bkctl.cli.context import metadata_uri
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.errors import MetadataMigrationError
 
 if TYPE_CHECKING:
     from bkctl.cli.shared.health_mutes import Mutes
-    from bkctl.monitoring.snapshot import Problem, Snapshot
+    from bkctl.monitoring.advice import StoppedBookies
+    from bkctl.monitoring.snapshot import Bookie, Problem, Snapshot
 
 UNREACHABLE = "METADATA_UNREACHABLE"
 
@@ -22,6 +24,7 @@ class HealthReport:
     problems: "tuple[Problem, ...]" = ()
     muted: "tuple[Problem, ...]" = ()
     mutes: "Mutes" = field(default_factory=dict)
+    stopped: "StoppedBookies | None" = None
 
     @property
     def state(self) -> str:
@@ -55,6 +58,25 @@ def build_report(
     counting = tuple(problem for problem in problems if not problem.is_muted(mutes))
     muted = tuple(problem for problem in problems if problem.is_muted(mutes))
     return HealthReport(snapshot, counting, muted, mutes)
+
+
+def stopped_bookies(snapshot: "Snapshot | None") -> "StoppedBookies | None":
+    """Return the unavailable bookies that are merely stopped on this machine, and that would start."""
+    if snapshot is None:
+        return None
+    unavailable = {
+        each.bookie_id for each in snapshot.bookies if each.condition == "lost" or _is_refusing(each)
+    }
+    if not unavailable or (snapshot.store.value is not None and snapshot.store.value.refusing_bookies):
+        return None
+    from bkctl.localcluster.stopped import find_stopped
+
+    return find_stopped(metadata_uri(), unavailable)
+
+
+def _is_refusing(bookie: "Bookie") -> bool:
+    """Return whether a bookie that is still registered accepts no connections, as after a crash."""
+    return bookie.condition == "down" and bookie.space.fault is None
 
 
 def note_unchecked_bookies(snapshot: "Snapshot") -> None:

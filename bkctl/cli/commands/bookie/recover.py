@@ -99,9 +99,12 @@ def recover(
     finally:
         rows.end()
     if result.lost:
+        from bkctl.localcluster.stopped import find_stopped
+
         lost = count_of(len(result.lost), "ledger")
         users = run(assess_impact(uri, list(result.lost))).users
-        note(f"{lost} lost entries{users}; to give them up: bkctl ledger accept-loss LEDGER")
+        advice = find_stopped(uri, evacuating) or "to give them up: bkctl ledger accept-loss LEDGER"
+        note(f"{lost} lost entries{users}; {advice}")
     if result.failed:
         raise typer.Exit(ExitCode.PARTIAL)
 

@@ -75,23 +75,17 @@ def _selected_cluster() -> Context | None:
 def _explain_joining(context: Context) -> None:
     """Report which cluster the bookie joins. Raises BadInputError if it cannot join that local cluster."""
     from bkctl.localcluster.state import directory_of, read_state
-    from bkctl.localcluster.tls import bookie_conf
     from bkctl.server.identity import bookie_address
 
     cluster = f"context '{context.name}'" if context.name else "BKCTL_METADATA_URI"
     alone = "for a standalone bookie: bkctl bookie start --standalone"
     try:
-        directory = directory_of(context.metadata_uri)
-        read_state(directory)
+        read_state(directory_of(context.metadata_uri))
         bookie_address(BookieSettings(), 0)
     except BookieStartError:
-        data, conf = directory / "bookie-extra", bookie_conf(directory)
-        command = ["bkctl", "bookie", "start", *(("-c", str(conf)) if conf else ())]
-        command += ["-j", str(data / "journal"), "-l", str(data / "ledgers")]
-        command += ["--advertised-address", "127.0.0.1", "--set", "allowLoopback=true"]
         raise BadInputError(
-            f"{cluster} is a local cluster, whose bookies 'bkctl cluster up' starts; {alone}; to add a bookie"
-            f" to the cluster: {shlex.join(command)}"
+            f"{cluster} is a local cluster, whose bookies 'bkctl cluster up' starts; {alone}; to start a"
+            " stopped bookie: bkctl cluster bookie start BOOKIE; to add one: bkctl cluster bookie add"
         ) from None
     except (BkctlError, OSError):  # it is not a local cluster
         pass

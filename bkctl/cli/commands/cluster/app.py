@@ -57,8 +57,9 @@ def up(
     (named by `-C`, or `local`), so later commands use this cluster. The previous context is restored when the
     cluster stops.
 
-    A bookie that exits is restarted. If it is not back after 15 s, it counts as lost, and autorecovery
-    re-replicates its ledgers. A ledger with 3 replicas needs a fourth bookie for that: `-n 4`.
+    A bookie that exits is restarted, unless `bkctl cluster bookie stop` or `kill` has ended it. If it is not
+    back after 15 s, it counts as lost, and autorecovery re-replicates its ledgers. A ledger with 3 replicas
+    needs a fourth bookie for that: `-n 4`, or `bkctl cluster bookie add`.
     """
     from bkctl.cli.commands.cluster.up import run_cluster, start_detached
     from bkctl.localcluster import tls
@@ -119,6 +120,7 @@ def down(
         confirm.note(f"the data is kept; to restart the cluster: bkctl cluster up -d --dir {directory}")
 
 
+app.group_of("bkctl.cli.commands.cluster.bookie", "bookie")
 app.commands_of("bkctl.cli.commands.cluster.status", "status")
 app.commands_of("bkctl.cli.commands.cluster.df", "df")
 app.commands_of("bkctl.cli.commands.cluster.self_test", "self-test")

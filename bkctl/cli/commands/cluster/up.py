@@ -26,6 +26,7 @@ from bkctl.localcluster.cluster import (
     LOST_AFTER_S,
     LocalCluster,
 )
+from bkctl.localcluster.control import accepting_requests
 from bkctl.localcluster.state import (
     ClusterState,
     ProcessIdentity,
@@ -54,9 +55,10 @@ async def run_cluster(directory: Path, state: ClusterState, *, autorecovery: boo
 
     async def keep_running() -> None:
         await cluster.start()
-        save(ready=True)
-        _announce(directory, state)
-        await cluster.supervise(save)
+        with accepting_requests(directory) as inbox:
+            save(ready=True)
+            _announce(directory, state)
+            await cluster.supervise(save, inbox)
 
     save()
     work = asyncio.ensure_future(keep_running())
@@ -119,6 +121,10 @@ def _announce(directory: Path, state: ClusterState) -> None:
         ],
     )
     report_current_context(state.context or "", next(iter(state.way_back), None))
+    confirm.note("to try a recovery while 'bkctl top' runs in another terminal:")
+    confirm.note("    seq 1000 | bkctl ledger write")
+    confirm.note("    bkctl cluster bookie add     # a spare bookie for the new replicas")
+    confirm.note("    bkctl cluster bookie kill 1  # also: stop, start, logs")
 
 
 def start_detached(

@@ -13,7 +13,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter
-from bkctl.cli.shared.health_report import note_unchecked_bookies
+from bkctl.cli.shared.health_report import note_unchecked_bookies, stopped_bookies
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.errors import MetadataLostError, MetadataUnreachableError
 from bkctl.runtime.timestamps import iso_time, now_ms
@@ -132,7 +132,8 @@ class _Wait:
             first_of_code.setdefault(problem.code, problem)
         for problem in first_of_code.values():
             name = f"{problem.code} {problem.subject}".rstrip()
-            note(f"unresolved: {name}: {problem.text}; next: {suggest_command(problem, self._snapshot)}")
+            command = suggest_command(problem, self._snapshot, stopped_bookies(self._snapshot))
+            note(f"unresolved: {name}: {problem.text}; next: {command}")
         snapshot = self._snapshot
         if snapshot is not None and self._awaits_replication() and under_replicated(snapshot) is None:
             note(f"unresolved: {describe_replication(snapshot)}")

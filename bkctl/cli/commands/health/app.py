@@ -3,6 +3,7 @@
 import enum
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -12,11 +13,12 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row, emit, is_for_people
 from bkctl.cli.shared.health_report import (
     HealthReport,
     build_report,
     note_unchecked_bookies,
+    stopped_bookies,
     unreachable_problem,
 )
 from bkctl.cli.traits import Traits
@@ -128,6 +130,8 @@ def health(
         from bkctl.cli.shared.health_formats import prometheus_text
 
         sys.stdout.write(prometheus_text(report))
+    elif is_for_people() and not (detail or _selects_rows()) and _is_only_stopped(report):
+        sys.stdout.write(f"{report.stopped}\n")
     else:
         rows = list(_rows(report, detail=detail))
         for_people = global_options().output is None and not global_options().columns
@@ -137,6 +141,18 @@ def health(
         if for_people:
             _print_next_steps(report)
     raise typer.Exit(report.exit_code)
+
+
+def _selects_rows() -> bool:
+    return bool(global_options().columns or global_options().filters)
+
+
+def _is_only_stopped(report: HealthReport) -> bool:
+    """Return whether all bookies are stopped on this machine, and that is the cause of all problems."""
+    snapshot, stopped = report.snapshot, report.stopped
+    if snapshot is None or stopped is None or not stopped.are_all(snapshot):
+        return False
+    return all(stopped.explain(problem, snapshot) for problem in report.problems)
 
 
 def _emit_explanations(code: str | None) -> None:
@@ -178,7 +194,7 @@ def _report(mute: list[str], unmute: list[str], *, no_ledgers: bool) -> HealthRe
         snapshot = run(take_snapshot(ledgers=not no_ledgers))
     except (MetadataUnreachableError, MetadataLostError, MetadataMigrationError) as error:
         return build_report(None, (unreachable_problem(error),), mutes)
-    return build_report(snapshot, snapshot.problems, mutes)
+    return replace(build_report(snapshot, snapshot.problems, mutes), stopped=stopped_bookies(snapshot))
 
 
 def _rows(report: HealthReport, *, detail: bool) -> Iterator[Row]:
@@ -204,10 +220,10 @@ def _row(problems: "list[Problem]", report: HealthReport) -> dict[str, Any]:
         "count": len(problems),
         "subjects": list(dict.fromkeys(problem.subject for problem in problems if problem.subject)),
         "text": first.text,
-        "next": suggest_command(first, report.snapshot),
+        "next": suggest_command(first, report.snapshot, report.stopped),
         "muted": first.is_muted(report.mutes),
         "muted_until": None if muted_until is None else iso_time(muted_until),
-        "last_resort": suggest_last_resort(first, report.snapshot),
+        "last_resort": suggest_last_resort(first, report.snapshot, report.stopped),
     }
 
 
@@ -220,13 +236,15 @@ def _print_next_steps(report: HealthReport) -> None:
     reported: set[tuple[str, str]] = set()  # one command for each cause of a code, whatever its subject
     for problem in report.problems:
         if problem.severity != "info" or problem.code in _ADVISED_INFO:
-            command = suggest_command(problem, report.snapshot)
+            command = suggest_command(problem, report.snapshot, report.stopped)
             cause = problem.code, command.removesuffix(problem.subject)
             if cause not in reported:
                 reported.add(cause)
                 codes.setdefault(command, []).append(problem.code)
-            if (advice := suggest_last_resort(problem, report.snapshot)) is not None:
+            if (advice := suggest_last_resort(problem, report.snapshot, report.stopped)) is not None:
                 last_resorts.setdefault(problem.code, advice)
+    if report.stopped is not None and report.stopped.command in codes:
+        note(report.stopped.text)
     for command, some in codes.items():
         note(f"next, for {', '.join(some)}: {command}")
     for code, advice in last_resorts.items():

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -80,7 +81,7 @@ def diagnose(
 
     ledger_id, watch_s = parse_ledger_id(ledger), parse_duration_s(watch)
     facts = run(_facts(metadata_uri(), ledger_id, read_password(password_file), watch_s))
-    found = diagnosis.diagnose(facts)
+    found = _advise_start(facts, diagnosis.diagnose(facts))
     if global_options().output in (None, Output.TABLE, Output.WIDE) and not global_options().columns:
         sys.stdout.writelines(f"{line}\n" for line in _lines(facts, found))
     else:
@@ -89,6 +90,22 @@ def diagnose(
         raise typer.Exit(ExitCode.INTEGRITY)
     if found.verdict not in diagnosis.HEALTHY_CODES:
         raise typer.Exit(ExitCode.UNHEALTHY)
+
+
+def _advise_start(facts: "LedgerFacts", found: "Diagnosis") -> "Diagnosis":
+    """Advise starting bookies that are merely stopped on this machine, instead of giving up their entries."""
+    from bkctl.localcluster.stopped import find_stopped
+
+    bookies = [] if facts.survey is None else _bookies(facts.survey)
+    stopped = find_stopped(
+        metadata_uri(), [each["bookie_id"] for each in bookies if each["answer"] == "silent"]
+    )
+    if stopped is None:
+        return found
+    is_cause = not set(found.findings[0].bookies).isdisjoint(stopped.bookie_ids)
+    if is_cause or (found.loss_command is not None and found.next_command == found.loss_command):
+        found = replace(found, next_command=stopped.command)
+    return replace(found, loss_command=None)
 
 
 async def _facts(uri: str, ledger_id: LedgerId, password: bytes | None, watch_s: float) -> "LedgerFacts":
