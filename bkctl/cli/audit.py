@@ -13,16 +13,11 @@ import click
 
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.quantities import Quantity
+from bkctl.cli.traits import traits_of
 
 if TYPE_CHECKING:
     from bkctl.operations.audit import OperationRecord
 
-# Checks write only scratch ledgers. A new cluster has the same nodes as one from Apache BookKeeper,
-# and a deletion must not create nodes again.
-_UNRECORDED = (
-    "bookie probe", "bookie ping", "cluster self-test", "shell simpletest", "shell bookiesanity",
-    "cluster init", "shell initnewcluster", "cluster nuke", "shell nukeexistingcluster",
-)  # fmt: skip
 _RESULTS: dict[int, str] = {
     ExitCode.DONE: "succeeded",
     ExitCode.DEGRADED: "succeeded",
@@ -44,7 +39,7 @@ class _Command:
         self.record: OperationRecord | None = None
 
     def begin(self) -> None:
-        if self.changes and self.uri and self.record is None and self.name not in _UNRECORDED:
+        if self.changes and self.uri and self.record is None and traits_of(self.context.command).recorded:
             from bkctl.operations.audit import OperationRecord, append_in_new_session
 
             append = partial(append_in_new_session, self.uri, None)

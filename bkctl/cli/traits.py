@@ -21,6 +21,9 @@ class Traits:
         dry_run: The help of a changing command's --dry-run. None is for servers and load generators, which
             have no single change to describe.
         read_only: Whether --read-only has an effect. By default, it has one if the command `changes`.
+        recorded: Its change is added to the history of events. This is False for checks, which write only
+            scratch ledgers, for the creation of a cluster, whose nodes must be those of Apache BookKeeper,
+            and for its deletion, which must not create nodes again.
         cluster: It uses -C, -u and -c.
         timeout: Whether --timeout has an effect. By default, it has one if the command uses a `cluster`.
         rows: It prints rows, and takes the output options.
@@ -33,6 +36,7 @@ class Traits:
     prompts: bool = False
     dry_run: str | None = "Describe the change without making it."
     read_only: bool | None = None
+    recorded: bool = True
     cluster: bool = True
     timeout: bool | None = None
     rows: bool = True

@@ -1,12 +1,13 @@
 """Adds the call of a changing method of `BookKeeperAdmin` to the history of events."""
 
 import asyncio
-from collections.abc import Awaitable, Iterator, Mapping
+from collections.abc import Awaitable, Iterator
 from functools import partial
 from typing import Any, TypeVar
 
 from bkctl.client.factory import client_settings
 from bkctl.metadata.event_history import EventHistory
+from bkctl.operations.api.declaration import Arguments, Declaration
 from bkctl.operations.audit import (
     ANNOUNCE_AFTER_S,
     Append,
@@ -18,19 +19,15 @@ from bkctl.runtime.tasks import cancel
 
 T = TypeVar("T")
 
-_PLAN_TARGETS = ("bookie_id", "bookies", "ledger_id", "ledger_ids")
 _OMITTED = ("self", "plan", "reason", "metadata_uri", "settings")
-_FAILURES = ("error", "errors", "failed", "blocked", "unfinished", "remaining")  # attributes of results
-_UNRECORDED = ("backup_metadata", "rotate_backups", "nuke")  # they change only files, or delete the history
 
 
-async def audited(name: str, arguments: Mapping[str, Any], call: Awaitable[T]) -> T:
-    """Await `call`, which is the method `name` with these arguments, and record it."""
-    skipped = name in _UNRECORDED or (name == "check_replication" and not arguments.get("clear_markers"))
-    if skipped or (append := _destination(arguments)) is None:
+async def audited(label: str, declaration: Declaration, arguments: Arguments, call: Awaitable[T]) -> T:
+    """Await `call`, which is the method `label` with these arguments, and record it."""
+    if (append := _destination(arguments)) is None:
         return await call
-    label, reason = f"BookKeeperAdmin.{name}", str(arguments.get("reason") or "")
-    record = OperationRecord(append, label, f"{label}({', '.join(_words(arguments))})", reason)
+    words = ", ".join(_words(arguments, declaration.targets))
+    record = OperationRecord(append, label, f"{label}({words})", str(arguments.get("reason") or ""))
     announcing = asyncio.create_task(_announce_later(record))
     try:
         try:
@@ -40,14 +37,8 @@ async def audited(name: str, arguments: Mapping[str, Any], call: Awaitable[T]) -
     except (Exception, asyncio.CancelledError) as error:
         await record.fail(error)
         raise
-    await record.finish(_result_of(name, result))
+    await record.finish(declaration.outcome(result))
     return result
-
-
-def _result_of(name: str, result: Any) -> str:
-    if name == "start_maintenance" and not result.reservations:
-        return "refused"
-    return "failed" if any(getattr(result, each, None) for each in _FAILURES) else "succeeded"
 
 
 async def _announce_later(record: OperationRecord) -> None:
@@ -55,7 +46,7 @@ async def _announce_later(record: OperationRecord) -> None:
     await record.announce()
 
 
-def _destination(arguments: Mapping[str, Any]) -> Append | None:
+def _destination(arguments: Arguments) -> Append | None:
     if (admin := arguments.get("self")) is not None:
         return EventHistory(admin._store.tree, admin._store.root).append if admin._audited else None
     if uri := arguments.get("metadata_uri"):
@@ -67,8 +58,8 @@ def _destination(arguments: Mapping[str, Any]) -> Append | None:
     return None
 
 
-def _words(arguments: Mapping[str, Any]) -> Iterator[str]:
-    targets = {name: getattr(arguments.get("plan"), name, None) for name in _PLAN_TARGETS}
+def _words(arguments: Arguments, plan_attributes: tuple[str, ...]) -> Iterator[str]:
+    targets = {name: getattr(arguments["plan"], name, None) for name in plan_attributes}
     for name, value in {**targets, **arguments}.items():
         if name not in _OMITTED and value is not None and not callable(value):
             yield f"{name}={describe_value(name, value)}"

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Unpack
 
 from bkctl.operations.api.base import AdminBase, changing, undoable
+from bkctl.operations.api.declaration import changes_only_files, unless_raised
 from bkctl.operations.arguments import ledger_id_list, string_list, valid_ledger_id
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 class BackupOperations(AdminBase):
     """Operations that save, verify and restore metadata."""
 
-    @changing
+    @changing(succeeded=unless_raised, changes_cluster=changes_only_files)
     async def backup_metadata(
         self, destination: FilePath | BinaryIO, *, progress: ProgressCallback | None = None
     ) -> "BackupResult":
@@ -49,7 +50,7 @@ class BackupOperations(AdminBase):
         store = self._store
         return await save_backup(store.tree, store.uri, store.layout.manager, destination, progress)
 
-    @changing
+    @changing(succeeded=unless_raised, changes_cluster=changes_only_files)
     async def rotate_backups(
         self, directory: FilePath, *, keep: int | None = None, progress: ProgressCallback | None = None
     ) -> "BackupResult":
@@ -216,7 +217,7 @@ class BackupOperations(AdminBase):
         )
 
     @staticmethod
-    @changing
+    @changing(succeeded=unless_raised)
     async def restore(
         plan: "RestorePlan", *, progress: ProgressCallback | None = None
     ) -> "FullRestoreResult":
@@ -278,7 +279,7 @@ class BackupOperations(AdminBase):
         selection = select_nodes(string_list(kinds), ledger_id_list(ledger_ids), string_list(streams))
         return await plan_partial_restore(self._client, Path(backup), selection, progress)
 
-    @undoable
+    @undoable(succeeded=lambda result: not result.blocked)
     async def partial_restore(
         self, plan: "PartialRestorePlan", *, progress: ProgressCallback | None = None
     ) -> "RestoreResult":
@@ -344,7 +345,7 @@ class BackupOperations(AdminBase):
 
         return await plan_import(self._client, valid_ledger_id(ledger_id), Path(file), update=update)
 
-    @undoable
+    @undoable(succeeded=lambda result: not result.blocked, targets=("ledger_id",))
     async def import_ledger_metadata(self, plan: "MetadataImportPlan") -> "RestoreResult":
         """Write the metadata of a ledger if its entries still exist.
 

@@ -3,9 +3,10 @@
 import functools
 import inspect
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast
 
 from bkctl.errors import RefusedError
+from bkctl.operations.api.declaration import Declaration, Declared
 from bkctl.runtime.change_scope import change_scope, current_change
 
 if TYPE_CHECKING:
@@ -14,14 +15,8 @@ if TYPE_CHECKING:
     from bkctl.client.transport.handshake import Credentials
     from bkctl.config.security import AccessSettings
     from bkctl.metadata.store import MetadataStore
-    from bkctl.operations.progress import ProgressCallback
 
-P = ParamSpec("P")
-T = TypeVar("T")
-A = TypeVar("A", bound="AdminBase")
-
-# Backups change only files, and `check_replication` checks for itself.
-_ALLOWED_IF_READ_ONLY = ("backup_metadata", "rotate_backups", "check_replication")
+Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 class AdminBase:
@@ -65,35 +60,48 @@ class AdminBase:
         return admin_access(self._settings)
 
 
-def changing(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-    """Run each call of a method that changes the cluster in a `change_scope`, unless it is a dry run."""
+def changing(**declared: Unpack[Declared]) -> Callable[[Method], Method]:
+    """Run each call of a method that changes the cluster in a `change_scope`, unless it is a dry run.
 
-    @functools.wraps(method)
-    async def run(*args: P.args, **kwargs: P.kwargs) -> T:
-        if args and isinstance(args[0], AdminBase) and method.__name__ not in _ALLOWED_IF_READ_ONLY:
-            args[0]._require_writable(not kwargs.get("dry_run"))
-        if kwargs.get("dry_run") or current_change():
-            return await method(*args, **kwargs)
-        from bkctl.operations.api.audited_call import audited
+    The history of events records the call according to `declared`; see `Declaration`.
+    """
+    declaration = Declaration(**declared)
 
-        arguments = inspect.signature(method).bind(*args, **kwargs).arguments
-        with change_scope(f"BookKeeperAdmin.{method.__name__}"):
-            return await audited(method.__name__, arguments, method(*args, **kwargs))
+    def decorate(method: Method) -> Method:
+        @functools.wraps(method)
+        async def run(*args: Any, **kwargs: Any) -> Any:
+            if kwargs.get("dry_run"):
+                return await method(*args, **kwargs)
+            arguments = inspect.signature(method).bind(*args, **kwargs).arguments
+            changes_cluster = declaration.changes_cluster(arguments)
+            if (admin := arguments.get("self")) is not None:
+                admin._require_writable(changes_cluster)
+            is_recorded = declaration.recorded and changes_cluster and not current_change()
+            label = f"BookKeeperAdmin.{method.__name__}"
+            with change_scope(label):
+                if not is_recorded:
+                    return await method(*args, **kwargs)
+                from bkctl.operations.api.audited_call import audited
 
-    return run
+                return await audited(label, declaration, arguments, method(*args, **kwargs))
+
+        vars(run)["declaration"] = declaration
+        return cast("Method", run)
+
+    return decorate
 
 
-def undoable(
-    method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[A, P], Coroutine[Any, Any, T]]:
+def undoable(**declared: Unpack[Declared]) -> Callable[[Method], Method]:
     """Declare a method as `changing`, and give each call its own record in the undo log."""
 
-    @functools.wraps(method)
-    async def run(self: A, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        from bkctl.operations.metadata.recording import undo_scope
+    def decorate(method: Method) -> Method:
+        @functools.wraps(method)
+        async def run(self: AdminBase, /, *args: Any, **kwargs: Any) -> Any:
+            from bkctl.operations.metadata.recording import undo_scope
 
-        progress = cast("ProgressCallback | None", kwargs.get("progress"))
-        with undo_scope(self._store, method.__name__, progress=progress):
-            return await method(self, *args, **kwargs)
+            with undo_scope(self._store, method.__name__, progress=kwargs.get("progress")):
+                return await method(self, *args, **kwargs)
 
-    return changing(run)
+        return changing(**declared)(cast("Method", run))
+
+    return decorate

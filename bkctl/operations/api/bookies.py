@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bkctl.operations.api.base import AdminBase, changing, undoable
+from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.bookies.common import parse_bookie_id, require_non_negative
 from bkctl.operations.progress import ProgressCallback
 
@@ -34,7 +35,7 @@ class BookieOperations(AdminBase):
 
         return await read_mode(self._store, parse_bookie_id(bookie_id), self._admin_access)
 
-    @changing
+    @changing(succeeded=unless_raised)
     async def set_read_only(self, bookie_id: str, read_only: bool = True) -> "BookieMode":
         """Make a running bookie read-only until its next restart, or revert that.
 
@@ -53,7 +54,7 @@ class BookieOperations(AdminBase):
 
         return await set_read_only(self._store, parse_bookie_id(bookie_id), read_only, self._admin_access)
 
-    @changing
+    @changing(succeeded=unless_raised)
     async def flush_bookie(self, bookie_id: str) -> float:
         """Flush a bookie's write cache to its entry logs and indexes, which shortens its next start.
 
@@ -86,7 +87,7 @@ class BookieOperations(AdminBase):
         """
         return await self._scrub_control(bookie_id).status()
 
-    @changing
+    @changing(succeeded=unless_raised)
     async def start_scrub(self, bookie_id: str, *, bytes_per_s: int = 0) -> "ScrubStatus":
         """Start a new scrub pass on a bookie, also if one is running or paused. `wait_for_scrub` awaits it.
 
@@ -122,7 +123,7 @@ class BookieOperations(AdminBase):
         """
         return await self._scrub_control(bookie_id).wait(progress)
 
-    @changing
+    @changing(succeeded=unless_raised)
     async def pause_scrub(self, bookie_id: str) -> "ScrubStatus":
         """Pause a bookie's scrubbing, also across restarts. It still repairs the corruption that reads meet.
 
@@ -138,7 +139,7 @@ class BookieOperations(AdminBase):
         """
         return await self._scrub_control(bookie_id).pause()
 
-    @changing
+    @changing(succeeded=unless_raised)
     async def resume_scrub(self, bookie_id: str) -> "ScrubStatus":
         """Resume a bookie's scrubbing where `pause_scrub` stopped it.
 
@@ -159,7 +160,7 @@ class BookieOperations(AdminBase):
 
         return ScrubControl(self._store, parse_bookie_id(bookie_id), self._admin_access)
 
-    @changing
+    @changing(succeeded=unless_raised)
     async def set_log_level(self, bookie_id: str, level: str) -> str:
         """Change the log level of a running bookie until its next restart.
 
@@ -210,7 +211,7 @@ class BookieOperations(AdminBase):
         rename.require_configured_id(path, resolve_own_bookie_id(empty), new_id)
         return await rename.plan_rename(self._store, settings, old_id, new_id, progress)
 
-    @changing
+    @changing(succeeded=unless_raised, targets=("old", "new"))
     async def rename_bookie(
         self, plan: "RenamePlan", *, progress: ProgressCallback | None = None
     ) -> "RenameResult":
@@ -263,7 +264,7 @@ class BookieOperations(AdminBase):
             self._store, parse_bookie_id(old), parse_bookie_id(new), limit, progress
         )
 
-    @undoable
+    @undoable(succeeded=lambda result: not result.unchanged, targets=("old", "new"))
     async def replace_bookie(
         self,
         plan: "ReplacementPlan",

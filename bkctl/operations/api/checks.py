@@ -28,6 +28,12 @@ if TYPE_CHECKING:
     from bkctl.operations.bookies.verify import ReplicationCheck, VerificationResult
 
 
+class _ReplicationChecks(list["ReplicationCheck"]):
+    """The result of `check_replication`. `passed` also covers the checks that went to `on_batch` instead."""
+
+    passed = True
+
+
 class CheckOperations(AdminBase):
     """Operations that check bookies and their replicas."""
 
@@ -121,7 +127,10 @@ class CheckOperations(AdminBase):
         require_positive(entries_per_second=entries_per_second)
         return await verify_ledgers(self._client, scopes(), entries_per_second, on_bad, on_ledger, progress)
 
-    @undoable
+    @undoable(
+        succeeded=lambda checks: checks.passed,
+        changes_cluster=lambda arguments: bool(arguments.get("clear_markers")),
+    )
     async def check_replication(
         self,
         ledgers: Iterable[int] | None = None,
@@ -146,13 +155,14 @@ class CheckOperations(AdminBase):
         """
         from bkctl.operations.bookies.verify import check_replication
 
-        self._require_writable(clear_markers)
         ledger_ids, done = None if ledgers is None else ledger_id_list(ledgers), 0
-        checks: list[ReplicationCheck] = []
+        checks = _ReplicationChecks()
+        passing = ("whole",) if ledger_ids is not None and len(ledger_ids) == 1 else ("whole", "gone")
         with report_step(progress, "ledgers", None if ledger_ids is None else len(ledger_ids)) as update:
             async with aclosing(check_replication(self._client, ledger_ids, clear=clear_markers)) as batches:
                 async for batch in batches:
                     (on_batch or checks.extend)(batch)
+                    checks.passed &= all(each.state in passing for each in batch)
                     done += len(batch)
                     update(done, "")
         return checks

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, Unpack
 
 from bkctl.operations.api.base import AdminBase, changing
+from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.progress import ProgressCallback
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class ClusterOperations(AdminBase):
         return await check_migration(metadata_uri, target, client_settings(**settings), progress)
 
     @staticmethod
-    @changing
+    @changing(succeeded=unless_raised)
     async def repair_migration(
         metadata_uri: str,
         target: str = "",
@@ -105,7 +106,7 @@ class ClusterOperations(AdminBase):
         return await plan_removal(metadata_uri, client_settings(**settings), progress)
 
     @staticmethod
-    @changing
+    @changing(succeeded=unless_raised, recorded=False)  # it deletes the history
     async def nuke(
         plan: "ClusterRemovalPlan", *, progress: ProgressCallback | None = None
     ) -> "ClusterRemovalResult":
@@ -128,7 +129,7 @@ class ClusterOperations(AdminBase):
         return await execute_removal(plan, progress, initialise=False)
 
     @staticmethod
-    @changing
+    @changing(succeeded=unless_raised)
     async def format(
         plan: "ClusterRemovalPlan", *, progress: ProgressCallback | None = None
     ) -> "ClusterRemovalResult":

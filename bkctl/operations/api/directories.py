@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.errors import CorruptDataError, MetadataAccessError
 from bkctl.operations.api.base import AdminBase, changing
+from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.operations.bookies.control import call_own_bookie
 from bkctl.operations.bookies.directories import (
@@ -95,7 +96,7 @@ class DirectoryOperations(AdminBase):
         )
         return OfflinePlan(directory, check)
 
-    @changing
+    @changing(succeeded=unless_raised)
     async def take_directory_offline(
         self,
         bookie_id: str,
@@ -160,7 +161,7 @@ class DirectoryOperations(AdminBase):
         )
         return decode_directory(found)
 
-    @changing
+    @changing(succeeded=unless_raised)
     async def bring_directory_online(
         self,
         bookie_id: str,

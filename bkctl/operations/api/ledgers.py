@@ -106,7 +106,7 @@ class LedgerOperations(AdminBase):
 
         return await plan_deletion(self._store, targets, progress)
 
-    @changing
+    @changing(succeeded=lambda result: not result.errors)
     async def delete_ledgers(
         self,
         plan: "LedgerDeletionPlan",
@@ -190,7 +190,7 @@ class LedgerOperations(AdminBase):
 
         return await in_thread(check_archive, source)
 
-    @changing
+    @changing(succeeded=lambda result: not result.errors)
     async def import_ledgers(
         self,
         source: FilePath | BinaryIO,

@@ -3,7 +3,9 @@
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING
 
+from bkctl.errors import RefusedError
 from bkctl.operations.api.base import AdminBase, changing
+from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.bookies.common import (
     parse_bookie_ids,
     parse_bookie_list,
@@ -27,7 +29,7 @@ DEFAULT_PAUSE_S = 10.0
 class MaintenanceOperations(AdminBase):
     """Operations for maintenance mode and rolling restarts."""
 
-    @changing
+    @changing(succeeded=bool, refused=lambda result: not result.reservations)
     async def start_maintenance(
         self,
         bookies: str | Iterable[str],
@@ -90,7 +92,7 @@ class MaintenanceOperations(AdminBase):
         request = MaintenanceRequest(parse_bookie_ids(bookies), DEFAULT_MAINTENANCE_S, extend=extend)
         return await check_request(self._store, self._credentials, request, progress)
 
-    @changing
+    @changing(succeeded=unless_raised)
     async def stop_maintenance(
         self, bookies: str | Iterable[str] | None, *, progress: ProgressCallback | None = None
     ) -> "list[Reservation]":
@@ -183,7 +185,10 @@ class MaintenanceOperations(AdminBase):
         options = RestartOptions(DEFAULT_BOOKIE_TIMEOUT_S, 0, frozenset())
         return await preview_rolling_restart(self._store, self._credentials, plan, options, progress)
 
-    @changing
+    @changing(
+        succeeded=lambda result: result.error is None,
+        refused=lambda result: isinstance(result.error, RefusedError),
+    )
     async def rolling_restart(
         self,
         plan: "RollingRestartPlan",

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.errors import BadInputError
 from bkctl.operations.api.base import AdminBase, undoable
+from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.arguments import ledger_id_list, valid_ledger_id
 from bkctl.operations.bookies.common import (
     DEFAULT_GRACE_S,
@@ -22,6 +23,11 @@ if TYPE_CHECKING:
     from bkctl.operations.bookies.rebalance import RebalancePlan
     from bkctl.operations.bookies.recover import FragmentMove, MoveResult, RecoveryPlan
     from bkctl.operations.bookies.replicate import OnReplicated, ReplicationPlan, ReplicationResult
+
+
+def _is_replicated(result: "ReplicationResult") -> bool:
+    """Return whether all ledgers are fully replicated. Deleted ones count, unless no other was requested."""
+    return not (result.errors or result.unfinished) and list(result.outcomes.values()) != ["gone"]
 
 
 class ReplicaOperations(AdminBase):
@@ -94,7 +100,7 @@ class ReplicaOperations(AdminBase):
 
         return await plan_loss(self._client, plan, parse_entry_ranges(entries), progress)
 
-    @undoable
+    @undoable(succeeded=lambda result: result.removed, targets=("bookie_id",))
     async def decommission(
         self,
         plan: "DecommissionPlan",
@@ -189,7 +195,7 @@ class ReplicaOperations(AdminBase):
         await preview_moves(self._client, recovery, on_move or moves.append, progress)
         return moves
 
-    @undoable
+    @undoable(succeeded=lambda result: not result.failed, targets=("bookies",))
     async def recover_bookies(
         self,
         plan: "RecoveryPlan",
@@ -239,7 +245,7 @@ class ReplicaOperations(AdminBase):
 
         return await plan_replication(self._client, ledger_id_list(ledgers))
 
-    @undoable
+    @undoable(succeeded=_is_replicated)
     async def replicate(
         self,
         plan: "ReplicationPlan",
@@ -302,7 +308,7 @@ class ReplicaOperations(AdminBase):
             self._client, parsed, parse_bookie_ids(lost_bookies), progress, self._admin_access
         )
 
-    @undoable
+    @undoable(succeeded=unless_raised, targets=("ledger_id",))
     async def accept_loss(
         self, plan: "LossPlan", *, progress: ProgressCallback | None = None
     ) -> "LedgerLoss":
@@ -353,7 +359,7 @@ class ReplicaOperations(AdminBase):
             raise BadInputError(f"max_skew is a fraction of a disk, from 0 to 1, not {max_skew}")
         return await plan_rebalance(self._client, max_skew, max_bytes, progress)
 
-    @undoable
+    @undoable(succeeded=lambda result: not result.failed)
     async def rebalance(
         self,
         plan: "RebalancePlan",

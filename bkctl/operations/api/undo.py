@@ -92,7 +92,7 @@ class UndoOperations(AdminBase):
         found, only = resolve_record(record), tuple(ledger_id_list(ledger_ids))
         return UndoPlan(found, only, await undo_record(self._client, found, only, progress, apply=False))
 
-    @undoable
+    @undoable(succeeded=lambda result: not result.blocked, targets=("ledger_ids",))
     async def undo(self, plan: "UndoPlan", *, progress: ProgressCallback | None = None) -> "RestoreResult":
         """Revert the changes of an undo record. If it is interrupted, call it again to resume.
 

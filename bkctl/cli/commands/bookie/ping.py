@@ -38,7 +38,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True)
+@Traits(changes=True, recorded=False)
 def ping(
     bookies: Bookies = None,
     everyone: AllBookies = False,

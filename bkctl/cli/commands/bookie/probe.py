@@ -42,7 +42,7 @@ _EXIT_CODES = {
 }
 
 
-@Traits(changes=True)
+@Traits(changes=True, recorded=False)
 def probe(
     bookie: Annotated[
         str | None,

@@ -132,7 +132,7 @@ app.commands_of("bkctl.cli.commands.metadata.removal", "nuke")
 
 
 @app.command("init")
-@Traits(changes=True)
+@Traits(changes=True, recorded=False)
 def init() -> None:
     """Create the cluster's metadata. An existing cluster is not changed.
 

@@ -28,7 +28,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True)
+@Traits(changes=True, recorded=False)
 def self_test(
     within: Annotated[
         float,

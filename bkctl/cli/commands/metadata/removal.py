@@ -26,7 +26,7 @@ _COLUMNS = [
 Confirm = Annotated[str | None, confirm_option("ID", "the cluster's instance id")]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.")
+@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.", recorded=False)
 def nuke(confirmed: Confirm = None) -> None:
     """Delete all metadata of a cluster whose bookies are stopped.
 

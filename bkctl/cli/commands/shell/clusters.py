@@ -106,7 +106,7 @@ def _endpoint_lines(row: Row) -> Iterator[str]:
         yield "Bookie did not publish any endpoint info. Maybe it is down"
 
 
-@Traits(changes=True)
+@Traits(changes=True, recorded=False)
 def initnewcluster() -> None:
     """Create the metadata of a new cluster.
 
@@ -170,7 +170,7 @@ def metaformat(
             _remove(instance_id, initialise=True)
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, recorded=False)
 def nukeexistingcluster(
     root: Annotated[
         str, typer.Option("-p", "--zkledgersrootpath", metavar="PATH", help="The root of its metadata.")

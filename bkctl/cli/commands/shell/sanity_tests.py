@@ -20,7 +20,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.types import BookieId, LedgerId
 
 
-@Traits(changes=True)
+@Traits(changes=True, recorded=False)
 def simpletest(
     ensemble: Annotated[int, typer.Option("-e", "--ensemble", min=1, metavar="N", help="Ensemble size.")] = 3,
     write_quorum: Annotated[
@@ -54,7 +54,7 @@ def simpletest(
     )
 
 
-@Traits(changes=True)
+@Traits(changes=True, recorded=False)
 def bookiesanity(
     entries: Annotated[int, typer.Option("-e", "--entries", min=1, metavar="N", help="Entries.")] = 10,
     timeout_s: Annotated[
