@@ -6,15 +6,17 @@ streamed, so memory does not grow with their number. Only `yaml`, --query, and -
 buffer all rows.
 
 Without `-o`, a table on a terminal is laid out for people: it has plain titles, and omits empty columns.
+Single results and objects have their own forms there; see `description`.
 """
 
 import json
 import os
+import re
 import shutil
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TextIO, TypeVar
+from typing import Any, Literal, TextIO, TypeVar
 
 from bkctl.cli.column_names import full_title, plain_title, type_of
 from bkctl.cli.narrow_table import NarrowTable
@@ -36,7 +38,8 @@ _MEASURED_ROWS = 200  # a table's column widths come from its first rows; longer
 _MEASURED_CHARS = 8 << 20  # fewer rows are measured if their text is this long
 _PIECE_CHARS = 1 << 16  # of a long string, whose JSON form can be six times as long
 _SORTED_SLACK_ROWS = 4_096  # buffered beyond the limit before they are sorted and truncated
-_COLORS = {"red": 31, "green": 32, "yellow": 33}
+# Most palettes have a yellow that is illegible on a light background, so words are amber instead.
+_COLORS = {"red": "31", "green": "32", "yellow": "33", "amber": "38;5;130", "bold": "1"}
 _WORD_KEYS = ("state", "severity", "kind", "phase")  # filters on these keys ignore case
 _WITH_UNIT = (ValueType.SIZE, ValueType.SECONDS, ValueType.RATIO)
 _STATE_COLORS = {
@@ -60,12 +63,15 @@ class Column:
         wide: Whether the column appears only with `-o wide` or `--columns`.
         text: Formats the value for tables. The other output formats use the value itself.
         words: All possible values. A filter that can match none of them is rejected.
+        only: Who sees the column without `--columns`: people on a terminal, or scripts, which use a pipe or
+            `-o`. Filters and `--sort` accept it in either case.
     """
 
     key: str
     wide: bool = False
     text: Callable[[Any], str] | None = None
     words: Collection[str] = ()
+    only: Literal["people", "scripts"] | None = None
 
     @property
     def value_type(self) -> ValueType | None:
@@ -106,6 +112,10 @@ class Column:
                 if value_type is ValueType.SECONDS:
                     return format_span(value * 1000) if value >= 60 else f"{value:.3g}s"
         return self.cell(row)
+
+    def is_empty(self, row: Row) -> bool:
+        """Return whether a terminal has nothing to show. A value that is itself "-" is not empty."""
+        return self.plain_cell(row) in ("", "-") and row.get(self.key) != "-"
 
     def cell(self, row: Row) -> str:
         value = row.get(self.key)
@@ -186,8 +196,10 @@ class RowWriter:
         self._for_people = options.output is None and stream.isatty()
         self._empty = "" if options.quiet else "no row matches the filter" if options.filters else empty
         self._form = options.output or default
-        self._columns = _shown_columns(columns, options, self._form)
-        self._known = [column.key for column in columns]
+        hidden = "scripts" if self._for_people and self._form is Output.TABLE else "people"
+        self._columns = _shown_columns(columns, options, self._form, hidden)
+        self._known = [column.key for column in columns if column.only != "people"]
+        self._unlisted = {column.key for column in columns if column.only == "people"}
         self._keys = [column.key for column in self._columns] if options.columns else None
         self._tests = _row_tests(options.filters, columns)
         self._sort = _sort_key(options.sort, columns) if options.sort else None
@@ -310,7 +322,9 @@ class RowWriter:
                 self._stream.write("\n")
 
     def _picked(self, row: Row) -> Row:
-        return row if self._keys is None else {key: row.get(key) for key in self._keys}
+        if self._keys is not None:
+            return {key: row.get(key) for key in self._keys}
+        return {key: row[key] for key in row if key not in self._unlisted} if self._unlisted else row
 
     def _json_head(self) -> str:
         return f'{{"apiVersion":"{API_VERSION}","kind":"{self._kind}","items":['
@@ -361,10 +375,7 @@ class RowWriter:
             return
         if self._for_people and self._keys is None:
             first, *others = self._columns
-            self._columns = [
-                first,
-                *(c for c in others if any(c.cell(row).strip() not in ("", "-") for row in self._held)),
-            ]
+            self._columns = [first, *(each for each in others if not all(map(each.is_empty, self._held)))]
         self._write_table_head()
 
     def _write_table_head(self) -> None:
@@ -388,8 +399,10 @@ class RowWriter:
         self._started = True
 
     def _cells(self, row: Row) -> list[str]:
-        cell = Column.plain_cell if self._for_people else Column.cell
-        cells = [cell(column, row) for column in self._columns]
+        if self._for_people:
+            cells = [column.plain_cell(row) for column in self._columns]
+        else:
+            cells = [column.cell(row) for column in self._columns]
         return cells if "".join(cells).isprintable() else list(map(one_line, cells))
 
     def _table_line(self, cells: list[str], row: Row) -> str:
@@ -398,7 +411,12 @@ class RowWriter:
         line, *below = self._narrow.lines(cells) if self._narrow else [_padded(cells, self._widths)]
         state = next((each.cell(row) for each in self._columns if each.key == "state"), row.get("state", ""))
         color = _STATE_COLORS.get(str(state)) if self._color else None
-        return "\n".join([colored(line, color) if color else line, *below, ""])
+        if color and self._for_people:  # a whole line in colour is hard to read on a light background
+            word = colored(state, "amber" if color == "yellow" else color)
+            line = re.sub(f"(?:^|(?<=  )){state}(?=  |$)", word, line, count=1)
+        elif color:
+            line = colored(line, color)
+        return "\n".join([line, *below, ""])
 
 
 class RowCounter(RowWriter):
@@ -502,9 +520,13 @@ def _row_tests(expressions: Sequence[str], columns: Sequence[Column]) -> list[Ca
     return [parse_condition(expression, fields, time_ms) for expression in expressions]
 
 
-def _shown_columns(columns: Sequence[Column], options: GlobalOptions, form: Output) -> list[Column]:
+def _shown_columns(
+    columns: Sequence[Column], options: GlobalOptions, form: Output, hidden: str
+) -> list[Column]:
     if not options.columns:
-        return [column for column in columns if form is Output.WIDE or not column.wide]
+        return [
+            column for column in columns if column.only != hidden and (form is Output.WIDE or not column.wide)
+        ]
     by_key = {column.key: column for column in columns}
     return [by_key[_known_key(name, columns)] for name in options.columns]
 

@@ -54,7 +54,7 @@ async def query_bookies(
 
     async def ask(bookie_id: BookieId) -> BookieStatus:
         async with gate:
-            answer, lac, last, error = await _lac(client, ledger_id, bookie_id, digester)
+            answer, lac, last, error = await query_lac(client, ledger_id, bookie_id, digester)
             fenced = None
             if fences and answer is not LacResponse.SILENT:
                 fenced = await _fenced(client, ledger_id, bookie_id)
@@ -64,9 +64,10 @@ async def query_bookies(
     return {answer.bookie_id: answer for answer in found}
 
 
-async def _lac(
+async def query_lac(
     client: BookKeeper, ledger_id: LedgerId, bookie_id: BookieId, digester: Digester
 ) -> tuple[LacResponse, int | None, int | None, str | None]:
+    """Return the kind of one bookie's response, its LAC, its last entry id, and its error."""
     try:
         packet, last_entry = await client.pool.channel(bookie_id).read_lac(ledger_id)
         lacs, last = [INVALID_ENTRY_ID], None

@@ -10,6 +10,7 @@ import typer
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.context import report_current_context, resolve_context
+from bkctl.cli.description import Description, emit_descriptions, fields_of
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
@@ -51,7 +52,7 @@ def list_contexts() -> None:
     """
     contexts = read_contexts()
     rows = (_row(context, contexts.current) for context in contexts.by_name.values())
-    emit("ContextList", rows, _COLUMNS)
+    emit("ContextList", rows, _COLUMNS, empty="no contexts; see 'bkctl context --help'")
 
 
 @app.command("use")
@@ -234,7 +235,7 @@ def _setting(text: str) -> tuple[str, str]:
 
 
 @app.command("show")
-@Traits(timeout=False)
+@Traits(timeout=False, one_row=True)
 def show_context(
     name: Annotated[
         str | None, typer.Argument(metavar="NAME", help="Name of the context. Default: the current one.")
@@ -250,7 +251,7 @@ def show_context(
     """
     contexts = read_contexts()
     context = resolve_context(global_options()) if name is None else contexts.get(name)
-    emit("Context", [_row(context, contexts.current)], _COLUMNS)
+    emit_descriptions("Context", [_row(context, contexts.current)], _COLUMNS, _describe)
     if context.client_conf:
         try:
             confirm.note(_protection(context))
@@ -287,3 +288,7 @@ def remove_context(
         for name in names:
             contexts.remove(name)
         confirm.preview(f"removes these contexts: {', '.join(names)}")  # they are saved after this block
+
+
+def _describe(row: Row) -> Description:
+    return Description(f"context {row['name']}" if row["name"] else "context", fields_of(row, _COLUMNS[1:]))

@@ -1,5 +1,6 @@
 """`bkctl disk`: shows the ledger directories of running bookies, and takes them offline and online."""
 
+from contextlib import suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -8,14 +9,19 @@ import typer
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import confirm_change, note, preview
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import emit_sentences
+from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
-from bkctl.cli.shared.admin_calls import Bookies, for_each_bookie
+from bkctl.cli.shared.admin_calls import Bookies, collect_rows
 from bkctl.cli.traits import Traits
+from bkctl.errors import BkctlError
+from bkctl.runtime.text import format_bytes
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
-    from bkctl.operations import BookKeeperAdmin, LedgerDirectory
+    from bkctl.metadata.store import MetadataStore
+    from bkctl.operations import LedgerDirectory
 
 app = CommandGroup("Show ledger directories and replace disks online.")
 
@@ -37,6 +43,9 @@ _COLUMNS = [
     Column("path"),
     Column("state"),
     Column("ledgers"),
+    Column("used_ratio", text=lambda ratio: f"{ratio:.0%}", only="people"),
+    Column("free_bytes", text=format_bytes, only="people"),
+    Column("total_bytes", text=format_bytes, only="people"),
     _ReasonColumn("reason"),
     Column("error"),
     Column("index_path", wide=True),
@@ -54,21 +63,37 @@ def list_directories(bookies: Bookies = None) -> None:
 
     A directory is online, offline, or restoring while the bookie copies its entries from other bookies.
     Without an argument, this asks all registered bookies.
+
+    A terminal also shows the space of each directory's file system. Scripts get it with
+    `--columns bookie,path,used,free,total`.
     """
 
-    async def call(admin: "BookKeeperAdmin", bookie_id: BookieId) -> dict[str, Any]:
-        return {"directories": await admin.list_directories(bookie_id)}
-
-    responses = for_each_bookie(metadata_uri(), bookies, None, call, everyone=True)
-    rows: list[dict[str, Any]] = []
-    for row in responses.rows:
-        rows += [_row(row["bookie_id"], each) for each in row.get("directories", ())] or [dict(row)]
+    responses = run(collect_rows(metadata_uri(), bookies, None, _read_directories, everyone=True))
+    rows = [each for row in responses.rows for each in row.get("directories") or [row]]
     emit("LedgerDirectoryList", rows, _COLUMNS)
     responses.finish()
 
 
+async def _read_directories(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
+    from bkctl.operations import BookKeeperAdmin
+    from bkctl.operations.bookies.control import call_own_bookie
+
+    directories = await BookKeeperAdmin.from_store(store).list_directories(bookie_id)
+    rows = {each.path: _row(bookie_id, each) for each in directories}
+    with suppress(BkctlError):  # the states are worth showing without the sizes
+        description = await call_own_bookie(store, bookie_id, lambda admin: admin.describe())
+        for disk in description.directories:
+            if disk.path in rows and disk.total_bytes:
+                rows[disk.path] |= {
+                    "used_ratio": 1 - disk.free_bytes / disk.total_bytes,
+                    "free_bytes": disk.free_bytes,
+                    "total_bytes": disk.total_bytes,
+                }
+    return {"directories": list(rows.values())}
+
+
 @app.command("offline")
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, one_row=True)
 def offline(
     bookie: _Bookie,
     directory: _Directory,
@@ -103,14 +128,14 @@ def offline(
             bookie, directory, reason=reason, force=force, progress=progress
         ),
     )
-    emit("LedgerDirectoryList", [_row(bookie, found)], _COLUMNS)
+    emit_sentences("LedgerDirectoryList", [_row(bookie, found)], _COLUMNS, _sentence)
     if not found.released:
         note("its files are still open; 'bkctl disk list -o wide' shows when they are released")
     note(f"after replacing the disk: bkctl disk online {bookie} {found.path}")
 
 
 @app.command("online")
-@Traits(changes=True)
+@Traits(changes=True, one_row=True)
 def online(
     bookie: _Bookie,
     directory: _Directory,
@@ -150,7 +175,7 @@ def online(
     else:
         preview(f"changes nothing, because {found.path} of {bookie} is not offline")
         note(f"{found.path} is not offline")
-    emit("LedgerDirectoryList", [_row(bookie, found)], _COLUMNS)
+    emit_sentences("LedgerDirectoryList", [_row(bookie, found)], _COLUMNS, _sentence)
     if found.state == "restoring":
         note("to wait until it is restored: bkctl cluster wait-healthy --code DIRECTORY_RESTORING")
     if keep_data:
@@ -158,6 +183,10 @@ def online(
             "ledgers on the old disk that have been deleted are kept, and reported as LEDGERS_RETAINED;"
             f" to review and delete them: bkctl gc release {bookie}"
         )
+
+
+def _sentence(row: Row) -> str:
+    return f"bookie {row['bookie_id']}: {row['path']} is {row['state']}"
 
 
 def _row(bookie_id: str, directory: "LedgerDirectory") -> dict[str, Any]:

@@ -86,7 +86,7 @@ def events(
     time_ms = now_ms()
     text = since or (None if follow else _SINCE)
     since_ms = None if text is None else parse_since(text, time_ms)
-    writer = RowWriter("EventList", _COLUMNS, global_options(), stream=sys.stdout)
+    writer = RowWriter("EventList", _COLUMNS, global_options(), stream=sys.stdout, empty="no events")
     if replay is not None:
         if follow or not replay.is_file():
             raise BadInputError(

@@ -243,7 +243,7 @@ async def _check(uri: str, min_racks: int | None, policy_text: str | None) -> No
     desired_zones = max(min_racks, settings.desired_zones)
     settings = replace(settings, min_racks=min_racks, min_zones=min_racks, desired_zones=desired_zones)
     policy = policy_of(settings)
-    writer = RowWriter("RackViolationList", _CHECK_COLUMNS, global_options(), stream=sys.stdout)
+    writer = RowWriter("RackViolationList", _CHECK_COLUMNS, global_options(), stream=sys.stdout, empty="")
     left_out, looked, found = SkippedLedgers(), 0, 0
     async with metadata_store(uri) as store:
         hosts = NO_HOSTS if settings.allow_shared_hosts else await store.registration.hosts.read_all()

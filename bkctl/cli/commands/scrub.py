@@ -11,9 +11,10 @@ from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import emit_status
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column
 from bkctl.cli.shared.admin_calls import (
     AllBookies,
     BookieResponses,
@@ -188,7 +189,7 @@ def _row(found: ScrubStatus) -> dict[str, Any]:
 
 def _show(responses: BookieResponses, *, strict: bool = False) -> None:
     """Print the rows and name the unrepaired entries. With `strict`, those determine the exit code."""
-    emit("ScrubStatusList", responses.rows, _COLUMNS)
+    emit_status("ScrubStatusList", responses.rows, _COLUMNS)
     rows: list[Any] = responses.rows
     unrepaired = [
         (row["bookie_id"], UnrepairedEntries(**each)) for row in rows for each in row.get("unrepaired", ())

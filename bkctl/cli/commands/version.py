@@ -4,7 +4,8 @@ import platform
 
 from bkctl import __version__, native
 from bkctl.cli.app import single_command
-from bkctl.cli.render import Column, emit
+from bkctl.cli.description import emit_descriptions
+from bkctl.cli.render import Column
 from bkctl.cli.traits import Traits
 from bkctl.runtime.build import build_id
 
@@ -12,7 +13,7 @@ app = single_command()
 
 
 @app.command()
-@Traits(cluster=False)
+@Traits(cluster=False, one_row=True)
 def version() -> None:
     """Show the versions of bkctl, Python and the platform.
 
@@ -30,4 +31,4 @@ def version() -> None:
         "platform": platform.platform(),
         "build": build_id(),
     }
-    emit("Version", [row], [Column(key) for key in row])
+    emit_descriptions("Version", [row], [Column(key) for key in row])

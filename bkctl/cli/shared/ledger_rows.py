@@ -46,6 +46,11 @@ def _segment_text(segment: dict[str, Any]) -> str:
     return f"{segment['first_entry_id']}: {', '.join(segment['ensemble'])}"
 
 
+def quorums_text(row: Mapping[str, Any]) -> str:
+    """Return the E/Qw/Qa of a row, such as 3/3/2."""
+    return f"{row['ensemble_size']}/{row['write_quorum_size']}/{row['ack_quorum_size']}"
+
+
 def ledger_row(ledger_id: LedgerId, metadata: LedgerMetadata) -> dict[str, Any]:
     """Return the row of a ledger, without its password. Its end and length are None until it is closed."""
     closed = metadata.closed

@@ -11,7 +11,7 @@ from bkctl.cli import quantities
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
-from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.render import NO_RESULTS, Column, Row, RowWriter
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of, format_bytes
@@ -55,10 +55,10 @@ class _LiveStdout:
         return getattr(sys.stdout, name)
 
 
-def live_row_writer(kind: str, columns: Sequence[Column]) -> RowWriter:
+def live_row_writer(kind: str, columns: Sequence[Column], *, empty: str = NO_RESULTS) -> RowWriter:
     """Return a writer for rows that are written while a progress bar is shown."""
     stream = cast(TextIO, _LiveStdout()) if sys.stdout.isatty() else sys.stdout
-    return RowWriter(kind, columns, global_options(), stream=stream)
+    return RowWriter(kind, columns, global_options(), stream=stream, empty=empty)
 
 
 class MoveRows:

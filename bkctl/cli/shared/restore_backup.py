@@ -9,6 +9,7 @@ import typer
 
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import emit_descriptions
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
@@ -103,7 +104,7 @@ def _restore_all(file: Path, streams_under: str | None) -> None:
         "streams": plan.streams,
         "open_ledgers": plan.unclosed_ledgers,
     }
-    emit("MetadataRestore", [row], _COLUMNS)
+    emit_descriptions("MetadataRestore", [row], _COLUMNS)
 
 
 def _describe(plan: "RestorePlan") -> str:

@@ -50,7 +50,7 @@ def resolve_replication(
     ack_quorum = write_quorum // 2 + 1 if ack_quorum is None else ack_quorum
     if not ensemble >= write_quorum >= ack_quorum:
         raise BadInputError(
-            f"need E >= Qw >= Qa, not {ensemble}, {write_quorum}, {ack_quorum}; change -E, -w or -a"
+            f"need E >= Qw >= Qa, not {ensemble}, {write_quorum}, {ack_quorum}; change -E, -Q or -A"
         )
     return Replication(ensemble, write_quorum, ack_quorum)
 

@@ -335,3 +335,16 @@ def test_large_rows_have_the_same_text_as_others(form: Output) -> None:
         writer.end()
         texts.append(stream.getvalue())
     assert texts[0] == texts[1]
+
+
+@pytest.mark.parametrize("stream", [io.StringIO, Terminal])
+def test_a_subclass_of_column_formats_its_own_cells(stream: type[io.StringIO]) -> None:
+    class Masked(Column):
+        def cell(self, row: Any) -> str:
+            return "masked"
+
+    written = stream()
+    writer = RowWriter("List", [Masked("state")], GlobalOptions(color="never"), stream=written)
+    writer.write(ROWS[:1])
+    writer.end()
+    assert written.getvalue() == "STATE\nmasked\n"

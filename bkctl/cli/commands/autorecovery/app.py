@@ -12,6 +12,7 @@ from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.autorecovery.underreplicated import list_marked
 from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change, open_admin
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.option_groups import OptionGroup
@@ -117,7 +118,7 @@ async def _start(settings: "BookieSettings") -> None:
 
 
 @app.command("on")
-@Traits(changes=True)
+@Traits(changes=True, one_row=True)
 def on() -> None:
     """Enable re-replication.
 
@@ -125,11 +126,13 @@ def on() -> None:
 
     This applies to the whole cluster, including Apache AutoRecovery.
     """
-    _emit_status(run(_switch(metadata_uri_to_change(), on=True)))
+    rows = run(_switch(metadata_uri_to_change(), on=True))
+    emit_sentences("AutoRecovery", rows, _STATUS_COLUMNS, lambda _: "autorecovery is on")
+    _note_status(*rows)
 
 
 @app.command("off")
-@Traits(changes=True)
+@Traits(changes=True, one_row=True)
 def off() -> None:
     """Disable re-replication until it is enabled again.
 
@@ -138,7 +141,8 @@ def off() -> None:
     Workers finish the ledgers that they have started. This applies to the whole cluster, including Apache
     AutoRecovery. For the planned stop of a bookie, use `bookie maintenance start`, which expires by itself.
     """
-    emit("AutoRecovery", run(_switch(metadata_uri_to_change(), on=False)), _STATUS_COLUMNS)
+    rows = run(_switch(metadata_uri_to_change(), on=False))
+    emit_sentences("AutoRecovery", rows, _STATUS_COLUMNS, lambda _: "autorecovery is off")
     note("nothing is re-replicated until you run: bkctl autorecovery on")
 
 
@@ -158,12 +162,12 @@ def status() -> None:
 
     `-o wide` also shows when the auditor last completed its periodic checks.
     """
-    _emit_status(run(_status(metadata_uri())))
-
-
-def _emit_status(rows: list[Row]) -> None:
+    rows = run(_status(metadata_uri()))
     emit("AutoRecovery", rows, _STATUS_COLUMNS)
-    (row,) = rows
+    _note_status(*rows)
+
+
+def _note_status(row: Row) -> None:
     note(row["summary"])
     if not row["running"]:
         note(f"autorecovery is not running, so nothing is re-replicated: {_NO_AUDITOR}")
@@ -186,6 +190,7 @@ async def _status(uri: str, *, scan: bool = True) -> list[Row]:
 
 
 @app.command("auditor")
+@Traits(one_row=True)
 def auditor() -> None:
     """Show which process is the elected auditor.
 
@@ -197,7 +202,7 @@ def auditor() -> None:
     row = run_on_store(metadata_uri(), read_auditor)
     if row is None:
         raise NotFoundError(_NO_AUDITOR)
-    emit("Auditor", [row], _AUDITOR_COLUMNS)
+    emit_sentences("Auditor", [row], _AUDITOR_COLUMNS, _auditor_sentence)
 
 
 async def read_auditor(store: "MetadataStore") -> Row | None:
@@ -206,7 +211,7 @@ async def read_auditor(store: "MetadataStore") -> Row | None:
 
 
 @app.command("audit")
-@Traits(changes=True)
+@Traits(changes=True, one_row=True)
 def audit(
     checks: Annotated[
         list[CheckName] | None,
@@ -235,12 +240,13 @@ def audit(
     if checks:
         preview(f"makes these checks due now: {', '.join(check.value for check in checks)}")
         run_on_store(uri, lambda store: control.make_checks_due(store, [Check[c.name] for c in checks]))
-        emit("AutoRecovery", run(_status(uri, scan=False)), _CHECK_COLUMNS)
+        due = f"due now: {', '.join(f'the {check.value} check' for check in checks)}"
+        emit_sentences("AutoRecovery", run(_status(uri, scan=False)), _CHECK_COLUMNS, lambda _: due)
         note("takes effect within a minute; an Apache auditor must be restarted")
     else:
         row = run_on_store(uri, _ask)
         preview(f"makes {row['auditor']} audit all ledgers")
-        emit("Auditor", [row], _AUDITOR_COLUMNS)
+        emit_sentences("Auditor", [row], _AUDITOR_COLUMNS, _auditor_sentence)
         note(f"{row['auditor']} is auditing all ledgers; to see the result: bkctl autorecovery list")
 
 
@@ -256,7 +262,7 @@ async def _ask(store: "MetadataStore") -> Row:
 
 
 @app.command("delay")
-@Traits(changes=True)
+@Traits(changes=True, one_row=True)
 def delay(
     seconds: Annotated[
         int | None,
@@ -282,7 +288,9 @@ def delay(
         preview(f"sets the lost-bookie recovery delay to {seconds} s")
         run_on_store(uri, lambda store: control.set_recovery_delay(store, seconds))
         now = seconds
-    emit("LostBookieDelay", [{"lost_bookie_delay_s": now}], [Column("lost_bookie_delay_s")])
+    emit_sentences(
+        "LostBookieDelay", [{"lost_bookie_delay_s": now}], [Column("lost_bookie_delay_s")], _delay_sentence
+    )
     if now is None:
         note("not set yet: the first auditor takes it from its configuration")
     elif before is not None and before != now:
@@ -297,3 +305,14 @@ app.command("list")(list_marked)
 app.commands_of("bkctl.cli.commands.autorecovery.workers", "workers")
 app.commands_of("bkctl.cli.commands.autorecovery.verify", "verify")
 app.commands_of("bkctl.cli.commands.autorecovery.replicate", "replicate")
+
+
+def _auditor_sentence(row: Row) -> str:
+    return f"the auditor is {row['auditor']}, since {Column('auditor_since').plain_cell(row)}"
+
+
+def _delay_sentence(row: Row) -> str:
+    delay_s = row["lost_bookie_delay_s"]
+    if delay_s is None:
+        return "the lost-bookie recovery delay is not set"
+    return f"the lost-bookie recovery delay is {delay_s:,} s"

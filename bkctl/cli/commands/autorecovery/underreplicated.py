@@ -92,7 +92,13 @@ async def _list(uri: str, bookie: BookieId | None, *, count: bool) -> None:
     writer = (
         RowCounter("MarkedLedgerCount", "marked_ledgers", _COLUMNS, options)
         if count
-        else RowWriter("MarkedLedgerList", _COLUMNS, options, stream=sys.stdout)
+        else RowWriter(
+            "MarkedLedgerList",
+            _COLUMNS,
+            options,
+            stream=sys.stdout,
+            empty="no ledger is marked as under-replicated",
+        )
     )
     async with metadata_store(uri) as store:
         marks, there = store.underreplication, (await store.registration.sets()).registered

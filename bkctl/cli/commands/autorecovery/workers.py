@@ -58,7 +58,7 @@ def workers(
     """
     stuck_ms = parse_duration_ms(stuck_after)
     rows, is_on, waiting_ms = run(_found(metadata_uri(), stuck_ms))
-    emit("WorkerList", rows, _COLUMNS)
+    emit("WorkerList", rows, _COLUMNS, empty="")
     if not is_on:
         note("autorecovery is off, so workers start no further ledger; enable it: bkctl autorecovery on")
     elif not rows:

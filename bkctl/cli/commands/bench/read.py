@@ -8,13 +8,14 @@ from bkctl.bench.load import Load, write_hdr
 from bkctl.bench.read import measure_reads
 from bkctl.cli.arguments import LedgerArgument, PasswordFile, parse_ledger_id, read_password
 from bkctl.cli.commands.bench.options import Batch, HdrOut, WarmUp
-from bkctl.cli.commands.bench.rows import columns
+from bkctl.cli.commands.bench.rows import columns, emit_result
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
-from bkctl.cli.render import emit
+from bkctl.cli.traits import Traits
 
 
+@Traits(one_row=True)
 def read(
     ledger: LedgerArgument,
     entries: Annotated[
@@ -62,4 +63,6 @@ def read(
         "batch",
         "outstanding",
     )
-    emit("BenchRead", [row], columns("reads_per_s", "cpu_us_per_read", (*more, "random", "warmup_entries")))
+    emit_result(
+        "BenchRead", row, columns("reads_per_s", "cpu_us_per_read", (*more, "random", "warmup_entries"))
+    )

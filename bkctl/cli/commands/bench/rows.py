@@ -1,7 +1,10 @@
 """The columns and the ledger metadata that the benchmarks share."""
 
+from collections.abc import Sequence
+
 from bkctl.bench.load import PERCENTILES
-from bkctl.cli.render import Column
+from bkctl.cli.description import Description, emit_descriptions
+from bkctl.cli.render import Column, Row
 
 CREATOR = ["application=bkctl", "component=bench"]  # custom metadata, in case a ledger is left over
 _NARROW_TIMES = ("p50_ms", "p99_ms", "p999_ms", "max_ms")
@@ -27,3 +30,18 @@ def columns(rate: str, cpu: str, more: tuple[str, ...] = (), *, name: str = "led
     shown += [Column(key, text=decimal) for key in (*_NARROW_TIMES, cpu)]
     times = [key for key in (*PERCENTILES, "mean_ms") if key not in _NARROW_TIMES]
     return shown + [Column(key, wide=True) for key in (*times, "entry_bytes", *more, *_COSTS, "started_at")]
+
+
+def emit_result(kind: str, row: Row, shown: Sequence[Column]) -> None:
+    """Write the result of one benchmark. `shown` is the result of `columns`."""
+    ledger, entries, seconds, rate, bandwidth, *times, cpu = (each for each in shown if not each.wide)
+    unit, operation = rate.key.removesuffix("_per_s"), cpu.key.removeprefix("cpu_us_per_")
+    latencies = (f"{each.key.removesuffix('_ms')} {each.cell(row)} ms" for each in times)
+    fields = [
+        ("ledger", ledger.cell(row)),
+        ("entries", f"{entries.cell(row)} in {seconds.cell(row)} s"),
+        ("throughput", f"{rate.cell(row)} {unit}/s, {bandwidth.cell(row)} MB/s"),
+        ("latency", ", ".join(latencies)),
+        ("CPU time", f"{cpu.cell(row)} microseconds per {operation}"),
+    ]
+    emit_descriptions(kind, [row], shown, lambda _: Description(f"benchmark of {unit}", fields))

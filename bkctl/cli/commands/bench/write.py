@@ -17,11 +17,10 @@ from bkctl.cli.arguments import (
     read_password,
 )
 from bkctl.cli.commands.bench.options import Batch, Entries, HdrOut, Outstanding, Seconds, Size, WarmUp
-from bkctl.cli.commands.bench.rows import CREATOR, columns
+from bkctl.cli.commands.bench.rows import CREATOR, columns, emit_result
 from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
-from bkctl.cli.render import emit
 from bkctl.cli.traits import Traits
 
 _LEDGERS_MAX = 10_000
@@ -38,7 +37,7 @@ Rate = Annotated[
 Keep = Annotated[bool, typer.Option("--keep", help="Keep the ledgers at the end.")]
 
 
-@Traits(changes=True, dry_run=None)
+@Traits(changes=True, dry_run=None, one_row=True)
 def write(
     size: Size = 1024,
     entries: Entries = None,
@@ -98,4 +97,4 @@ def write(
         "outstanding",
     )
     last = ("ledgers", "rate", "missed", "warmup_entries", "ensemble_changes")
-    emit("BenchWrite", [row], columns("adds_per_s", "cpu_us_per_add", more + last))
+    emit_result("BenchWrite", row, columns("adds_per_s", "cpu_us_per_add", more + last))

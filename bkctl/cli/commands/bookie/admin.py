@@ -8,7 +8,8 @@ import typer
 
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
-from bkctl.cli.render import Column, emit
+from bkctl.cli.description import emit_sentences
+from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.admin_calls import (
     AllBookies,
     BookieResponses,
@@ -79,7 +80,7 @@ def readonly(
     if mode is Mode.STATUS:
         uri = metadata_uri()
         answers = for_each_bookie(uri, bookies, conf, call, everyone=True)
-        emit("BookieModeList", answers.rows, _MODE_COLUMNS)
+        emit_sentences("BookieModeList", answers.rows, _MODE_COLUMNS, _mode_sentence)
         answers.finish()
         return
     answers = _change_each(
@@ -89,7 +90,7 @@ def readonly(
         everyone=all_bookies,
         change="sets read-only mode on" if read_only else "ends read-only mode on",
     )
-    emit("BookieModeList", answers.rows, _MODE_COLUMNS)
+    emit_sentences("BookieModeList", answers.rows, _MODE_COLUMNS, _mode_sentence)
     if read_only:
         note("read-only until 'bkctl bookie readonly off', or until the bookie restarts")
     answers.finish()
@@ -111,7 +112,7 @@ def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
 
     answers = _change_each(bookies, conf, call, everyone=all_bookies, change="flushes the ledger storage of")
     columns = [Column("bookie_id"), Column("state"), Column("took_ms", text="{:.1f}".format), Column("error")]
-    emit("BookieFlushList", answers.rows, columns)
+    emit_sentences("BookieFlushList", answers.rows, columns, _flush_sentence)
     answers.finish()
 
 
@@ -130,7 +131,12 @@ def log_level(
     answers = _change_each(
         bookies, conf, call, everyone=all_bookies, change=f"sets the log level {level.value} on"
     )
-    emit("BookieLogLevelList", answers.rows, [Column("bookie_id"), Column("log_level"), Column("error")])
+    emit_sentences(
+        "BookieLogLevelList",
+        answers.rows,
+        [Column("bookie_id"), Column("log_level"), Column("error")],
+        _level_sentence,
+    )
     answers.finish()
 
 
@@ -201,3 +207,17 @@ def _change_each(
 ) -> BookieResponses:
     uri = metadata_uri_to_change(stored=False)
     return for_each_bookie(uri, bookies, conf, call, everyone=everyone, change=change)
+
+
+def _mode_sentence(row: Row) -> str:
+    state = {"rw": "writable", "ro": "read-only"}.get(row["state"], row["state"])
+    reasons = f" ({'; '.join(row['reasons'])})" if row["reasons"] else ""
+    return f"bookie {row['bookie_id']}: {state}{reasons}"
+
+
+def _flush_sentence(row: Row) -> str:
+    return f"bookie {row['bookie_id']}: flushed in {row['took_ms']:.1f} ms"
+
+
+def _level_sentence(row: Row) -> str:
+    return f"bookie {row['bookie_id']}: the log level is {row['log_level']}"

@@ -13,8 +13,10 @@ from typer.core import TyperCommand
 
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
+from bkctl.cli.commands.bookie.description import describe_bookie
 from bkctl.cli.confirm import confirm_option, require_changes_allowed
 from bkctl.cli.context import metadata_store, metadata_uri
+from bkctl.cli.description import emit_descriptions, emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options, with_global_options
@@ -163,6 +165,7 @@ def start(
 
 
 @app.command("init")
+@Traits(one_row=True)
 def init(local: BookieOptions) -> None:
     """Check that a new bookie can start here.
 
@@ -174,7 +177,13 @@ def init(local: BookieOptions) -> None:
     """
     loaded = local.load()
     row = check_new(loaded)
-    emit("BookieInit", [row], [Column("bookie_id"), Column("state"), Column("directories")])
+    columns = [Column("bookie_id"), Column("state"), Column("directories")]
+    emit_sentences(
+        "BookieInit",
+        [row],
+        columns,
+        lambda row: f"bookie {row['bookie_id']}: is new, and can start here",
+    )
 
 
 def check_new(loaded: "BookieSettings") -> Row:
@@ -191,7 +200,7 @@ def check_new(loaded: "BookieSettings") -> Row:
 
 
 @app.command("format")
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, one_row=True)
 def format_bookie(
     local: BookieOptions,
     delete_cookie: Annotated[
@@ -218,7 +227,14 @@ def format_bookie(
         confirm.confirm_destruction(plan, what="the bookie id", expected=identity, given=confirmed)
 
     row = erase_bookie(loaded, confirm_format, delete_cookie=delete_cookie)
-    emit("BookieFormat", [row], [Column("bookie_id"), Column("emptied"), Column("cookie_deleted")])
+    columns = [Column("bookie_id"), Column("emptied"), Column("cookie_deleted")]
+    emit_sentences("BookieFormat", [row], columns, _format_sentence)
+
+
+def _format_sentence(row: Row) -> str:
+    emptied = ", ".join(row["emptied"]) or "no directory"
+    cookie = "deleted" if row["cookie_deleted"] else "kept"
+    return f"bookie {row['bookie_id']}: emptied {emptied}; cookie {cookie}"
 
 
 def erase_bookie(
@@ -287,10 +303,11 @@ def list_bookies(
     """
     wanted = {state for state, flag in (("rw", writable), ("ro", readonly), ("lost", lost)) if flag}
     rows = run(bookie_rows(metadata_uri(), wanted or {"rw", "ro", "lost"}))
-    emit("BookieList", rows, _LIST_COLUMNS)
+    emit("BookieList", rows, _LIST_COLUMNS, empty="no such bookies" if wanted else "no bookies")
 
 
 @app.command("show")
+@Traits(one_row=True)
 def show(bookie_id: Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie id.")]) -> None:
     """Show one bookie: `bkctl bookie show b1:3181 -o json`.
 
@@ -313,7 +330,7 @@ def show(bookie_id: Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie
         Column("error", wide=True),
         Column("maintenance", wide=True),
     ]
-    emit("Bookie", [row], columns)
+    emit_descriptions("Bookie", [row], columns, describe_bookie)
     if row["state"] == "lost" and row["maintenance"]:
         confirm.note(f"{bookie_id} is down for maintenance; see 'bkctl bookie maintenance list'")
     elif row["state"] == "lost":

@@ -134,7 +134,7 @@ def diff(
         for key, (value, origin) in here.items()
         if key in other and other[key][0] != value
     ]
-    emit("SettingDifferenceList", rows, _DIFF_COLUMNS)
+    emit("SettingDifferenceList", rows, _DIFF_COLUMNS, empty="no differences")
     if rows:
         raise typer.Exit(ExitCode.UNHEALTHY)
 
@@ -168,6 +168,7 @@ def lint(conf: ConfFile = None) -> None:
             for each in found
         ),
         _LINT_COLUMNS,
+        empty="",
     )
     states = {each.state for each in found}
     if CheckState.PROBLEM in states:

@@ -1,8 +1,9 @@
 """`bkctl bookie expand`: adds ledger and index directories to a stopped bookie."""
 
 from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
+from bkctl.cli.description import emit_descriptions
 from bkctl.cli.options import global_options, is_dry_run
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.traits import Traits
@@ -18,7 +19,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show what would be done.")
+@Traits(changes=True, prompts=True, dry_run="Only show what would be done.", one_row=True)
 def expand(local: BookieOptions) -> None:
     """Add empty directories to a stopped bookie: `bkctl bookie expand -c FILE --dry-run`.
 
@@ -42,14 +43,14 @@ def expand(local: BookieOptions) -> None:
     }
     if plan.change.done:
         note("the bookie already has these directories")
-        emit("BookieExpansion", [columns | {"state": "unchanged", "backups": []}], _COLUMNS)
+        emit_descriptions("BookieExpansion", [columns | {"state": "unchanged", "backups": []}], _COLUMNS)
         return
     with plan.locked():
         if is_dry_run():
-            emit("BookieExpansion", [columns | {"state": "planned", "backups": []}], _COLUMNS)
+            emit_descriptions("BookieExpansion", [columns | {"state": "planned", "backups": []}], _COLUMNS)
             return
         require_changes_allowed()
         confirm_change(f"changes the cookie of bookie {identity}, for {', '.join(plan.change.added)}")
         hint = "this cannot be reverted: the bookie keeps its new directories"
         backups = run_on_store(loaded.metadata_uri, plan.execute, rollback_hint=hint)
-    emit("BookieExpansion", [columns | {"state": "expanded", "backups": backups}], _COLUMNS)
+    emit_descriptions("BookieExpansion", [columns | {"state": "expanded", "backups": backups}], _COLUMNS)

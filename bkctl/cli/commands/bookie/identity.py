@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.confirm import note
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.render import Column, emit
 from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.traits import Traits
@@ -69,7 +70,12 @@ def id(
         note(f"so the bookie is {identity}, at {address.host}")
     else:
         row = {"bookie_id": identity, "address": address.host, "warning": warning}
-        emit("BookieIdentity", [row], _COLUMNS)
+        emit_sentences(
+            "BookieIdentity",
+            [row],
+            _COLUMNS,
+            lambda _: f"the bookie's id is {identity}, and its address is {address.host}",
+        )
     if warning:
         note(warning)
 

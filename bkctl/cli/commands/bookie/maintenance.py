@@ -155,4 +155,9 @@ def _emit(reservations: "Iterable[Reservation]", now_ms: int | None) -> None:
             "reason": each.reason or None,
         }
 
-    emit("BookieMaintenanceList", [row(each) for each in reservations], _COLUMNS)
+    emit(
+        "BookieMaintenanceList",
+        [row(each) for each in reservations],
+        _COLUMNS,
+        empty="no bookie is in maintenance",
+    )

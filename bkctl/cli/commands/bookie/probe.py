@@ -42,7 +42,7 @@ _EXIT_CODES = {
 }
 
 
-@Traits(changes=True, recorded=False)
+@Traits(changes=True, recorded=False, one_row=True)
 def probe(
     bookie: Annotated[
         str | None,

@@ -38,7 +38,7 @@ def why_readonly(bookies: Bookies = None, conf: ConfFile = None) -> None:
     directories, even if the bookie is not running.
     """
     rows = run(_rows(metadata_uri(), bookies, conf))
-    emit("BookieReadOnlyReasonList", rows, _COLUMNS)
+    emit("BookieReadOnlyReasonList", rows, _COLUMNS, empty="")
     if not rows:
         note("no bookie is read-only")
 

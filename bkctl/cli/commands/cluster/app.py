@@ -10,9 +10,10 @@ import typer
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change, resolve_context
+from bkctl.cli.description import Description, emit_descriptions, emit_sentences, fields_of
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column
 from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.cli.traits import Traits
 from bkctl.config.contexts import read_contexts
@@ -132,7 +133,7 @@ app.commands_of("bkctl.cli.commands.metadata.removal", "nuke")
 
 
 @app.command("init")
-@Traits(changes=True, recorded=False)
+@Traits(changes=True, recorded=False, one_row=True)
 def init() -> None:
     """Create the cluster's metadata. An existing cluster is not changed.
 
@@ -143,19 +144,23 @@ def init() -> None:
     row = run(initialize_cluster(uri))
     if not row["created"]:
         confirm.note("the cluster already exists; nothing was changed")
-    emit(
-        "Cluster", [row], [Column("instance_id"), Column("layout"), Column("created"), Column("metadata_uri")]
+    columns = [Column("instance_id"), Column("layout"), Column("created"), Column("metadata_uri")]
+    sentence = (
+        f"cluster {row['instance_id']}: {'created' if row['created'] else 'exists'} at {row['metadata_uri']}"
     )
+    emit_sentences("Cluster", [row], columns, lambda _: sentence)
 
 
 @app.command("info")
+@Traits(one_row=True)
 def info() -> None:
     """Show the cluster's identity: instance id, ledger layout, metadata URI.
 
     `bkctl cluster info -o json`
     """
     row = run(identity_row(metadata_uri()))
-    emit("Cluster", [row], [Column("instance_id"), Column("layout"), Column("metadata_uri")])
+    columns = [Column("instance_id"), Column("layout"), Column("metadata_uri")]
+    emit_descriptions("Cluster", [row], columns, lambda row: Description("cluster", fields_of(row, columns)))
 
 
 async def initialize_cluster(uri: str) -> dict[str, Any]:

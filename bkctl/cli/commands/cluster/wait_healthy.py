@@ -77,7 +77,7 @@ def wait_healthy(
 
     for each in (*(code or ()), *(fail_on or ())):
         explain_code(each)
-    writer = RowWriter("HealthChangeList", _COLUMNS, global_options(), stream=sys.stdout)
+    writer = RowWriter("HealthChangeList", _COLUMNS, global_options(), stream=sys.stdout, empty="")
     wait = _Wait(writer, frozenset(code or ()), frozenset(fail_on or ()), allow_warnings)
     try:
         failed_on = run(wait.until_healthy(refresh))

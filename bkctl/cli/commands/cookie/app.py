@@ -9,6 +9,7 @@ import typer
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
+from bkctl.cli.description import Description, emit_descriptions, fields_of
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
@@ -74,7 +75,7 @@ def list_cookies() -> None:
     Every bookie that has ever started has one. Exit code 9: a cookie cannot be read.
     """
     rows = run(_list(metadata_uri()))
-    emit("CookieList", rows, _COLUMNS)
+    emit("CookieList", rows, _COLUMNS, empty="no cookies")
     damaged = [row for row in rows if row.get("error")]
     for row in damaged:
         note(str(row["error"]))
@@ -83,6 +84,7 @@ def list_cookies() -> None:
 
 
 @app.command("show")
+@Traits(one_row=True)
 def show(
     bookie: Annotated[
         str | None, typer.Argument(metavar="BOOKIE", help="Bookie id: its cookie in the metadata store.")
@@ -114,7 +116,7 @@ def show(
         sys.stdout.flush()
         sys.stdout.buffer.write(data)
         return
-    emit("Cookie", [_cookie_row(_decoded(data, where))], _COLUMNS)
+    emit_descriptions("Cookie", [_cookie_row(_decoded(data, where))], _COLUMNS, _describe)
 
 
 @app.command("diff")
@@ -222,3 +224,7 @@ def _diff_row(comparison: "FieldComparison") -> Row:
         "directories": comparison.directories,
         "fix": comparison.fix,
     }
+
+
+def _describe(row: Row) -> Description:
+    return Description(f"cookie of bookie {row['bookie_id']}", fields_of(row, _COLUMNS[1:]))

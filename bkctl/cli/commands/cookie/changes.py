@@ -8,9 +8,10 @@ import typer
 
 from bkctl.cli.confirm import confirm_change, preview
 from bkctl.cli.context import metadata_uri_to_change
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, is_dry_run
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.shared.cluster_identity import identity_row
@@ -30,17 +31,17 @@ CookieFile = Annotated[
 _COLUMNS = [Column("bookie_id"), Column("state")]
 
 
-@Traits(changes=True)
+@Traits(changes=True, one_row=True)
 def create(bookie: Bookie, file: CookieFile) -> None:
     """Store a cookie for a bookie that has none: `bkctl cookie create b1:3181 --file cookie`."""
     identity, cookie = parse_cookie(bookie, file)
     uri = metadata_uri_to_change()
     run_on_store(uri, lambda store: create_cookie(store, identity, cookie, dry_run=is_dry_run()))
     preview(f"stores a cookie for bookie {identity}")
-    emit("CookieChange", [{"bookie_id": identity, "state": "created"}], _COLUMNS)
+    emit_sentences("CookieChange", [{"bookie_id": identity, "state": "created"}], _COLUMNS, _sentence)
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, one_row=True)
 def update(bookie: Bookie, file: CookieFile) -> None:
     """Replace the cookie of a bookie: `bkctl cookie update b1:3181 --file cookie`.
 
@@ -50,10 +51,10 @@ def update(bookie: Bookie, file: CookieFile) -> None:
     uri = metadata_uri_to_change()
     confirm_change(f"replaces the cookie of bookie {identity}")
     run_on_store(uri, lambda store: update_cookie(store, identity, cookie))
-    emit("CookieChange", [{"bookie_id": identity, "state": "updated"}], _COLUMNS)
+    emit_sentences("CookieChange", [{"bookie_id": identity, "state": "updated"}], _COLUMNS, _sentence)
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, one_row=True)
 def delete(bookie: Bookie) -> None:
     """Delete the cookie of a removed bookie: `bkctl cookie delete b1:3181`.
 
@@ -68,7 +69,7 @@ def delete(bookie: Bookie) -> None:
     stake = "" if global_options().yes else run(describe_ledgers(uri, identity))
     confirm_change(f"deletes the cookie of bookie {identity}, which then cannot start with its data{stake}")
     run_on_store(uri, lambda store: delete_cookie(store, identity))
-    emit("CookieChange", [{"bookie_id": identity, "state": "deleted"}], _COLUMNS)
+    emit_sentences("CookieChange", [{"bookie_id": identity, "state": "deleted"}], _COLUMNS, _sentence)
 
 
 @Traits(rows=False)
@@ -133,3 +134,7 @@ def parse_cookie(bookie: str, file: Path) -> "tuple[BookieId, Cookie]":
     if cookie.bookie_id != identity:
         raise BadInputError(f"{file} is the cookie of bookie {cookie.bookie_id}, not of {identity}")
     return identity, cookie
+
+
+def _sentence(row: Row) -> str:
+    return f"bookie {row['bookie_id']}: cookie {row['state']}"

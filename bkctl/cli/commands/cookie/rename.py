@@ -6,8 +6,9 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.confirm import confirm_change, require_changes_allowed
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.options import global_options, is_dry_run
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
@@ -23,7 +24,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only check whether that is possible.")
+@Traits(changes=True, prompts=True, dry_run="Only check whether that is possible.", one_row=True)
 def rename(
     old: Annotated[str, typer.Argument(metavar="OLD", help="The bookie's current id.")],
     new: Annotated[str, typer.Argument(metavar="NEW", help="The bookie's new id.")],
@@ -43,7 +44,7 @@ def rename(
     """
     from bkctl.formats.bookie_id import parse
 
-    emit("CookieRename", [rename_bookie(parse(old), parse(new), conf)], _COLUMNS)
+    emit_sentences("CookieRename", [rename_bookie(parse(old), parse(new), conf)], _COLUMNS, _sentence)
 
 
 def rename_bookie(old: BookieId, new: BookieId, conf: Path) -> Row:
@@ -67,3 +68,8 @@ def rename_bookie(old: BookieId, new: BookieId, conf: Path) -> Row:
     )
     backups = [str(path) for path in result.backups]
     return {**row, "state": "renamed", "backups": backups, "ledgers": result.ledgers}
+
+
+def _sentence(row: Row) -> str:
+    ledgers = count_of(row["ledgers"], "ledger")
+    return f"bookie {row['old_id']}: {row['state']} to {row['bookie_id']}, also in {ledgers}"

@@ -23,15 +23,17 @@ import typer
 from bkctl import __version__
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.progress import progress
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.bookie_options import ConfFile
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError, ConflictError, NotFoundError
 from bkctl.filters.quantities import parse_since
 from bkctl.runtime import text as user_text
 from bkctl.runtime.redaction import redact, secrets_in
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.runtime.timestamps import now_ms
 from bkctl.security.credentials import subprocess_environment
 from bkctl.types import BookieId
@@ -104,6 +106,7 @@ class _Bundle:
         self.texts["bundle.json"] = redact(json.dumps(about, indent=2), self.secrets).encode()
 
 
+@Traits(one_row=True)
 def bundle(
     conf: ConfFile = None,
     logs: Annotated[
@@ -162,7 +165,7 @@ def bundle(
     _pack(file, name, made.texts)
     row: dict[str, Any] = {"file": str(file), "bytes": file.stat().st_size, "files": len(made.texts)}
     row["missing"] = list(made.missing)
-    emit("DebugBundle", [row], _COLUMNS)
+    emit_sentences("DebugBundle", [row], _COLUMNS, _sentence)
     note("the archive names hosts, directories and ledgers; review it before you share it")
 
 
@@ -347,3 +350,8 @@ def _pack(file: Path, top: str, texts: dict[str, bytes]) -> None:
     except BaseException:
         file.unlink(missing_ok=True)
         raise
+
+
+def _sentence(row: Row) -> str:
+    missing = f"; missing: {', '.join(row['missing'])}" if row["missing"] else ""
+    return f"{row['file']}: wrote {count_of(row['files'], 'file')}, {format_bytes(row['bytes'])}{missing}"

@@ -67,7 +67,7 @@ def list_logs(local: EntryLogOptions) -> None:
 
     directories = local.directories()
     rows = [_log_row(log) for log in log_files(directories.ledgers)]
-    emit("EntryLogList", rows, _LOG_COLUMNS)
+    emit("EntryLogList", rows, _LOG_COLUMNS, empty="no entry logs")
     if any(row["error"] for row in rows):
         raise typer.Exit(ExitCode.PARTIAL)
 

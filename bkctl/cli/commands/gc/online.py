@@ -7,10 +7,11 @@ import typer
 
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import emit_status
 from bkctl.cli.event_loop import run as run_coroutine
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import progress
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column
 from bkctl.cli.shared.admin_calls import AllBookies, Bookies, collect_rows, for_each_bookie
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.shared.status_rows import status_row
@@ -66,7 +67,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     Counters start at 0 when a bookie starts. Apache BookKeeper bookies report fewer fields.
     """
     answers = for_each_bookie(metadata_uri(), bookies, conf, _status, everyone=True)
-    emit("GcStatusList", answers.rows, _COLUMNS)
+    emit_status("GcStatusList", answers.rows, _COLUMNS)
     answers.finish()
 
 
@@ -108,7 +109,7 @@ def run(
     uri = metadata_uri_to_change(stored=False)
     change = f"starts garbage collection{' with compaction' * (minor or major or force)} on"
     answers = run_coroutine(collect_rows(uri, bookies, conf, call, everyone=all_bookies, change=change))
-    emit("GcRunList", answers.rows, _RUN_COLUMNS)
+    emit_status("GcRunList", answers.rows, _RUN_COLUMNS)
     if not wait:
         note("to follow it: bkctl gc status")
     skipped = [row for row in answers.rows if row.get("skipped")]
@@ -168,7 +169,7 @@ def _change(
     chosen = " and ".join(kind for kind, wanted in kinds.items() if wanted)
     change = f"{'pauses' if paused else 'resumes'} {chosen} compaction on"
     answers = run_coroutine(collect_rows(uri, bookies, conf, call, everyone=all_bookies, change=change))
-    emit("GcStatusList", answers.rows, _COLUMNS)
+    emit_status("GcStatusList", answers.rows, _COLUMNS)
     if paused:
         note("compactions are paused until 'bkctl gc resume', or until the bookie restarts")
     answers.finish()

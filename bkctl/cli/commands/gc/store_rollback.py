@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from bkctl.cli.confirm import confirm_change, confirm_destruction, confirm_option, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.admin_calls import AllBookies, Bookies, collect_rows
 from bkctl.cli.shared.bookie_options import ConfFile
@@ -45,7 +46,7 @@ _RELEASE_COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show which bookies have refused the store.")
+@Traits(changes=True, prompts=True, dry_run="Only show which bookies have refused the store.", one_row=True)
 def accept_store(
     conf: ConfFile = None,
 ) -> None:
@@ -67,7 +68,7 @@ def accept_store(
         )
         _, next_ledger_id = run_on_store(uri, gc.accept_older_store, recorded=False)
     row = {"refusing_bookies": refusing, "accepted": not is_dry_run(), "next_ledger_id": next_ledger_id}
-    emit("GcAcceptedStore", [row], _ACCEPT_COLUMNS)
+    emit_sentences("GcAcceptedStore", [row], _ACCEPT_COLUMNS, _acceptance_sentence)
     if not is_dry_run():
         note("start the bookies; 'bkctl gc release --all --dry-run' then lists the ledgers that they retain")
 
@@ -116,3 +117,10 @@ async def _retained(admin: "AdminClient") -> dict[str, Any]:
 
 async def _java_retained(_java: "HttpAdminClient") -> dict[str, Any]:
     return {"retained": 0, "ledger_ids": []}
+
+
+def _acceptance_sentence(row: Row) -> str:
+    refusing = ", ".join(row["refusing_bookies"]) or "no bookie"
+    verb = "accepted" if row["accepted"] else "would accept"
+    next_id = "" if row["next_ledger_id"] is None else f"; the next ledger id is {row['next_ledger_id']}"
+    return f"{verb} the metadata store, which {refusing} rejected{next_id}"

@@ -157,7 +157,7 @@ def verify(
                 count += 1
                 yield _finding_row(finding)
 
-        emit("IndexFindingList", rows(), _FINDING_COLUMNS)
+        emit("IndexFindingList", rows(), _FINDING_COLUMNS, empty="")
     _summary(check, directories, found, count, time.monotonic() - start)
     if count:
         raise typer.Exit(ExitCode.INTEGRITY)

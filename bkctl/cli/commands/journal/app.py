@@ -80,7 +80,7 @@ def list_journals(
             relation = "before" if file.journal_id < at else "at" if file.journal_id == at else "after"
         rows.append(_file_row(file, relation, count_records=count_records))
     columns = [column for column in _FILE_COLUMNS if count_records or column.key != "records"]
-    emit("JournalList", rows, columns)
+    emit("JournalList", rows, columns, empty="no journal files")
     if any(row["error"] for row in rows):
         raise typer.Exit(ExitCode.PARTIAL)
 

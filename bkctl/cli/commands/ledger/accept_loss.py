@@ -7,9 +7,10 @@ import typer
 from bkctl.cli.arguments import LedgerArgument, parse_ledger_id
 from bkctl.cli.confirm import confirm_destruction, confirm_option, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import emit_descriptions
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.traits import Traits
@@ -32,7 +33,9 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Show what is lost; change nothing and fence no writer.")
+@Traits(
+    changes=True, prompts=True, dry_run="Show what is lost; change nothing and fence no writer.", one_row=True
+)
 def accept_loss(
     ledger: LedgerArgument,
     lost_bookie: Annotated[
@@ -84,7 +87,7 @@ def accept_loss(
         loss = run_admin(
             uri, lambda admin, progress: admin.accept_loss(planned, progress=progress), busy=True
         )
-    emit("LedgerLoss", [_row(ledger_id, loss, dry_run=is_dry_run())], _COLUMNS)
+    emit_descriptions("LedgerLoss", [_row(ledger_id, loss, dry_run=is_dry_run())], _COLUMNS)
 
 
 def _described(ledger_id: LedgerId, loss: "LedgerLoss") -> str:

@@ -1,7 +1,7 @@
 """`bkctl ledger`: creates, lists, shows, fences, recovers and deletes ledgers."""
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -26,8 +26,10 @@ from bkctl.cli.arguments import (
     parse_new_ledger,
     read_password,
 )
+from bkctl.cli.commands.ledger import sentences
 from bkctl.cli.confirm import confirm_option
 from bkctl.cli.context import client_to_change, metadata_store, metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.next_steps import suggest_diagnosis
@@ -75,6 +77,7 @@ app = CommandGroup(
         "Rarely needed": ("lac", "accept-loss"),
     },
 )
+app.commands_of("bkctl.cli.commands.ledger.show", "show")
 app.commands_of("bkctl.cli.commands.ledger.write", "write")
 app.commands_of("bkctl.cli.commands.ledger.read", "read", "tail")
 app.commands_of("bkctl.cli.commands.ledger.replicas", "replicas")
@@ -109,7 +112,7 @@ def create(
     )
     uri = metadata_uri_to_change()
     confirm.preview("creates an empty ledger" + ("" if ledger_id is None else f" with the id {ledger_id}"))
-    emit("Ledger", [run(_create(uri, wanted))], LEDGER_COLUMNS)
+    emit_sentences("Ledger", [run(_create(uri, wanted))], LEDGER_COLUMNS, sentences.created)
 
 
 @app.command("list")
@@ -166,29 +169,6 @@ def list_ledgers(
         raise typer.Exit(ExitCode.PARTIAL)
 
 
-@app.command("show")
-def show(ledgers: LedgerArguments) -> None:
-    """Show the metadata of ledgers.
-
-    `bkctl ledger show 42 -o json`
-    `bkctl ledger list --state open -o name | bkctl ledger show -`
-
-    Exit code 9: some ledgers could not be read.
-    """
-    ledger_ids = parse_ledger_ids(ledgers)
-    if not ledger_ids:
-        report_empty_list("LedgerList", [*LEDGER_COLUMNS, *STREAM_COLUMNS])
-        return
-    rows, errors = run(_show(metadata_uri(), ledger_ids))
-    if errors and len(ledger_ids) == 1:
-        raise errors[0]
-    emit("Ledger" if len(ledger_ids) == 1 else "LedgerList", rows, [*LEDGER_COLUMNS, *STREAM_COLUMNS])
-    for error in errors:
-        confirm.note(str(error))
-    if errors:
-        raise typer.Exit(ExitCode.PARTIAL)
-
-
 @app.command("lac")
 def lac(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
     """Show the last add confirmed (LAC) on each bookie of a ledger.
@@ -228,13 +208,15 @@ def fence(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
         confirm.confirm_change(plan, (_describe_target(each, impact) for each in ledger_ids))
         password = read_password(password_file)
         outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=True))
-        _report_recoveries("LedgerFence", outcomes, impact)
+        _report_recoveries("LedgerFence", outcomes, impact, sentences.fenced)
         return
     (ledger_id,) = ledger_ids
     confirm.confirm_change(f"fences ledger {ledger_id}, so its writer can add no more entries{impact.users}")
     with suggest_diagnosis(ledger_id):
         row = run(_recover(uri, ledger_id, read_password(password_file), fence_only=True))
-    emit("LedgerFence", [with_stream(row, impact.streams.get(ledger_id))], _RECOVERY_COLUMNS)
+    emit_sentences(
+        "LedgerFence", [with_stream(row, impact.streams.get(ledger_id))], _RECOVERY_COLUMNS, sentences.fenced
+    )
 
 
 @app.command("recover")
@@ -261,7 +243,7 @@ def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> Non
             confirm.confirm_change(plan + impact.users, (_describe_target(each, impact) for each in unclosed))
         password = read_password(password_file)
         outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=False))
-        _report_recoveries("LedgerRecovery", outcomes, impact)
+        _report_recoveries("LedgerRecovery", outcomes, impact, sentences.recovered)
         return
     (ledger_id,) = ledger_ids
     if impact.unclosed:
@@ -275,12 +257,19 @@ def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> Non
         else:
             row = run(_closed_row(uri, ledger_id, password))
             confirm.note(f"ledger {ledger_id} is already closed; nothing was changed")
-    emit("LedgerRecovery", [with_stream(row, impact.streams.get(ledger_id))], _RECOVERY_COLUMNS)
+    emit_sentences(
+        "LedgerRecovery",
+        [with_stream(row, impact.streams.get(ledger_id))],
+        _RECOVERY_COLUMNS,
+        sentences.recovered,
+    )
 
 
-def _report_recoveries(kind: str, outcomes: Sequence[Row], impact: "LedgerImpact") -> None:
+def _report_recoveries(
+    kind: str, outcomes: Sequence[Row], impact: "LedgerImpact", sentence: Callable[[Row], str]
+) -> None:
     rows = [with_stream(row, impact.streams.get(row["ledger_id"])) for row in outcomes]
-    emit(kind, rows, _RECOVERY_LIST_COLUMNS)
+    emit_sentences(kind, rows, _RECOVERY_LIST_COLUMNS, sentence)
     if failed := [row["ledger_id"] for row in rows if row["error"] is not None]:
         confirm.note(f"failed for {_describe_list(failed)}; why: bkctl ledger diagnose {failed[0]}")
         raise typer.Exit(ExitCode.PARTIAL)
@@ -339,7 +328,7 @@ def delete(
     )
     rows = [_deletion_row(target, result.errors.get(target), impact) for target in ledger_ids]
     errors = list(result.errors.values())
-    emit("LedgerDeletion", rows, _DELETION_COLUMNS)
+    emit_sentences("LedgerDeletion", rows, _DELETION_COLUMNS, sentences.deleted)
     if len(errors) < len(rows):
         confirm.note("this can be undone until the bookies' next garbage collection: bkctl undo list")
     if errors:
@@ -574,19 +563,3 @@ async def _list(uri: str, wanted: LedgerFilter, age_ms: int | None, *, count: bo
                             break
     writer.end()
     skipped.end()
-
-
-async def _show(uri: str, ledger_ids: Sequence[LedgerId]) -> tuple[list[Row], list[BkctlError]]:
-    from bkctl.streams.owners import stream_owners
-
-    rows: list[Row] = []
-    errors: list[BkctlError] = []
-    async with metadata_store(uri) as store:
-        streams = await stream_owners(store.tree, store.root, ledger_ids)
-        async for group in store.ledgers.read_many(ledger_ids):
-            for ledger_id, found in group:
-                if isinstance(found, LedgerMetadata):
-                    rows.append(_full_row(ledger_id, found, streams.get(ledger_id)))
-                else:
-                    errors.append(found)
-    return rows, errors

@@ -7,11 +7,12 @@ import typer
 
 from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.context import metadata_uri
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.errors import BadInputError
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.operations import ExportedLedger
@@ -58,7 +59,7 @@ def export(
         busy=True,
     )
     rows, errors = list(map(_row, result.ledgers)), result.errors
-    emit("LedgerExport", rows, _COLUMNS, stream=sys.stderr if to == "-" else None)
+    emit_sentences("LedgerExport", rows, _COLUMNS, _sentence, stream=sys.stderr if to == "-" else None)
     if errors and len(rows) == 1:
         raise errors[0]
     if errors:
@@ -73,3 +74,8 @@ def _row(ledger: "ExportedLedger") -> Row:
         "payload_bytes": ledger.payload_bytes,
         "error": None if ledger.error is None else str(ledger.error),
     }
+
+
+def _sentence(row: Row) -> str:
+    size = f"{count_of(row['entries'], 'entry')}, {format_bytes(row['payload_bytes'])}"
+    return f"ledger {row['ledger_id']}: exported {size}"

@@ -7,12 +7,13 @@ import typer
 
 from bkctl.cli.arguments import AckQuorumSize, EnsembleSize, WriteQuorumSize
 from bkctl.cli.context import metadata_uri_to_change
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.operations import ImportedLedger
@@ -54,7 +55,7 @@ def import_(
 
     source = sys.stdin.buffer if file == "-" else file
     if is_dry_run():
-        emit("LedgerImport", list(map(_row, check_archive(source).ledgers)), _COLUMNS)
+        emit_sentences("LedgerImport", list(map(_row, check_archive(source).ledgers)), _COLUMNS, _sentence)
         return
     result = run_admin(
         metadata_uri_to_change(),
@@ -69,7 +70,7 @@ def import_(
         busy=True,
     )
     rows, errors = list(map(_row, result.ledgers)), result.errors
-    emit("LedgerImport", rows, _COLUMNS)
+    emit_sentences("LedgerImport", rows, _COLUMNS, _sentence)
     if errors and len(rows) == 1:
         raise errors[0]
     if errors:
@@ -85,3 +86,10 @@ def _row(ledger: "ImportedLedger") -> Row:
         "payload_bytes": ledger.payload_bytes,
         "error": None if ledger.error is None else str(ledger.error),
     }
+
+
+def _sentence(row: Row) -> str:
+    source = row["source_ledger_id"]
+    new_id = "" if row["ledger_id"] in (None, source) else f" as ledger {row['ledger_id']}"
+    size = f"{count_of(row['entries'], 'entry')}, {format_bytes(row['payload_bytes'])}"
+    return f"ledger {source}: {row['state']}{new_id}; {size}"

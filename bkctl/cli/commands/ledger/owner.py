@@ -10,9 +10,10 @@ import typer
 from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.ledger_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS, owner_fields, with_stream
 from bkctl.cli.shared.pulsar_stores import ExtraStores, open_catalogue
@@ -56,7 +57,7 @@ def owner(ledgers: LedgerArguments, also: ExtraStores = None) -> None:
     rows, errors = run(_owners(metadata_uri(), ledger_ids, also))
     if errors and len(ledger_ids) == 1:
         raise errors[0]
-    emit("LedgerOwnerList", rows, _COLUMNS)
+    emit_sentences("LedgerOwnerList", rows, _COLUMNS, _sentence)
     for error in errors:
         note(str(error))
     if errors:
@@ -124,3 +125,8 @@ async def _in_use(
         for some in batched(ledger_ids, _READS_AT_ONCE):
             for item in zip(some, await asyncio.gather(*map(ask, some)), strict=True):
                 yield item
+
+
+def _sentence(row: Row) -> str:
+    use = {True: "; in use", False: "; no longer in use", None: ""}[row["in_use"]]
+    return f"ledger {row['ledger_id']}: {row['owner'] or 'no known owner'}{use}"

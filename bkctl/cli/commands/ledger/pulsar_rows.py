@@ -4,8 +4,9 @@ import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from bkctl.cli.commands.ledger.sinks import RowSink, preview
+from bkctl.cli.commands.ledger.sinks import RowSink
 from bkctl.cli.render import Column, Row
+from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS, preview
 from bkctl.errors import BkctlError, CorruptDataError, RefusedError
 from bkctl.pulsar import owners, topic_names
 from bkctl.pulsar.compression import DecodeLimitError
@@ -25,9 +26,8 @@ _COLUMNS = [
     Column("entry_id"),
     Column("batch_index"),
     Column("kind"),
-    Column("key", text=lambda text: preview(text)),
-    Column("payload", text=lambda text: preview(text)),
-    Column("payload_hex", text=lambda text: preview(text)),
+    Column("key", text=preview),
+    *PAYLOAD_COLUMNS,
     Column("length"),
     Column("publish_time"),
     Column("properties"),

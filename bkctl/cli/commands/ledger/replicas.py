@@ -92,7 +92,7 @@ def replicas(
     if heatmap:
         _emit_heat_map(survey)
     elif missing:
-        emit("LedgerGapList", _gap_rows(survey), _GAP_COLUMNS)
+        emit("LedgerGapList", _gap_rows(survey), _GAP_COLUMNS, empty="no replica is missing")
     else:
         emit("LedgerReplicaList", (_row(survey, replica) for replica in survey.replicas), _COLUMNS)
     code = _exit_code(survey)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS
 from bkctl.operations.ledgers.framing import Framing, frame_entries, frame_lines
 from bkctl.operations.ledgers.unterminated_lines import UnterminatedLines
 
@@ -13,13 +14,11 @@ if TYPE_CHECKING:
     from bkctl.quorum.reads import Entry
 
 
-_PREVIEW_CHARS = 64
 _LARGE_BYTES = 1 << 20
 _COLUMNS = [
     Column("entry_id"),
     Column("length"),
-    Column("payload", text=lambda text: preview(text)),
-    Column("payload_hex", text=lambda text: preview(text)),
+    *PAYLOAD_COLUMNS,
 ]
 
 
@@ -67,7 +66,9 @@ class RowSink:
     ) -> None:
         default = Output.TABLE if sys.stdout.isatty() else Output.JSONL
         columns = [*columns, Column("confirmed")] if marked else columns
-        self._rows = RowWriter("EntryList", columns, global_options(), default=default, stream=sys.stdout)
+        self._rows = RowWriter(
+            "EntryList", columns, global_options(), default=default, stream=sys.stdout, empty="no entries"
+        )
         self._hexadecimal = hexadecimal
         self._marked = marked
         self.confirmed = True  # applies to the entries that are written next
@@ -99,7 +100,3 @@ class RowSink:
             except UnicodeDecodeError:
                 pass
         return {"payload_hex": payload.hex()}
-
-
-def preview(text: str) -> str:
-    return text if len(text) <= _PREVIEW_CHARS else text[: _PREVIEW_CHARS - 1] + "…"

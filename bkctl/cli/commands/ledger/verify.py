@@ -227,7 +227,7 @@ async def _verify(
     kind = "LedgerVerificationList" if by_ledger else "BadCopyList"
     async with open_admin(uri) as admin:
         with open_ended_progress("verifying") as update:
-            rows = live_row_writer(kind, columns)
+            rows = live_row_writer(kind, columns, empty="")
 
             def write(row: Row) -> None:
                 rows.write([row])

@@ -25,16 +25,17 @@ from bkctl.cli.arguments import (
 )
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_uri_to_change
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.entry_source import EntrySource
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.frame import FRAME_BYTES_MAX, RESPONSE_BYTES_MAX
 from bkctl.operations.ledgers.create import NewLedger, attach_writer, claim_ledger
 from bkctl.operations.ledgers.framing import Framing
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ _LINGER_MS = 5_000  # time to send replicas beyond the ack quorum before the pro
 _LAC_INTERVAL_MS = 500  # if the input pauses, readers see the last entry after this time
 
 
-@Traits(changes=True)
+@Traits(changes=True, one_row=True)
 def write(
     ledger: Annotated[
         str | None,
@@ -110,7 +111,14 @@ def write(
     preview(f"writes the input to {target}, and {'leaves it open' if keep_open else 'closes it'}")
     row = run(_write(uri, wanted, existing, source, keep_open, sys.stdout if ids else None), busy=True)
     if not ids:
-        emit("LedgerWrite", [row], _COLUMNS)
+        emit_sentences("LedgerWrite", [row], _COLUMNS, _sentence)
+
+
+def _sentence(row: Row) -> str:
+    written = f"{count_of(row['entries'], 'entry')}, {format_bytes(row['payload_bytes'])}"
+    return (
+        f"ledger {row['ledger_id']}: wrote {written}; {'closed' if row['state'] == 'CLOSED' else 'left open'}"
+    )
 
 
 def _parse_arguments(

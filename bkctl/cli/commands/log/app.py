@@ -18,6 +18,7 @@ from bkctl.cli.commands.log.namespace import (
 )
 from bkctl.cli.confirm import confirm_option
 from bkctl.cli.context import metadata_tree, metadata_uri_to_change
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter, emit
@@ -51,8 +52,8 @@ _SEGMENT_COLUMNS = [
     Column("state"),
     Column("ledger_id"),
     Column("records"),
-    Column("first_txid"),
-    Column("last_txid"),
+    Column("first_txid", only="scripts"),
+    Column("last_txid", only="scripts"),
     Column("last"),
     Column("completed"),
     Column("start_sequence_id", wide=True),
@@ -60,7 +61,7 @@ _SEGMENT_COLUMNS = [
 
 
 @app.command("bind")
-@Traits(changes=True)
+@Traits(changes=True, one_row=True)
 def bind(
     path: Annotated[
         str, typer.Argument(metavar="[PATH]", help="The path of the namespace in the metadata store.")
@@ -77,7 +78,9 @@ def bind(
     uri = metadata_uri_to_change()
     confirm.preview(f"binds the stream namespace {path} to the ledgers of {uri}")
     row = run(_bind(uri, path))
-    emit("LogNamespace", [row], [Column("namespace"), Column("servers"), Column("ledgers")])
+    emit_sentences(
+        "LogNamespace", [row], [Column("namespace"), Column("servers"), Column("ledgers")], _binding_sentence
+    )
 
 
 @app.command("create")
@@ -97,7 +100,7 @@ def create(
     require_change_allowed(namespace)
     confirm.preview(f"creates these streams unless they exist: {', '.join(streams)}")
     rows = run(_create(namespace, streams))
-    emit("LogCreation", rows, [Column("stream"), Column("created")])
+    emit_sentences("LogCreation", rows, [Column("stream"), Column("created")], _creation_sentence)
 
 
 @app.command("list")
@@ -136,11 +139,16 @@ def show(stream: StreamArgument, namespace: NamespaceOption = None) -> None:
     `bkctl log show orders`
     `bkctl log show orders -o json`
     """
-    emit("LogSegmentList", run(_show(namespace, stream)), _SEGMENT_COLUMNS)
+    emit(
+        "LogSegmentList",
+        run(_show(namespace, stream)),
+        _SEGMENT_COLUMNS,
+        empty=f"stream {stream} has no segments",
+    )
 
 
 @app.command("delete")
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, one_row=True)
 def delete(
     stream: StreamArgument,
     confirmed: Annotated[str | None, confirm_option("STREAM", "the name of the stream")] = None,
@@ -158,7 +166,12 @@ def delete(
         plan, what="the name of the stream", expected=stream, given=confirmed, changes=changes
     )
     run(_delete(namespace, stream))
-    emit("LogDeletion", [{"stream": stream, "state": "deleted"}], [Column("stream"), Column("state")])
+    emit_sentences(
+        "LogDeletion",
+        [{"stream": stream, "state": "deleted"}],
+        [Column("stream"), Column("state")],
+        _deletion_sentence,
+    )
 
 
 async def _bind(uri: str, path: str) -> Row:
@@ -217,7 +230,7 @@ async def _names(namespace: str | None, directory: str) -> list[str]:
 
 
 async def _list(namespace: str | None, directory: str) -> None:
-    rows = RowWriter("LogList", _STREAM_COLUMNS, global_options(), stream=sys.stdout)
+    rows = RowWriter("LogList", _STREAM_COLUMNS, global_options(), stream=sys.stdout, empty="no streams")
     names_only = global_options().output is Output.NAME and not global_options().filters
     async with namespace_to_read(namespace) as logs:
         async for names in logs.store.streams(directory):
@@ -279,3 +292,15 @@ def segment_row(segment: "LogSegment") -> Row:
         "completed": None if done is None else iso_time(done),
         "start_sequence_id": segment.start_sequence_id,
     }
+
+
+def _binding_sentence(row: Row) -> str:
+    return f"namespace {row['namespace']}: bound to the ledgers at {row['ledgers']}"
+
+
+def _creation_sentence(row: Row) -> str:
+    return f"stream {row['stream']}: {'created' if row['created'] else 'exists already'}"
+
+
+def _deletion_sentence(row: Row) -> str:
+    return f"stream {row['stream']}: deleted"

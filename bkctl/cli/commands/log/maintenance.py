@@ -100,7 +100,7 @@ def truncate(
         {key: row[key] for key in ("segment", "ledger_id", "records", "completed")}
         for row in map(segment_row, going)
     ]
-    emit("LogTruncation", rows, _DELETED_COLUMNS)
+    emit("LogTruncation", rows, _DELETED_COLUMNS, empty="")
 
 
 class _TruncationPlan(NamedTuple):
@@ -171,7 +171,12 @@ def subscribers(
             "keeps the records that it has not read"
         )
     rows = run(_subscribers(namespace, stream, name, at, forget))
-    emit("LogSubscriberList", rows, [Column("subscriber"), Column("position")])
+    emit(
+        "LogSubscriberList",
+        rows,
+        [Column("subscriber"), Column("position")],
+        empty=f"stream {stream} has no subscribers",
+    )
 
 
 async def _subscribers(
@@ -214,7 +219,12 @@ def lag(
     Exit code 10: with --max, a subscriber is further behind, or has lost records.
     """
     rows = run(_lag(namespace, streams or []))
-    emit("LogLagList", rows, [Column(key) for key in ("stream", "subscriber", "position", "lag", "lost")])
+    emit(
+        "LogLagList",
+        rows,
+        [Column(key) for key in ("stream", "subscriber", "position", "lag", "lost")],
+        empty="no subscribers",
+    )
     if most is not None and any(row["lag"] is None or row["lag"] > most or row["lost"] != 0 for row in rows):
         raise typer.Exit(ExitCode.UNHEALTHY)
 

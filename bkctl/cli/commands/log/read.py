@@ -13,6 +13,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.filters.quantities import parse_since
@@ -41,15 +42,13 @@ Since = Annotated[
         "--since", metavar="TIME", help="Start with this time: 30m, 4h, 2d, or 2026-01-31T12:00:00Z."
     ),
 ]
-_PREVIEW_CHARS = 64
 
 _COLUMNS = [
     Column("dlsn"),
     Column("txid"),
     Column("sequence_id", wide=True),
     Column("length"),
-    Column("payload", text=lambda text: _preview(text)),
-    Column("payload_hex", text=lambda text: _preview(text)),
+    *PAYLOAD_COLUMNS,
 ]
 
 
@@ -157,7 +156,12 @@ class _RowSink:
     def __init__(self, *, hexadecimal: bool) -> None:
         default = Output.TABLE if sys.stdout.isatty() else Output.JSONL
         self._rows = RowWriter(
-            "LogRecordList", _COLUMNS, global_options(), default=default, stream=sys.stdout
+            "LogRecordList",
+            _COLUMNS,
+            global_options(),
+            default=default,
+            stream=sys.stdout,
+            empty="no records",
         )
         self._hexadecimal = hexadecimal
 
@@ -195,10 +199,6 @@ def _sink(raw: bool, framing: Framing, hexadecimal: bool) -> _Sink:
     if raw and hexadecimal:
         raise BadInputError("--raw and --hex are mutually exclusive")
     return _RawSink(framing) if raw else _RowSink(hexadecimal=hexadecimal)
-
-
-def _preview(text: str) -> str:
-    return text if len(text) <= _PREVIEW_CHARS else text[: _PREVIEW_CHARS - 1] + "…"
 
 
 async def _read(

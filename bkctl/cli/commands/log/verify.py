@@ -40,7 +40,7 @@ async def _verify(namespace: str | None, stream: str) -> bool:
     from bkctl.streams.check import StreamFinding, check_stream
 
     whole, checked = True, 0
-    rows = RowWriter("LogCheckList", _COLUMNS, global_options(), stream=sys.stdout)
+    rows = RowWriter("LogCheckList", _COLUMNS, global_options(), stream=sys.stdout, empty="")
     async with namespace_to_read(namespace) as logs:
         async for segment, records, findings in check_stream(logs.store, logs.client, stream, logs.password):
             whole, checked = whole and not findings, checked + 1

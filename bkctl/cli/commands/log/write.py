@@ -14,8 +14,9 @@ from bkctl.cli.commands.log.namespace import (
     namespace_to_create_in,
     require_change_allowed,
 )
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.entry_source import EntrySource
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError
@@ -55,7 +56,7 @@ AcceptLost = Annotated[
 ]
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, one_row=True)
 def write(
     stream: StreamArgument,
     files: Annotated[
@@ -128,7 +129,7 @@ def write(
 
     row = run(append(), busy=True)
     if not positions:
-        emit("LogWrite", [row], _COLUMNS)
+        emit_sentences("LogWrite", [row], _COLUMNS, _sentence)
 
 
 class _RecordSource(EntrySource):
@@ -226,3 +227,9 @@ async def _close_writer(writer: "LogWriter") -> None:
         await writer.close()
     except BkctlError:
         pass  # the caller reports the original error
+
+
+def _sentence(row: Row) -> str:
+    positions = " to ".join(dict.fromkeys(filter(None, (row["first"], row["last"]))))
+    written = f"stream {row['stream']}: wrote {count_of(row['records'], 'record')}"
+    return f"{written} at {positions}" if positions else written

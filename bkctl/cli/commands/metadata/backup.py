@@ -8,8 +8,9 @@ import typer
 
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_uri
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
@@ -27,7 +28,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, read_only=False)
+@Traits(changes=True, read_only=False, one_row=True)
 def backup(
     file: Annotated[
         str | None, typer.Argument(metavar="FILE", help="The file to create, or - for standard output.")
@@ -85,7 +86,9 @@ def backup(
         "deleted": [str(path) for path in result.deleted],
     }
     deleted = Column("deleted", wide=keep is None, text=lambda paths: f"{len(paths):,}")
-    emit("MetadataBackup", [row], [*_COLUMNS, deleted], stream=sys.stderr if file == "-" else None)
+    emit_sentences(
+        "MetadataBackup", [row], [*_COLUMNS, deleted], _sentence, stream=sys.stderr if file == "-" else None
+    )
 
 
 def _preview_rotation(uri: str, directory: Path, keep: int | None) -> None:
@@ -94,3 +97,12 @@ def _preview_rotation(uri: str, directory: Path, keep: int | None) -> None:
     )
     deleted = count_of(len(expired), "older backup")
     preview(f"writes a backup of {uri} into {directory}, and then deletes {deleted}", map(str, expired))
+
+
+def _sentence(row: Row) -> str:
+    counts = ", ".join(count_of(row[f"{noun}s"], noun) for noun in ("ledger", "cookie", "stream"))
+    deleted = f"; deleted {count_of(len(row['deleted']), 'older backup')}" if row["deleted"] else ""
+    target = "standard output" if row["file"] == "-" else row["file"]
+    return (
+        f"{target}: saved {counts}; {count_of(row['nodes'], 'node')}, {format_bytes(row['bytes'])}{deleted}"
+    )

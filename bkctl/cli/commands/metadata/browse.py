@@ -9,6 +9,7 @@ import typer
 
 from bkctl.cli.arguments import parse_ledger_id
 from bkctl.cli.context import metadata_store, metadata_uri
+from bkctl.cli.description import emit_descriptions
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
@@ -67,6 +68,7 @@ def tree(
     run(_rows("MetadataNodeList", path, depth, columns))
 
 
+@Traits(one_row=True)
 def get(
     path: Annotated[str, typer.Argument(metavar="PATH", help="A path as for 'metadata ls', or a ledger id.")],
     raw: Annotated[bool, typer.Option("--raw", help="Print the stored bytes without decoding.")] = False,
@@ -83,7 +85,7 @@ def get(
         sys.stdout.flush()
         sys.stdout.buffer.write(data)
         return
-    emit(
+    emit_descriptions(
         "MetadataNode",
         [row],
         [Column("path"), _KIND, Column("value"), *_SIZE, *_MORE, Column("name", wide=True)],

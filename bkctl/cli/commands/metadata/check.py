@@ -82,7 +82,9 @@ async def _write_differences(head: Head, before: BackupSource, after: BackupSour
     """Print the differences with the paths of the cluster that `head` describes, and return their number."""
     from bkctl.operations.metadata.diff import find_differences
 
-    writer = RowWriter("MetadataDifferenceList", _DIFF_COLUMNS, global_options(), stream=sys.stdout)
+    writer = RowWriter(
+        "MetadataDifferenceList", _DIFF_COLUMNS, global_options(), stream=sys.stdout, empty="no differences"
+    )
     count = 0
     with show_events() as events:
         async for found in find_differences(head, before, after, events):
@@ -108,7 +110,7 @@ async def _write_problems(backup: BackupSource) -> int:
     from bkctl.operations.metadata.verify import MetadataVerifier
 
     verifier = MetadataVerifier(backup)
-    writer = RowWriter("MetadataProblemList", _PROBLEM_COLUMNS, global_options(), stream=sys.stdout)
+    writer = RowWriter("MetadataProblemList", _PROBLEM_COLUMNS, global_options(), stream=sys.stdout, empty="")
     count = 0
     with show_events() as events:
         async for found in verifier.problems(events):

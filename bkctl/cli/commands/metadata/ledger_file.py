@@ -11,14 +11,16 @@ import typer
 from bkctl.cli.arguments import LedgerArgument, parse_ledger_id
 from bkctl.cli.confirm import confirm_change
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import emit_sentences
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.restore_backup import describe_consequences, report_steps
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import format_bytes
 
 
+@Traits(one_row=True)
 def export(
     ledger: LedgerArgument,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The file to write.")],
@@ -33,7 +35,12 @@ def export(
     ledger_id = parse_ledger_id(ledger)
     result = run_admin(metadata_uri(), lambda admin, _: admin.export_ledger_metadata(ledger_id, file))
     row = {"ledger_id": ledger_id, "file": str(file), "bytes": result.size_bytes}
-    emit("MetadataExport", [row], [Column("ledger_id"), Column("file"), Column("bytes", text=format_bytes)])
+    emit_sentences(
+        "MetadataExport",
+        [row],
+        [Column("ledger_id"), Column("file"), Column("bytes", text=format_bytes)],
+        _export_sentence,
+    )
 
 
 @Traits(changes=True, prompts=True, dry_run="Only check whether the import is possible.")
@@ -71,3 +78,7 @@ def import_(
         )
         (step,) = run_admin(uri, lambda admin, _: admin.import_ledger_metadata(planned)).steps
     report_steps([step], done=not is_dry_run())
+
+
+def _export_sentence(row: Row) -> str:
+    return f"ledger {row['ledger_id']}: saved its metadata to {row['file']}, {format_bytes(row['bytes'])}"

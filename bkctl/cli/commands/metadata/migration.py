@@ -7,6 +7,7 @@ import typer
 
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import emit_descriptions
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
@@ -48,14 +49,19 @@ def check_migration(target: _Target = "") -> None:
     with show_events() as progress:
         checked = run(BookKeeperAdmin.check_migration(metadata_uri(), target, progress=progress))
     known = {"phase": checked.phase or None, "target": checked.target or None}
-    emit("MigrationFindingList", [asdict(each) | known for each in checked.findings], _FINDING_COLUMNS)
+    emit(
+        "MigrationFindingList",
+        [asdict(each) | known for each in checked.findings],
+        _FINDING_COLUMNS,
+        empty="",
+    )
     if not checked.ok:
         raise typer.Exit(ExitCode.UNHEALTHY)
     is_before = checked.phase in ("NOT_STARTED", "FAILED")
     note("the migration can start" if is_before else f"the cluster has moved to {checked.target}: no errors")
 
 
-@Traits(changes=True, dry_run="Only show what would change.")
+@Traits(changes=True, dry_run="Only show what would change.", one_row=True)
 def repair_migration(
     target: _Target = "",
     assume_completed: Annotated[
@@ -83,7 +89,7 @@ def repair_migration(
                 uri, target, progress=progress, assume_completed=assume_completed, dry_run=is_dry_run()
             )
         )
-    emit("MigrationRepair", [asdict(repair)], _REPAIR_COLUMNS)
+    emit_descriptions("MigrationRepair", [asdict(repair)], _REPAIR_COLUMNS)
     if repair.next_id == repair.next_id_before and not repair.confirmed:
         note("nothing needs repair")
     elif is_dry_run():

@@ -7,10 +7,11 @@ from typing import Annotated
 
 from bkctl.cli.confirm import confirm_destruction, confirm_option, note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.description import Description, emit_descriptions, fields_of
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import count_of
 
@@ -26,7 +27,7 @@ _COLUMNS = [
 Confirm = Annotated[str | None, confirm_option("ID", "the cluster's instance id")]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.", recorded=False)
+@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.", recorded=False, one_row=True)
 def nuke(confirmed: Confirm = None) -> None:
     """Delete all metadata of a cluster whose bookies are stopped.
 
@@ -36,10 +37,10 @@ def nuke(confirmed: Confirm = None) -> None:
     All entries become unreachable. The metadata is first saved in the file that `backup` names, from which
     'bkctl metadata restore' can restore it. If the command is interrupted, run it again to resume.
     """
-    emit("ClusterRemoval", [remove_cluster(confirmed, initialise=False)], _COLUMNS)
+    emit_descriptions("ClusterRemoval", [remove_cluster(confirmed, initialise=False)], _COLUMNS, _describe)
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.")
+@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.", one_row=True)
 def format(confirmed: Confirm = None) -> None:
     """Delete all metadata of a cluster, and create a new cluster in its place.
 
@@ -50,7 +51,7 @@ def format(confirmed: Confirm = None) -> None:
     saved in the file that `backup` names, from which 'bkctl metadata restore' can restore it. If the command
     is interrupted, run it again to resume.
     """
-    emit("ClusterRemoval", [remove_cluster(confirmed, initialise=True)], _COLUMNS)
+    emit_descriptions("ClusterRemoval", [remove_cluster(confirmed, initialise=True)], _COLUMNS, _describe)
 
 
 def remove_cluster(confirmed: str | None, *, initialise: bool) -> Row:
@@ -93,3 +94,7 @@ def remove_cluster(confirmed: str | None, *, initialise: bool) -> Row:
         "backup": str(result.backup),
         "instance_id": result.instance_id,
     }
+
+
+def _describe(row: Row) -> Description:
+    return Description("cluster", fields_of(row, _COLUMNS))

@@ -72,7 +72,7 @@ async def _list(uri: str, namespace: str | None, also: Sequence[str] | None) -> 
 
     from bkctl.cli.commands.pulsar.positions import CursorPositions
 
-    writer = RowWriter("PulsarTopicList", _COLUMNS, global_options(), stream=sys.stdout)
+    writer = RowWriter("PulsarTopicList", _COLUMNS, global_options(), stream=sys.stdout, empty="no topics")
     left_out = SkippedLedgers()
     async with pulsar(uri, also) as (client, catalogue):
         positions = CursorPositions(client)

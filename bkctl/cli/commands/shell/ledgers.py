@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli import confirm
-from bkctl.cli.commands.ledger.app import list_ledgers, show
+from bkctl.cli.commands.ledger.app import list_ledgers
 from bkctl.cli.commands.ledger.read import print_entries
+from bkctl.cli.commands.ledger.show import show
 from bkctl.cli.commands.ledger.sinks import RowSink, Sink
 from bkctl.cli.commands.shell.settings import (
     ShellSettings,

@@ -73,7 +73,12 @@ def list_runs(
         Column("metadata_uri", wide=True),
         Column("instance_id", wide=True),
     ]
-    emit("UndoList", (_run_row(each, names) for each in (records if own is None else own)), columns)
+    emit(
+        "UndoList",
+        (_run_row(each, names) for each in (records if own is None else own)),
+        columns,
+        empty="nothing to undo",
+    )
     if own is not None and (others := len(records) - len(own)) > 0:
         note(f"{others:,} more changed other clusters; --all lists them")
 

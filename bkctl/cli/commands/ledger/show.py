@@ -1,0 +1,156 @@
+"""`bkctl ledger show`: describes ledgers, with their segments and the state of their bookies."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import typer
+
+from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
+from bkctl.cli.confirm import note
+from bkctl.cli.context import metadata_store, metadata_uri
+from bkctl.cli.description import Description, Highlighted, emit_descriptions, is_described
+from bkctl.cli.event_loop import run
+from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.render import Column, Row
+from bkctl.cli.shared.ledger_lists import report_empty_list
+from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, STREAM_COLUMNS, ledger_row, quorums_text, with_stream
+from bkctl.errors import BkctlError
+from bkctl.runtime.text import count_of, format_bytes
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
+
+if TYPE_CHECKING:
+    from bkctl.inspection.current_lacs import CurrentLac
+    from bkctl.metadata.store import MetadataStore
+
+_COLUMNS = [*LEDGER_COLUMNS, *STREAM_COLUMNS]
+_LAC_TIMEOUT_S = 2.0
+_STATES = {"OPEN": "open", "IN_RECOVERY": "in recovery", "CLOSED": "closed"}
+_MARK_COLORS = {"(unavailable)": "red", "(unresponsive)": "red"}
+
+
+@dataclass(slots=True)
+class _Found:
+    """What the command has read. Only a description needs `registered` and `lacs`."""
+
+    rows: list[Row] = field(default_factory=list)
+    errors: list[BkctlError] = field(default_factory=list)
+    registered: frozenset[BookieId] | None = None
+    lacs: "Mapping[LedgerId, CurrentLac]" = field(default_factory=dict)
+
+
+def show(ledgers: LedgerArguments) -> None:
+    """Show the state, quorums, segments and custom metadata of ledgers.
+
+    `bkctl ledger show 42`
+    `bkctl ledger show 42 -o json`
+    `bkctl ledger list --state open -o name | bkctl ledger show -`
+
+    On a terminal, it also marks unavailable bookies, and reads the last add confirmed (LAC) of a ledger that
+    is not closed from its bookies. That does not disturb the writer.
+
+    Exit code 9: some ledgers could not be read.
+    """
+    ledger_ids = parse_ledger_ids(ledgers)
+    if not ledger_ids:
+        report_empty_list("LedgerList", _COLUMNS)
+        return
+    found = run(_read(metadata_uri(), ledger_ids, with_bookies=is_described()))
+    if found.errors and len(ledger_ids) == 1:
+        raise found.errors[0]
+    kind = "Ledger" if len(ledger_ids) == 1 else "LedgerList"
+    emit_descriptions(kind, found.rows, _COLUMNS, lambda row: _describe(row, found))
+    for error in found.errors:
+        note(str(error))
+    if found.errors:
+        raise typer.Exit(ExitCode.PARTIAL)
+
+
+async def _read(uri: str, ledger_ids: Sequence[LedgerId], *, with_bookies: bool) -> _Found:
+    from bkctl.streams.owners import stream_owners
+
+    found = _Found()
+    unclosed: dict[LedgerId, LedgerMetadata] = {}
+    async with metadata_store(uri) as store:
+        streams = await stream_owners(store.tree, store.root, ledger_ids)
+        async for group in store.ledgers.read_many(ledger_ids):
+            for ledger_id, metadata in group:
+                if not isinstance(metadata, LedgerMetadata):
+                    found.errors.append(metadata)
+                    continue
+                found.rows.append(with_stream(ledger_row(ledger_id, metadata), streams.get(ledger_id)))
+                if with_bookies and not metadata.closed:
+                    unclosed[ledger_id] = metadata
+        if with_bookies and found.rows:
+            await _read_bookies(store, unclosed, found)
+    return found
+
+
+async def _read_bookies(
+    store: "MetadataStore", unclosed: Mapping[LedgerId, LedgerMetadata], found: _Found
+) -> None:
+    """Add the registrations and the LACs to `found`. The metadata is worth showing even if that fails."""
+    try:
+        sets = await store.registration.sets()
+        found.registered = frozenset((*sets.writable, *sets.readonly))
+        if unclosed:
+            from bkctl.client.bookkeeper import client_over
+            from bkctl.inspection.current_lacs import read_current_lacs
+
+            async with client_over(store) as client:
+                found.lacs = await read_current_lacs(client, unclosed, _LAC_TIMEOUT_S)
+    except BkctlError as error:
+        note(f"cannot check the bookies: {error}")
+
+
+def _describe(row: Row, found: _Found) -> Description:
+    last, lac = row["last_entry_id"], found.lacs.get(row["ledger_id"])
+    size = None if last is None else f"{count_of(last + 1, 'entry')}, {format_bytes(row['length'])}"
+    return Description(
+        f"ledger {row['ledger_id']}",
+        [
+            ("state", Highlighted(_STATES[row["state"]], {"in recovery": "amber"})),
+            ("size", size),
+            ("LAC", _lac_text(row, lac)),
+            ("E/Qw/Qa", quorums_text(row)),
+            ("digest", row["digest_type"]),
+            ("created", row["ctime"] and Column("ctime").plain_cell(row)),
+            ("owner", row["owner"]),
+            ("subscribers", ", ".join(row["subscribers"] or ())),
+            ("metadata", [f"{key}={value}" for key, value in sorted(row["custom_metadata"].items())]),
+            ("segments", list(_segment_lines(row, found.registered, lac))),
+        ],
+    )
+
+
+def _lac_text(row: Row, current: "CurrentLac | None") -> str:
+    if row["last_entry_id"] is not None:
+        return str(row["last_entry_id"])
+    if current is None or current.lac is None:
+        return f"unknown; see 'bkctl ledger lac {row['ledger_id']}'"
+    if current.reports < row["ensemble_size"]:
+        return f"at least {current.lac}, according to {current.reports} of {row['ensemble_size']} bookies"
+    return str(current.lac) if current.lac >= 0 else "-1 (readers see no entry yet)"
+
+
+def _segment_lines(
+    row: Row, registered: frozenset[BookieId] | None, current: "CurrentLac | None"
+) -> Iterator[Highlighted]:
+    def marked(bookie_id: BookieId) -> str:
+        if registered is not None and bookie_id not in registered:
+            return f"{bookie_id} (unavailable)"
+        return f"{bookie_id} (unresponsive)" if current and bookie_id in current.unresponsive else bookie_id
+
+    segments = row["segments"]
+    ends = [segment["first_entry_id"] - 1 for segment in segments[1:]] + [row["last_entry_id"]]
+    for segment, last in zip(segments, ends, strict=False):  # corrupt metadata may have no segment
+        bookies = ", ".join(map(marked, segment["ensemble"]))
+        yield Highlighted(f"{_range_text(segment['first_entry_id'], last)}: {bookies}", _MARK_COLORS)
+
+
+def _range_text(first: int, last: int | None) -> str:
+    if last is None:
+        return f"from entry {first}"
+    if last < first:
+        return "no entries"
+    return f"entry {first}" if first == last else f"entries {first}-{last}"

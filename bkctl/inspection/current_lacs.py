@@ -1,0 +1,65 @@
+"""Reads the last add confirmed of ledgers that are not closed, in a bounded time and without fencing them."""
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from bkctl.client.bookkeeper import BookKeeper
+from bkctl.errors import BkctlError
+from bkctl.formats.entry import Digester
+from bkctl.inspection.bookie_status import query_lac
+from bkctl.inspection.facts import LacResponse
+from bkctl.runtime.batches import batched
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
+
+_LEDGERS_AT_ONCE = 64
+
+
+@dataclass(frozen=True, slots=True)
+class CurrentLac:
+    """What the last ensemble of a ledger reports.
+
+    Attributes:
+        lac: The highest LAC, or None if no bookie reported one.
+        reports: The number of bookies that reported one.
+        unresponsive: The bookies of that ensemble that did not respond.
+    """
+
+    lac: int | None
+    reports: int
+    unresponsive: frozenset[BookieId]
+
+
+async def read_current_lacs(
+    client: BookKeeper, ledgers: Mapping[LedgerId, LedgerMetadata], timeout_s: float
+) -> dict[LedgerId, CurrentLac]:
+    """Query the last ensemble of each ledger. A bookie that once exceeds `timeout_s` is not asked again."""
+    unresponsive: set[BookieId] = set()
+
+    async def ask(ledger_id: LedgerId, bookie_id: BookieId) -> int | None:
+        if bookie_id in unresponsive:
+            return None
+        try:
+            digester = Digester.of(ledgers[ledger_id], None)
+            async with asyncio.timeout(timeout_s):
+                response, lac, _, _ = await query_lac(client, ledger_id, bookie_id, digester)
+        except TimeoutError:
+            response, lac = LacResponse.SILENT, None
+        except BkctlError:  # for example, the digest needs a password that the metadata lacks
+            return None
+        if response is LacResponse.SILENT:
+            unresponsive.add(bookie_id)
+        return lac
+
+    async def read(ledger_id: LedgerId) -> CurrentLac:
+        segment = ledgers[ledger_id].last_segment
+        responses = await asyncio.gather(*(ask(ledger_id, each) for each in segment.ensemble))
+        lacs = [lac for lac in responses if lac is not None]
+        # The entries before the last segment are confirmed, although its bookies may not have heard so.
+        highest = max(*lacs, segment.first_entry_id - 1) if lacs else None
+        return CurrentLac(highest, len(lacs), frozenset(unresponsive.intersection(segment.ensemble)))
+
+    found: dict[LedgerId, CurrentLac] = {}
+    for batch in batched([each for each in ledgers if ledgers[each].segments], _LEDGERS_AT_ONCE):
+        found.update(zip(batch, await asyncio.gather(*map(read, batch)), strict=True))
+    return found

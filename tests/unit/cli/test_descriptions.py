@@ -1,0 +1,125 @@
+"""Sentences and descriptions on a terminal, and the tables that pipes and options keep."""
+
+import json
+
+import pytest
+
+from bkctl.types import MetadataState
+from tests.support.polling import eventually
+from tests.unit.cli.terminal_output import WIDTH, four_bookies, terminal
+from tests.unit.cli.threaded_bookie import ThreadedBookie
+
+__all__ = ["four_bookies", "terminal"]  # fixtures
+
+OPEN = MetadataState.OPEN
+
+
+def test_ledger_show_names_the_ensembles_and_the_custom_metadata(terminal, four_bookies):
+    four_bookies.ledger(7, segments={0: "abc", 4: "abd"}, custom_metadata={"team": b"billing"})
+    four_bookies.store("available/c", None)
+    out = terminal("ledger", "show", "7").out
+    assert "team=billing\n" in out
+    assert "entries 0-3: a, b, c (unavailable)\n" in out
+    assert "entries 4-9: a, b, d\n" in out
+
+
+def test_ledger_show_reads_the_lac_without_fencing(terminal, four_bookies):
+    four_bookies.ledger(7, state=OPEN, lac=8)
+    assert "  LAC       8\n" in terminal("ledger", "show", "7").out
+    assert not any(bookie.fenced or bookie.changes for bookie in four_bookies.bookies.values())
+
+
+def test_ledger_show_succeeds_although_bookies_are_down(terminal, four_bookies):
+    four_bookies.ledger(7, state=OPEN, lac=8)
+    four_bookies.down("a")
+    out = terminal("ledger", "show", "7").out
+    assert "at least 8, according to 2 of 3 bookies" in out
+    assert "from entry 0: a (unresponsive), b, c\n" in out
+    four_bookies.down("b", "c")
+    result = terminal("ledger", "show", "7")
+    assert (result.code, "LAC       unknown" in result.out) == (0, True)
+
+
+def test_ledger_show_does_not_wait_for_a_bookie_that_never_responds(terminal, four_bookies, monkeypatch):
+    monkeypatch.setattr("bkctl.cli.commands.ledger.show._LAC_TIMEOUT_S", 0.05)
+    four_bookies.ledger(7, sizes=(1, 1, 1), state=OPEN)
+    four_bookies["a"].wire.answer = lambda request: None
+    assert "from entry 0: a (unresponsive)\n" in terminal("ledger", "show", "7").out
+
+
+def test_a_pipe_keeps_the_row_and_contacts_no_bookie(bkctl, terminal, four_bookies):
+    four_bookies.ledger(7, state=OPEN)
+    piped = bkctl("ledger", "show", "7").out
+    assert piped.startswith("LEDGER ID  STATE  ENSEMBLE SIZE  WRITE QUORUM SIZE")
+    assert not any(bookie.wire.connections for bookie in four_bookies.bookies.values())
+    assert terminal("ledger", "show", "7", "-o", "wide").out == bkctl("ledger", "show", "7", "-o", "wide").out
+
+
+@pytest.mark.parametrize(
+    ("options", "start"),
+    [
+        (("--columns", "state"), "STATE\nCLOSED\n"),
+        (("--no-headers",), "7       CLOSED"),
+        (("--filter", "state=closed"), "LEDGER  STATE"),
+        (("--query", "items[0].ledger_id"), "7\n"),
+    ],
+)
+def test_options_for_rows_and_columns_replace_the_description(terminal, four_bookies, options, start):
+    four_bookies.ledger(7)
+    assert terminal("ledger", "show", "7", *options).out.startswith(start)
+
+
+def test_text_of_users_is_escaped_and_wrapped(terminal, four_bookies):
+    four_bookies.ledger(7, custom_metadata={"a\nb": b"\x1b[2J[bold]", "note": b"word " * 40})
+    out = terminal("ledger", "show", "7").out
+    assert "a\\nb=\\x1b[2J[bold]\n" in out
+    assert out.count("word") == 40
+    assert max(map(len, out.splitlines())) <= WIDTH
+
+
+def test_colours_follow_the_option_and_no_color(terminal, four_bookies, monkeypatch):
+    four_bookies.ledger(7)
+    four_bookies.store("available/c", None)
+    assert "\x1b" not in terminal("ledger", "show", "7").out
+    assert "c \x1b[31m(unavailable)\x1b[0m\n" in terminal("ledger", "show", "7", "--color", "always").out
+    monkeypatch.delenv("NO_COLOR")
+    assert terminal("ledger", "show", "7").out.startswith("\x1b[1mledger 7\x1b[0m\n")
+    assert "\x1b" not in terminal("ledger", "show", "7", "--color", "never").out
+
+
+def test_a_failure_among_several_results_gets_its_own_sentence(terminal, four_bookies):
+    four_bookies.ledger(7)
+    result = terminal("ledger", "delete", "7", "8", "--confirm", "2")
+    assert result.code == 9
+    assert result.out.startswith("ledger 7: deleted\nledger 8: failed: ")
+
+
+def test_only_scripts_get_a_column_for_hex_payloads(bkctl, terminal, four_bookies):
+    four_bookies.ledger(7, [b"text", b"\xff"])
+    assert terminal("ledger", "read", "7", "--hex").out.splitlines()[1].split()[-1] == "hex:74657874"
+    assert bkctl("ledger", "read", "7", "-o", "table").out.splitlines() == [
+        "ENTRY ID  LENGTH  PAYLOAD  PAYLOAD HEX",
+        "0         4       text     -",
+        "1         1       -        ff",
+    ]
+
+
+def test_scripts_get_the_sizes_of_disks_only_on_request(bkctl, terminal, uri, tmp_path, monkeypatch):
+    monkeypatch.setenv("BKCTL_METADATA_URI", uri)
+    bookie = ThreadedBookie(uri, tmp_path)
+    try:
+        eventually(lambda: bookie.server.disk_reports)
+        for form in "table", "wide", "csv", "json", "yaml":
+            assert "free" not in bkctl("disk", "list", "-o", form).out.lower()
+        asked = bkctl("disk", "list", "--filter", "free>1", "--columns", "total", "-o", "jsonl")
+        assert json.loads(asked.out)["total_bytes"] > 0
+    finally:
+        bookie.end()
+    lost = terminal("bookie", "show", "bookie-1").out
+    assert "lost (not registered)" in lost
+    assert f"ledger dirs   {tmp_path}/ledgers\n" in lost
+
+
+def test_a_payload_that_looks_like_an_empty_cell_is_shown(terminal, four_bookies):
+    four_bookies.ledger(7, [b"-"])
+    assert terminal("ledger", "read", "7").out == "ENTRY  SIZE  PAYLOAD\n0      1 B   -\n"
