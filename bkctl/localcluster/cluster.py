@@ -70,6 +70,14 @@ class LocalBookie:
     def ledger_directory(self) -> Path:
         return self._data / "ledgers"
 
+    @property
+    def is_formatted(self) -> bool:
+        return (self.ledger_directory / "current" / "VERSION").exists()
+
+    @property
+    def was_started(self) -> bool:
+        return self._process is not None
+
     def state(self) -> BookieState:
         identity = None if self.pid is None else ProcessIdentity.of(self.pid)
         return BookieState(self.bookie_id, self.port, identity)
@@ -189,20 +197,27 @@ class LocalCluster:
         self._lost_after_s = lost_after_s
         self._report = report
 
-    async def init_metadata(self) -> None:
-        """Create the metadata store, unless it exists."""
+    async def _init_metadata(self) -> set[str]:
+        """Create the metadata store unless it exists, and return the bookies that have a cookie."""
         from bkctl.client.factory import open_store
 
         store = await open_store(self.metadata_uri, create=True)
-        await store.close()
+        try:
+            return set(await store.cookies.list())
+        finally:
+            await store.close()
 
     async def start(self) -> None:
-        """Start all bookies. Raises BookieStartError, and leaves running those that have started."""
-        await self.init_metadata()
+        """Start the bookies. Raises BookieStartError, and leaves running those that have started."""
+        with_cookie = await self._init_metadata()
         try:
             async with asyncio.TaskGroup() as tasks:
                 for bookie in self.bookies:
-                    tasks.create_task(self._start(bookie))
+                    # Without any cookie the store is the likelier cause, which the bookies report themselves.
+                    if with_cookie and bookie.bookie_id not in with_cookie and bookie.is_formatted:
+                        self._report(f"bookie {bookie.bookie_id} was decommissioned, and is not started")
+                    else:
+                        tasks.create_task(self._start(bookie))
         except BaseExceptionGroup as group:
             raise group.exceptions[0] from None
 
@@ -217,7 +232,9 @@ class LocalCluster:
         """
         async with asyncio.TaskGroup() as tasks:
             restarters = {
-                bookie: tasks.create_task(self._supervise(bookie, changed)) for bookie in self.bookies
+                bookie: tasks.create_task(self._supervise(bookie, changed))
+                for bookie in self.bookies
+                if bookie.was_started
             }
 
             async def handle(action: Action, number: int) -> str:

@@ -122,6 +122,19 @@ def test_a_recovery_can_be_tried(bkctl: CommandLine, up: Up, tmp_path: Path) -> 
     assert len(json.loads((tmp_path / "c/cluster.json").read_text())["bookies"]) == 3
 
 
+def test_a_decommissioned_bookie_is_not_started_again(bkctl: CommandLine, up: Up, tmp_path: Path) -> None:
+    first = up("-n", "2", "--dir", str(tmp_path / "c"))
+    removed, kept = bkctl.run("bookie", "list", "-o", "name").stdout.decode().split()
+    assert bkctl.run("cluster", "bookie", "stop", removed).returncode == 0
+    assert bkctl.run("bookie", "decommission", removed, "--yes").returncode == 0
+    assert interrupted(first)[0] == 0
+    second = up("--dir", str(tmp_path / "c"))
+    assert bkctl.run("bookie", "list", "-o", "name").stdout.decode().split() == [kept]
+    assert bkctl.run("cluster", "bookie", "start", removed).returncode == 1
+    code, _, err = interrupted(second)
+    assert (code, b"was decommissioned" in err) == (0, True)
+
+
 def test_autorecovery_runs_in_the_bookies(bkctl: CommandLine, up: Up) -> None:
     process = up("-n", "1")
     (bookie_id,) = bkctl.run("bookie", "list", "-o", "name").stdout.decode().split()

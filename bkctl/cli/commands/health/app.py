@@ -246,7 +246,7 @@ def _print_next_steps(report: HealthReport) -> None:
     if report.stopped is not None and report.stopped.command in codes:
         note(report.stopped.text)
     for command, some in codes.items():
-        note(f"next, for {', '.join(some)}: {command}")
+        note(f"next, for {', '.join(dict.fromkeys(some))}: {command}")
     for code, advice in last_resorts.items():
         note(f"{code}: {advice}")
 
