@@ -274,7 +274,7 @@ def test_a_pass_counts_all_ledgers_and_keeps_the_window() -> None:
         (LedgerQuery(text="orders-[12] !orders-1"), [2]),
         (LedgerQuery(bookie_id=bookie_id(3)), [1, 2, 3]),
         (LedgerQuery(bookie_id=bookie_id(3), inverse=True), [0]),
-        (LedgerQuery(state="CLOSED", text="length<20k"), []),  # no number: nothing compares
+        (LedgerQuery(state="CLOSED", text="length<20k"), [0]),
     ],
 )
 def test_a_pass_finds_by_values_patterns_and_the_inverse(query: LedgerQuery, found: list[int]) -> None:

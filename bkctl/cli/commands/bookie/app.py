@@ -268,12 +268,12 @@ class _StateColumn(Column):
     """Shows `maint` in tables, as `top` does. Filters and the other formats use the registration's state."""
 
     def cell(self, row: Row) -> str:
-        return "maint" if row["maintenance"] else super().cell(row)
+        return "maint" if row.get("maintenance") else super().cell(row)
 
 
 _LIST_COLUMNS = [
     Column("bookie_id"),
-    _StateColumn("state", words=("rw", "ro", "lost")),
+    _StateColumn("state", words=("rw", "ro", "lost", "maint")),
     Column("address"),
     Column("properties", wide=True),
     Column("cookie", wide=True),
