@@ -11,6 +11,7 @@ functions of this module print the rows as `render.emit` does. All text is escap
 include names and metadata that users chose.
 """
 
+import json
 import shutil
 import sys
 import textwrap
@@ -35,7 +36,16 @@ class Highlighted:
     colors: Mapping[str, str]
 
 
-Line = str | Highlighted
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """A label with items. They share its line if they fit, and otherwise each gets a line below it."""
+
+    label: str
+    items: Sequence[str]
+    colors: Mapping[str, str]
+
+
+Line = str | Highlighted | Listing
 Fields = Sequence[tuple[str, Line | Sequence[Line] | None]]
 
 
@@ -122,10 +132,14 @@ def _value(column: Column, row: Row) -> str | list[str] | None:
     if column.is_empty(row):
         return None
     if column.text is None and isinstance(value, Mapping):
-        return [f"{key}={item}" for key, item in value.items()]
+        return [f"{key}={_item_text(item)}" for key, item in value.items() if item is not None]
     if column.text is None and isinstance(value, list | tuple):
-        return [str(item) for item in value]
+        return [_item_text(item) for item in value]
     return column.plain_cell(row)
+
+
+def _item_text(item: object) -> str:
+    return item if isinstance(item, str) else json.dumps(item, ensure_ascii=False)
 
 
 def _lines(description: Description, stream: TextIO) -> Iterator[str]:
@@ -140,10 +154,21 @@ def _lines(description: Description, stream: TextIO) -> Iterator[str]:
 
 def _wrapped(line: Line, prefix: str, stream: TextIO) -> Iterator[str]:
     """Yield the escaped line after `prefix`, and continue it with an indent if the terminal is too narrow."""
+    width = max(shutil.get_terminal_size().columns - len(prefix), _TEXT_WIDTH_MIN)
+    if isinstance(line, Listing):
+        joined = one_line(f"{line.label}: {', '.join(line.items)}")
+        texts = (
+            [joined] if len(joined) <= width else [f"{line.label}:", *(_INDENT + each for each in line.items)]
+        )
+        for number, each in enumerate(texts):
+            yield from _wrapped(
+                Highlighted(each, line.colors), " " * len(prefix) if number else prefix, stream
+            )
+        return
     text, colors = (line, {}) if isinstance(line, str) else (line.text, line.colors)
     pieces = textwrap.wrap(
         one_line(text),
-        max(shutil.get_terminal_size().columns - len(prefix), _TEXT_WIDTH_MIN),
+        width,
         subsequent_indent=_INDENT,
         break_long_words=False,  # so that paths and ids can be copied
         break_on_hyphens=False,

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from bkctl.cli.commands.ledger import sentences
 from bkctl.types import MetadataState
 from tests.support.polling import eventually
 from tests.unit.cli.terminal_output import WIDTH, four_bookies, terminal
@@ -123,3 +124,21 @@ def test_scripts_get_the_sizes_of_disks_only_on_request(bkctl, terminal, uri, tm
 def test_a_payload_that_looks_like_an_empty_cell_is_shown(terminal, four_bookies):
     four_bookies.ledger(7, [b"-"])
     assert terminal("ledger", "read", "7").out == "ENTRY  SIZE  PAYLOAD\n0      1 B   -\n"
+
+
+def test_an_ensemble_that_does_not_fit_has_one_bookie_on_each_line(terminal, four_bookies, monkeypatch):
+    four_bookies.ledger(7)
+    four_bookies.store("available/b", None)
+    monkeypatch.setenv("COLUMNS", "40")
+    assert terminal("ledger", "show", "7").out.splitlines()[-4:] == [
+        "  segments  entries 0-9:",
+        "              a",
+        "              b (unavailable)",
+        "              c",
+    ]
+
+
+def test_a_fence_names_a_failed_bookie_once():
+    row = {"ledger_id": 7, "state": "IN_RECOVERY", "lac_by_bookie": {"b:1": 8}}
+    sentence = sentences.fenced(row | {"errors": {"a:1": "bookie a:1: connection refused"}})
+    assert sentence == "ledger 7: fenced at LAC 8; not closed; a:1: connection refused"

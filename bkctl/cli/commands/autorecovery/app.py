@@ -240,7 +240,7 @@ def audit(
     if checks:
         preview(f"makes these checks due now: {', '.join(check.value for check in checks)}")
         run_on_store(uri, lambda store: control.make_checks_due(store, [Check[c.name] for c in checks]))
-        due = f"due now: {', '.join(f'the {check.value} check' for check in checks)}"
+        due = f"these checks are due now: {', '.join(check.value for check in checks)}"
         emit_sentences("AutoRecovery", run(_status(uri, scan=False)), _CHECK_COLUMNS, lambda _: due)
         note("takes effect within a minute; an Apache auditor must be restarted")
     else:

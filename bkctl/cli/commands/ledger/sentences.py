@@ -2,6 +2,7 @@
 
 from bkctl.cli.render import Row
 from bkctl.cli.shared.ledger_rows import quorums_text
+from bkctl.runtime.connection_errors import strip_bookie_prefix
 from bkctl.runtime.text import count_of
 
 
@@ -20,7 +21,7 @@ def fenced(row: Row) -> str:
 
 def recovered(row: Row) -> str:
     count = row["entries_rewritten"]
-    rewritten = f"; {count_of(count, 'entry')} recovered beyond the LAC" if count else ""
+    rewritten = f"; {count_of(count, 'entry')} rewritten" if count else ""
     return f"{_subject(row)}: {_end(row)}{rewritten}{_bookie_errors(row)}"
 
 
@@ -39,7 +40,5 @@ def _end(row: Row) -> str:
 
 
 def _bookie_errors(row: Row) -> str:
-    return "".join(
-        f"; {error}" if bookie_id in error.split(":")[0].split() else f"; {bookie_id}: {error}"
-        for bookie_id, error in row["errors"].items()
-    )
+    errors = row["errors"].items()
+    return "".join(f"; {bookie_id}: {strip_bookie_prefix(error, bookie_id)}" for bookie_id, error in errors)

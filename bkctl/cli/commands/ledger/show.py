@@ -9,7 +9,7 @@ import typer
 from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
-from bkctl.cli.description import Description, Highlighted, emit_descriptions, is_described
+from bkctl.cli.description import Description, Highlighted, Listing, emit_descriptions, is_described
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row
@@ -135,7 +135,7 @@ def _lac_text(row: Row, current: "CurrentLac | None") -> str:
 
 def _segment_lines(
     row: Row, registered: frozenset[BookieId] | None, current: "CurrentLac | None"
-) -> Iterator[Highlighted]:
+) -> Iterator[Listing]:
     def marked(bookie_id: BookieId) -> str:
         if registered is not None and bookie_id not in registered:
             return f"{bookie_id} (unavailable)"
@@ -144,8 +144,8 @@ def _segment_lines(
     segments = row["segments"]
     ends = [segment["first_entry_id"] - 1 for segment in segments[1:]] + [row["last_entry_id"]]
     for segment, last in zip(segments, ends, strict=False):  # corrupt metadata may have no segment
-        bookies = ", ".join(map(marked, segment["ensemble"]))
-        yield Highlighted(f"{_range_text(segment['first_entry_id'], last)}: {bookies}", _MARK_COLORS)
+        bookies = [marked(bookie_id) for bookie_id in segment["ensemble"]]
+        yield Listing(_range_text(segment["first_entry_id"], last), bookies, _MARK_COLORS)
 
 
 def _range_text(first: int, last: int | None) -> str:
