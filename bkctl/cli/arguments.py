@@ -5,13 +5,15 @@ import re
 import sys
 import uuid
 from collections.abc import Iterable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 import typer
 
+from bkctl.cli.standard_input import STDIN, claim_stdin, read_stdin_text
 from bkctl.errors import BadInputError
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime import text as user_text
@@ -23,7 +25,6 @@ if TYPE_CHECKING:
 FIRST_ENTRY_ID = EntryId(0)
 
 _INT64_MAX = 2**63 - 1
-_STDIN_BYTES_MAX = 64 << 20
 _PASSWORD_BYTES_MAX = 4096
 
 LedgerArguments = Annotated[
@@ -123,7 +124,7 @@ def parse_ledger_ids(words: Iterable[str]) -> list[LedgerId]:
 
 def expand_list(words: Iterable[str]) -> list[str]:
     """Split `words` at commas, and replace `-` with the words on stdin, which may be none."""
-    return [each for word in words for each in (_words_on_stdin() if word == "-" else split_commas(word))]
+    return [each for word in words for each in (_words_on_stdin() if word == STDIN else split_commas(word))]
 
 
 def split_commas(word: str) -> list[str]:
@@ -143,15 +144,7 @@ def _unquoted(word: str) -> str:
 
 def _words_on_stdin() -> list[str]:
     """Read ledger ids or node paths, without quotes and `#` comments. Raises BadInputError."""
-    from bkctl.runtime.text import decode
-
-    data = getattr(sys.stdin, "buffer", sys.stdin).read(_STDIN_BYTES_MAX + 1)
-    if len(data) > _STDIN_BYTES_MAX:
-        raise BadInputError(f"stdin has more than {_STDIN_BYTES_MAX >> 20} MiB of ledger ids; split the list")
-    try:
-        text = data.lstrip("\ufeff") if isinstance(data, str) else decode(data)
-    except UnicodeDecodeError as error:
-        raise BadInputError(f"stdin is not valid {error.encoding}") from None
+    text = read_stdin_text("ledger ids")
     found = []
     for number, line in enumerate(text.splitlines(), 1):
         words = takewhile(lambda word: not word.startswith("#"), line.split())
@@ -202,13 +195,21 @@ def parse_custom_metadata(pairs: list[str] | None) -> dict[str, bytes]:
     return metadata
 
 
+def _open_input(path: Path, purpose: str) -> AbstractContextManager[BinaryIO]:
+    """Open a file, or stdin for `-`. Raises OSError or BadInputError."""
+    if str(path) != STDIN:
+        return path.open("rb")
+    claim_stdin(purpose)
+    return nullcontext(sys.stdin.buffer)
+
+
 def read_password(path: Path | None) -> bytes | None:
     """Return the password from the file or from BKCTL_LEDGER_PASSWORD, if any. Raises BadInputError."""
     if path is None:
         text = os.environ.get("BKCTL_LEDGER_PASSWORD")
         return None if text is None else os.fsencode(text)
     try:
-        with path.open("rb") as file:
+        with _open_input(path, "the password") as file:
             password = file.read(_PASSWORD_BYTES_MAX + 1)
     except OSError as error:
         raise BadInputError(f"cannot read the password file {path}: {error.strerror}") from error
@@ -243,7 +244,7 @@ def parse_new_ledger(
 def read_words(path: Path) -> list[str]:
     """Return the words of the file, which spaces or commas separate. Raises BadInputError."""
     try:
-        with path.open("rb") as file:
+        with _open_input(path, f"the ledgers in {path}") as file:
             data = file.read(_FILE_BYTES_MAX + 1)
     except OSError as error:
         raise BadInputError(f"cannot read the ledgers in {path}: {error.strerror}") from error

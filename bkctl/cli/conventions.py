@@ -10,6 +10,7 @@ from typer.core import TyperOption
 
 from bkctl.cli.audit import audited_command
 from bkctl.cli.event_loop import run
+from bkctl.cli.name_lists import accept_name_lists
 from bkctl.cli.options import (
     NO_HEADERS,
     QUERY,
@@ -63,6 +64,7 @@ def apply_conventions(command: click.Command, path: tuple[str, ...]) -> click.Co
             command.params.extend(WATCH)
         assert command.callback is not None
         command.callback = _with_query_and_watch(command.callback)
+    accept_name_lists(command)  # last, so that --watch reads stdin only once
     return command
 
 

@@ -26,21 +26,34 @@ T = TypeVar("T")
 _shared_runner: "asyncio.Runner | None" = None  # see `shared_loop`
 
 
-def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False) -> T:
+def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool = False) -> T:
     """Run `coroutine` to completion. `busy` selects uvloop, which is faster but takes longer to start.
 
     Ctrl-C, SIGTERM and SIGHUP cancel the coroutine so that it can clean up, and a second signal ends the
     process at once. Raises TimeoutError after --timeout, KeyboardInterrupt after Ctrl-C, and typer.Exit after
     another signal.
+
+    `follows` is for a coroutine that waits for more output, as every command does with --watch. It is
+    cancelled when the reader of stdout exits, and BrokenPipeError is raised.
     """
     import asyncio
 
     options = global_options()
     _configure_logging(options)
+    if follows or options.watch:
+        coroutine = _while_output_is_read(coroutine)
     if _shared_runner is not None:
         return _result(_shared_runner, _bounded(coroutine, options))
     with asyncio.Runner(loop_factory=_uvloop_factory() if busy else None) as runner:
         return _result(runner, _bounded(coroutine, options))
+
+
+async def _while_output_is_read(coroutine: Coroutine[Any, Any, T]) -> T:
+    from bkctl.cli.output_pipe import fail_on_hang_up
+    from bkctl.runtime.tasks import supervised
+
+    async with supervised(fail_on_hang_up):
+        return await coroutine
 
 
 class _InterruptionError(Exception):

@@ -490,7 +490,10 @@ def _check_relations(settings: BookieSettings) -> None:
     if not settings.journal_directories or not settings.ledger_directories:
         raise BadInputError("journalDirectories and ledgerDirectories each need at least one directory")
     if settings.index_directories and len(settings.index_directories) != len(settings.ledger_directories):
-        raise BadInputError("indexDirectories must list as many directories as ledgerDirectories")
+        raise BadInputError(
+            "indexDirectories must list as many directories as ledgerDirectories; for an Apache bookie with"
+            " fewer, 'Fewer index directories' in the manual's page on migration shows how to add them"
+        )
     for name in ("journal_directories", "ledger_directories", "index_directories"):
         listed = getattr(settings, name)
         if len(set(listed)) != len(listed):

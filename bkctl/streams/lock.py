@@ -22,6 +22,7 @@ from bkctl.streams.store import StreamStore, no_stream_error, stream_taken_error
 
 _MEMBER = re.compile(r"member_.*_(-?[0-9]{10})", re.DOTALL)
 _SIGN = 1 << 63
+_WATCH_RETRY_S = 1.0
 
 
 class Member(NamedTuple):
@@ -146,6 +147,20 @@ class WriterLock:
                 await self.acquire(0)
             except ConflictError:
                 raise stream_taken_error(self._name) from None
+
+    async def wait_evicted(self) -> None:
+        """Wait until another writer deletes this client's node. An expired session is left to `check`."""
+        tree = self._store.tree
+        while True:
+            path, changed = self._path, asyncio.Event()
+            if path is not None and self._session_id == tree.session_id:
+                with suppress(*STORE_UNAVAILABLE):
+                    if await tree.exists(path, event_watcher(changed)) is not None:
+                        await changed.wait()
+                        continue
+                    if (path, self._session_id) == (self._path, tree.session_id):
+                        return
+            await asyncio.sleep(_WATCH_RETRY_S)
 
     async def release(self) -> None:
         """Release the lock, or leave the queue of waiting writers."""

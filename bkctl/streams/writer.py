@@ -28,7 +28,7 @@ from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_record import TXID_MAX, Codec, payload_sizes
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.quorum.add_pipeline import Payload
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, supervised
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.outcomes import new_outcome, settle_records
@@ -105,6 +105,7 @@ class LogWriter:
         self._retaining: asyncio.Task[None] | None = None
         self._settled = asyncio.Event()  # set when some records have succeeded or failed
         self._error: BkctlError | None = None
+        self._stopped = asyncio.Event()  # set together with `_error`
         self._closing = False  # no more records are accepted
         self._ending = False  # `close` was called
 
@@ -224,6 +225,26 @@ class LogWriter:
             await self._some_settled()
         if self._error is not None:
             raise self._error
+
+    async def wait_closed(self) -> None:
+        """Wait until the writer is closed or has failed.
+
+        While this waits, the writer watches the stream's lock, so that it notices a takeover even if it is
+        idle. Otherwise, only its next write does.
+
+        Raises:
+            StreamTakenError: Another writer has taken over the stream.
+            BkctlError: A write has failed.
+        """
+        async with supervised(self._fail_on_eviction):
+            await self._stopped.wait()
+        assert self._error is not None
+        if not (self._closing and isinstance(self._error, ClientClosedError)):
+            raise self._error
+
+    async def _fail_on_eviction(self) -> None:
+        await self._lock.wait_evicted()
+        self._fail(stream_taken_error(self.name))
 
     async def _some_settled(self) -> None:
         self._settled.clear()
@@ -382,6 +403,7 @@ class LogWriter:
         for outcome in self._state.failed():
             if not outcome.done():
                 outcome.set_exception(self._error)
+        self._stopped.set()
         self._settled.set()
 
     def _closed_error(self) -> ClientClosedError:

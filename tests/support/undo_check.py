@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
+import click
 import pytest
 
 from bkctl.errors import NoNodeError
@@ -20,6 +21,12 @@ from bkctl.operations.metadata.backup_file import BackupWriter
 _COUNTERS = re.compile(
     r".*/<default>/(allocation|maxtxid|ledgers(/inprogress_\d+)?)|.*/bkctl/(versions|timeline)/.*"
 )
+
+
+def _is_consumer_commit(path: str) -> bool:
+    """A consumer commits every second, and its records would displace those of real changes."""
+    context = click.get_current_context(silent=True)
+    return "/<default>/subscribers/" in path and context is not None and "subscriber" in context.params
 
 
 @contextlib.contextmanager
@@ -45,7 +52,7 @@ def all_changes_kept() -> Iterator[None]:
         kept.add(node.path)
 
     async def look(tree: SqliteTree, path: str, new: bytes | None) -> None:
-        if threading.get_ident() != thread or _COUNTERS.fullmatch(path):
+        if threading.get_ident() != thread or _COUNTERS.fullmatch(path) or _is_consumer_commit(path):
             return
         with contextlib.suppress(NoNodeError):
             data, stat = await tree.get(path)

@@ -1,6 +1,5 @@
 """`bkctl events`: prints the events of a cluster."""
 
-import select
 import sys
 from collections.abc import Iterable
 from contextlib import aclosing, suppress
@@ -15,6 +14,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
+from bkctl.cli.standard_input import InputFile
 from bkctl.errors import BadInputError, MetadataStoreError
 from bkctl.filters.quantities import parse_since
 from bkctl.runtime.timestamps import now_ms
@@ -57,6 +57,7 @@ def events(
         Path | None,
         typer.Option(
             "--replay",
+            click_type=InputFile(),
             metavar="FILE",
             help="Read a recording of 'bkctl top --record' instead. This needs no cluster.",
         ),
@@ -94,7 +95,7 @@ def events(
             )
         _print_recorded(writer, replay, parse_since(since, time_ms) if since else 0, ledgers=ledgers)
         return
-    run(_print_events(writer, since_ms, follow=follow, refresh_s=refresh, ledgers=ledgers))
+    run(_print_events(writer, since_ms, follow=follow, refresh_s=refresh, ledgers=ledgers), follows=follow)
     writer.end()
 
 
@@ -172,7 +173,6 @@ async def _follow(
             writer.flush()
             if writer.full:
                 return
-            _require_reader()
             before = snapshot
             if not complete and snapshot.membership.value is not None and snapshot.counts.value is not None:
                 complete = True
@@ -202,14 +202,3 @@ def _row(event: "Event") -> Row:
         "subject": event.subject,
         "text": event.text,
     } | {name: getattr(event, name) or None for name in _DETAILS}
-
-
-def _require_reader() -> None:
-    """Raise BrokenPipeError if the reader of stdout has exited, which an idle cluster would not reveal."""
-    poll = select.poll()
-    try:
-        poll.register(sys.stdout.fileno(), 0)
-    except (OSError, ValueError):
-        return  # stdout is not a file, as in a test
-    if any(found & select.POLLERR for _, found in poll.poll(0)):
-        raise BrokenPipeError

@@ -1,11 +1,14 @@
 """Reads the entries of `ledger write` and `log write` from standard input or from files."""
 
 import os
+import shlex
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bkctl.cli.confirm import note
+from bkctl.cli.standard_input import STDIN, claim_stdin
 from bkctl.errors import BadInputError
 from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.operations.ledgers.framing import EntrySplitter, Framing, LengthPrefixSplitter, LineSplitter
@@ -14,12 +17,22 @@ from bkctl.operations.ledgers.unterminated_lines import UnterminatedLines
 _ADD_BYTES = 128  # the maximum overhead of an add request
 
 
+def how_to_write(words: Sequence[str], command: str) -> str:
+    """Return advice for a user who has passed the text or the file to write as arguments of `command`."""
+    if os.path.isfile(words[0]):
+        return (
+            f"to write the lines of a file: bkctl {command} < {shlex.quote(words[0])}; whole files need"
+            " --entry-per file"
+        )
+    return f"to write a line: echo {shlex.quote(' '.join(words)[:100])} | bkctl {command}"
+
+
 @dataclass(frozen=True, slots=True)
 class EntrySource:
     """Reads entries from stdin, split by `framing`, or from one file for each entry."""
 
     framing: Framing
-    files: tuple[Path, ...]
+    files: tuple[str, ...]  # `-` is stdin
     frame_bytes: int = FRAME_BYTES_MAX  # the largest frame that the bookies accept
     unterminated: UnterminatedLines = field(default_factory=UnterminatedLines)
 
@@ -30,23 +43,39 @@ class EntrySource:
     async def batches(self) -> AsyncIterator[list[bytes]]:
         """Yield batches of payloads. Raises BadInputError for invalid framing or an oversized entry."""
         if self.framing is Framing.FILE:
-            for path in self.files:
-                yield [self._read_entry(path)]
+            for name in self.files:
+                yield [await self._read_stdin() if name == STDIN else self._read_entry(Path(name))]
             return
-        from bkctl.operations.ledgers.appender import read_chunks
-
         cutter: EntrySplitter = LengthPrefixSplitter(self.entry_bytes_max)
         if self.framing is Framing.LINE:
             cutter = LineSplitter(self.entry_bytes_max, self.unterminated)
-        async for chunk in read_chunks(sys.stdin.fileno()):
+        async for chunk in self._chunks():
             if entries := cutter.feed(chunk):
                 yield entries
         if entries := cutter.finish():
             yield entries
 
-    def check_files(self) -> None:
-        """Check the input files before a ledger is created. Raises BadInputError."""
-        for path in self.files:
+    def _chunks(self) -> AsyncIterator[bytes]:
+        from bkctl.operations.ledgers.appender import read_chunks
+
+        if sys.stdin.isatty():
+            note(f"reading {'lines ' * (self.framing is Framing.LINE)}from the terminal until Ctrl-D")
+        return read_chunks(sys.stdin.fileno())
+
+    async def _read_stdin(self) -> bytes:
+        payload = bytearray()
+        async for chunk in self._chunks():
+            payload += chunk
+            self._check_size("stdin", len(payload))
+        return bytes(payload)
+
+    def check_input(self) -> None:
+        """Check the input before a ledger is created. Raises BadInputError."""
+        if self.files.count(STDIN) > 1:
+            raise BadInputError("only one file can be -, because stdin can be read only once")
+        if STDIN in self.files or not self.files:
+            claim_stdin("the payloads")
+        for path in (Path(name) for name in self.files if name != STDIN):
             try:
                 size = path.stat().st_size
             except OSError as error:
@@ -66,7 +95,7 @@ class EntrySource:
         self._check_size(path, len(payload))
         return payload
 
-    def _check_size(self, path: Path, size: int) -> None:
+    def _check_size(self, path: Path | str, size: int) -> None:
         if size > self.entry_bytes_max:
             raise BadInputError(
                 f"{path} is larger than {self.entry_bytes_max} bytes, the maximum entry size; if the bookies"

@@ -4,6 +4,7 @@ Locations come from a script, from a file, or from Pulsar's rack mapping in the 
 """
 
 import asyncio
+import codecs
 import logging
 import socket
 from collections.abc import Iterable, Mapping
@@ -146,7 +147,10 @@ class RackFile:
             if stamp != self._read_at:
                 if stat.st_size > rack_map.MAX_RACK_MAP_BYTES:
                     raise CorruptDataError(f"it has {stat.st_size} bytes")
-                self.groups = rack_map.decode_groups(self._path.read_bytes())
+                data = self._path.read_bytes()
+                if not data.removeprefix(codecs.BOM_UTF8).strip():  # as after a failed export
+                    raise CorruptDataError("it is empty; for no racks, write {}")
+                self.groups = rack_map.decode_groups(data)
                 self._racks = rack_map.racks_of(self.groups)
                 self._read_at = stamp
         except (OSError, CorruptDataError) as error:

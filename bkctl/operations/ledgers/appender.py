@@ -48,6 +48,7 @@ class EntryAppender:
         self._ids = ids
         self._latest: asyncio.Future[tuple[EntryId, EntryId]] | None = None
         self._error: BaseException | None = None  # the error of the first batch that failed
+        self._failed = asyncio.Event()
         self.first = INVALID_ENTRY_ID
         self.last = INVALID_ENTRY_ID
         self.entries = 0
@@ -57,7 +58,7 @@ class EntryAppender:
         try:
             await self._writer.wait_writable()
         except LedgerClosedError as error:
-            self._error = self._error or error
+            self._fail(error)
         self._raise_failure()
         self._latest = self._writer.append_many(payloads)
         self._latest.add_done_callback(self._settled)
@@ -68,6 +69,15 @@ class EntryAppender:
             await asyncio.wait([self._latest])  # batches complete in order
         self._raise_failure()
 
+    async def raise_on_failure(self) -> None:
+        """Wait until a batch fails, and raise its error."""
+        await self._failed.wait()
+        self._raise_failure()
+
+    def _fail(self, error: BaseException) -> None:
+        self._error = self._error or error
+        self._failed.set()
+
     def _raise_failure(self) -> None:
         if self._error is not None:
             raise self._error
@@ -75,7 +85,7 @@ class EntryAppender:
     def _settled(self, batch: "asyncio.Future[tuple[EntryId, EntryId]]") -> None:
         failure = asyncio.CancelledError() if batch.cancelled() else batch.exception()
         if failure is not None:
-            self._error = self._error or failure
+            self._fail(failure)
             return
         first, last = batch.result()
         self.first = first if self.first == INVALID_ENTRY_ID else self.first
@@ -86,4 +96,4 @@ class EntryAppender:
                 self._ids.writelines(f'{{"entry_id":{entry_id}}}\n' for entry_id in range(first, last + 1))
                 self._ids.flush()
             except OSError as error:  # for example, the pipe that receives the ids was closed
-                self._error = self._error or error
+                self._fail(error)

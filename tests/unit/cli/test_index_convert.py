@@ -7,9 +7,12 @@ from pathlib import Path
 import pytest
 
 from bkctl.formats import index_file as idx_format
+from bkctl.formats.cookie import encode, make_cookie
 from bkctl.formats.entry_log import pack_location
+from bkctl.types import BookieId
 from tests.support.golden_data import fixture_path
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.json_output import items
 from tests.unit.offline.bookie_disks import untouched
 
 
@@ -56,6 +59,35 @@ def test_a_sorted_storage_is_taken_over_and_given_back(bkctl: Bkctl, conf: str, 
     assert json.loads(found.out)["items"] == []
     assert bkctl(*line, "--to", "sorted", "--yes").code == 0
     assert bkctl("index", "verify", "-c", conf).code == 0
+
+
+def test_index_files_in_one_of_four_directories_are_distributed(
+    bkctl: Bkctl, conf: str, tmp_path: Path
+) -> None:
+    """The layout of an Apache bookie after it has added index directories, as migration.md describes."""
+    [before] = items(bkctl, "index", "convert", "--to", "db", "-c", conf, "--dry-run")
+    home = tmp_path / "b1"
+    journal, first = home / "journal", home / "ledgers"
+    ledgers = [first, *(home / f"ledgers{n}" for n in range(1, 4))]
+    indexes = [home / f"index{n}" for n in range(4)]
+    cookie = make_cookie(
+        BookieId("b1:3181"), [str(journal)], [*map(str, ledgers)], None, [*map(str, indexes)]
+    )
+    for directory in (journal, *ledgers, *indexes):
+        (directory / "current").mkdir(parents=True, exist_ok=True)
+        (directory / "current" / "VERSION").write_bytes(encode(cookie))
+    for directory in [path for path in (first / "current").iterdir() if path.is_dir()]:
+        shutil.move(directory, indexes[0] / "current")
+    head = f"journalDirectories={journal}\nledgerDirectories={','.join(map(str, ledgers))}\n"
+
+    Path(conf).write_text(f"{head}indexDirectories={indexes[0]}\n")
+    rejected = bkctl("index", "convert", "--to", "db", "-c", conf, "--yes")
+    assert (rejected.code, "Fewer index directories" in rejected.err) == (2, True)
+
+    Path(conf).write_text(f"{head}indexDirectories={','.join(map(str, indexes))}\n")
+    rows = items(bkctl, "index", "convert", "--to", "db", "-c", conf, "--yes")
+    assert [row["state"] for row in rows] == ["converted"] * 4
+    assert sum(row["entries"] for row in rows) == before["entries"] > 0
 
 
 def test_a_page_size_is_heeded(bkctl: Bkctl, conf: str, tmp_path: Path) -> None:

@@ -116,6 +116,18 @@ async def test_racks_come_from_a_file(tmp_path: Path) -> None:
             await client.create_ledger()
 
 
+@pytest.mark.parametrize("content", [b"", b"\xef\xbb\xbf \n"])
+async def test_an_empty_rack_file_is_an_error(tmp_path: Path, content: bytes) -> None:
+    file = tmp_path / "racks.json"
+    file.write_bytes(content)
+    with pytest.raises(BadInputError, match="it is empty"):
+        async with FakeCluster(3).client(rack_file=str(file)) as client:
+            await client.create_ledger()
+    file.write_text("{}")
+    async with FakeCluster(3).client(rack_file=str(file)) as client:
+        await client.create_ledger()
+
+
 async def test_a_script_gets_addresses_and_is_asked_once_for_each(tmp_path: Path) -> None:
     program = script(tmp_path, f'echo "$@" >> {tmp_path}/calls; for a; do echo "/r${{a##*.}}"; done')
     racks = RackScript(program, 2)

@@ -13,8 +13,8 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column
+from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.impact import assess_impact
-from bkctl.cli.shared.ledger_lists import report_empty_list
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, MetadataUnreachableError
@@ -56,7 +56,7 @@ def replicate(
     """
     wanted = parse_ledger_ids(ledgers)
     if not wanted:
-        report_empty_list("ReplicationResultList", _COLUMNS)
+        report_empty_list("ReplicationResultList")
         return
     states = run(_replicate(metadata_uri_to_change(), wanted, rate or 0), busy=True)
     if states["failed"]:

@@ -15,7 +15,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
-from bkctl.cli.shared.ledger_lists import report_empty_list
+from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import count_of
@@ -77,7 +77,7 @@ def verify(
     """
     wanted = parse_ledger_ids(ledgers) if ledgers else None
     if wanted == []:
-        report_empty_list("MarkedLedgerVerificationList", _COLUMNS)
+        report_empty_list("MarkedLedgerVerificationList")
         return
     clear = clear_healthy and not is_dry_run()
     uri = metadata_uri_to_change() if clear else metadata_uri()

@@ -11,6 +11,7 @@ import typer
 
 from bkctl.cli.confirm import note
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime import text as user_text
@@ -63,10 +64,14 @@ _COLUMNS = [
 
 @Traits(cluster=False)
 def compare(
-    a: Annotated[Path, typer.Argument(metavar="A", help="Results from before.")],
+    a: Annotated[Path, typer.Argument(click_type=InputFile(), metavar="A", help="Results from before.")],
     others: Annotated[
         list[Path],
-        typer.Argument(metavar="B...", help="Results after the change. Each file is compared with A."),
+        typer.Argument(
+            click_type=InputFile(),
+            metavar="B...",
+            help="Results after the change. Each file is compared with A.",
+        ),
     ],
     force: Annotated[
         bool, typer.Option("--force", help="Compare anyway, and skip loads that only one side has.")

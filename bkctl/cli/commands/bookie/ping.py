@@ -75,7 +75,7 @@ def ping(
         preview("pings the bookies, and writes to and deletes a temporary ledger on each")
     result, interrupted = PingResult(), False
     try:
-        run(_ping(result, uri, bookies, everyone, count, interval, write))
+        run(_ping(result, uri, bookies, everyone, count, interval, write), follows=count == 0)
     except KeyboardInterrupt:
         interrupted = True
     emit("BookiePing", [_row(latency) for latency in result.latencies], _COLUMNS)

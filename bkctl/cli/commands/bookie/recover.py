@@ -14,8 +14,8 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.empty_lists import selected_ledgers
 from bkctl.cli.shared.impact import assess_impact
-from bkctl.cli.shared.ledger_lists import selected_ledgers
 from bkctl.cli.shared.replica_moves import Grace, MoveRows, Rate, describe_fencing, live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.filters.quantities import parse_duration_s

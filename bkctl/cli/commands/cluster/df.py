@@ -12,6 +12,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieHandleNotAvailableError, MetadataUnreachableError
 from bkctl.runtime.connection_errors import TIMEOUT_REASON, describe_unresponsive
@@ -96,6 +97,7 @@ def df(
         Path | None,
         typer.Option(
             "--baseline",
+            click_type=InputFile(),
             metavar="FILE",
             help="Compare with a recording of 'bkctl top --record' that is at least an hour old, to get "
             "growth rates.",

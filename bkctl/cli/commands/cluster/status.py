@@ -74,7 +74,7 @@ def status(
     Exit code 10: the cluster is unhealthy (see 'bkctl health'); 6: the metadata store is unreachable.
     """
     if watch:
-        run(_watch(refresh))
+        run(_watch(refresh), follows=True)
         return
     snapshot = run(take_snapshot())
     if snapshot.membership.value is None:

@@ -15,6 +15,7 @@ from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.shared.cluster_identity import identity_row
+from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, ConflictError, CorruptDataError
 from bkctl.operations.bookies.cookies import create_cookie, delete_cookie, update_cookie
@@ -26,7 +27,13 @@ if TYPE_CHECKING:
 
 Bookie = Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie id.")]
 CookieFile = Annotated[
-    Path, typer.Option("--file", metavar="FILE", help="The cookie, as 'bkctl cookie generate' writes it.")
+    Path,
+    typer.Option(
+        "--file",
+        click_type=InputFile(),
+        metavar="FILE",
+        help="The cookie, as 'bkctl cookie generate' writes it.",
+    ),
 ]
 _COLUMNS = [Column("bookie_id"), Column("state")]
 

@@ -14,7 +14,7 @@ from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import LocalBookie, StorageOptions
-from bkctl.cli.shared.ledger_lists import report_empty_list
+from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime.text import count_of
@@ -55,7 +55,7 @@ def files(
     """
     ledger_ids = parse_ledger_ids(ledger)
     if not ledger_ids:
-        report_empty_list("IndexFileRebuild", _COLUMNS)
+        report_empty_list("IndexFileRebuild")
         return
     password = read_password(password_file)
     show(run_files_rebuild(ledger_ids, password, local, dry_run=is_dry_run()))

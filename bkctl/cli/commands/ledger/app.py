@@ -38,7 +38,7 @@ from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, emit_count, row_filters
 from bkctl.cli.run_admin import run_admin, run_on_store
-from bkctl.cli.shared.ledger_lists import report_empty_list
+from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import (
     LEDGER_COLUMNS,
     STREAM_COLUMNS,
@@ -199,7 +199,7 @@ def fence(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
     """
     ledger_ids = parse_ledger_ids(ledgers)
     if not ledger_ids:
-        report_empty_list("LedgerFence", _RECOVERY_LIST_COLUMNS)
+        report_empty_list("LedgerFence")
         return
     uri = metadata_uri_to_change()
     impact, unclosed = _impact(uri, ledger_ids)
@@ -233,7 +233,7 @@ def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> Non
     """
     ledger_ids = parse_ledger_ids(ledgers)
     if not ledger_ids:
-        report_empty_list("LedgerRecovery", _RECOVERY_LIST_COLUMNS)
+        report_empty_list("LedgerRecovery")
         return
     uri = metadata_uri_to_change()
     impact, unclosed = _impact(uri, ledger_ids)
@@ -308,7 +308,7 @@ def delete(
     wanted = [word if word.startswith("/") else parse_ledger_id(word) for word in expand_list(ledgers)]
     ledger_ids = list(dict.fromkeys(wanted))
     if not ledger_ids:
-        report_empty_list("LedgerDeletion", _DELETION_COLUMNS)
+        report_empty_list("LedgerDeletion")
         return
     uri = metadata_uri_to_change()
     plan = run_admin(uri, lambda admin, progress: admin.plan_ledger_deletion(ledger_ids, progress=progress))

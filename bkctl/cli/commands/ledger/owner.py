@@ -14,7 +14,7 @@ from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row
-from bkctl.cli.shared.ledger_lists import report_empty_list
+from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS, owner_fields, with_stream
 from bkctl.cli.shared.pulsar_stores import ExtraStores, open_catalogue
 from bkctl.errors import BkctlError
@@ -52,7 +52,7 @@ def owner(ledgers: LedgerArguments, also: ExtraStores = None) -> None:
     """
     ledger_ids = parse_ledger_ids(ledgers)
     if not ledger_ids:
-        report_empty_list("LedgerOwnerList", _COLUMNS)
+        report_empty_list("LedgerOwnerList")
         return
     rows, errors = run(_owners(metadata_uri(), ledger_ids, also))
     if errors and len(ledger_ids) == 1:

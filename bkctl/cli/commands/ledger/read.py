@@ -119,7 +119,7 @@ def tail(
     sink = _sink_factory(raw, entry_per, hexadecimal, decode)
     ledger_id, password = parse_ledger_id(ledger), read_password(password_file)
     with suggest_diagnosis(ledger_id):
-        run(_tail(metadata_uri(), ledger_id, password, first, count, sink))
+        run(_tail(metadata_uri(), ledger_id, password, first, count, sink), follows=True)
 
 
 SinkFactory = Callable[["BookKeeper", LedgerMetadata], Awaitable[Sink]]

@@ -13,7 +13,7 @@ from bkctl.cli.description import Description, Highlighted, Listing, emit_descri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row
-from bkctl.cli.shared.ledger_lists import report_empty_list
+from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, STREAM_COLUMNS, ledger_row, quorums_text, with_stream
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of, format_bytes
@@ -53,7 +53,7 @@ def show(ledgers: LedgerArguments) -> None:
     """
     ledger_ids = parse_ledger_ids(ledgers)
     if not ledger_ids:
-        report_empty_list("LedgerList", _COLUMNS)
+        report_empty_list("LedgerList")
         return
     found = run(_read(metadata_uri(), ledger_ids, with_bookies=is_described()))
     if found.errors and len(ledger_ids) == 1:

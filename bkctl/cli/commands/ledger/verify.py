@@ -24,6 +24,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.replica_moves import live_row_writer
+from bkctl.cli.standard_input import claim_stdin
 from bkctl.errors import BadInputError
 from bkctl.filters.quantities import parse_ratio
 from bkctl.operations.bookies.common import parse_bookie_ids
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from bkctl.inspection.verify import EntrySample, LedgerVerification, VerificationScope
     from bkctl.operations.bookies.verify import VerificationResult
 
-_LINE_CHARS_MAX = 200  # of stdin; a longer line is no list of ledger ids
+_LINE_CHARS_MAX = 1 << 20  # of stdin
 
 
 _COLUMNS = [
@@ -176,6 +177,8 @@ class _Ledgers:
                 named += map(parse_ledger_range, read_words(Path(argument[1:])))
             elif argument != "-":
                 named += map(parse_ledger_range, split_commas(argument))
+        if "-" in arguments:
+            claim_stdin("ledger ids")
         return cls(list(dict.fromkeys(named)), "-" in arguments)
 
     @property
@@ -189,8 +192,11 @@ class _Ledgers:
         for wanted in self.named:
             yield wanted
         while self.stdin and (line := await asyncio.to_thread(sys.stdin.readline, _LINE_CHARS_MAX)):
-            for text in line.lstrip("\ufeff").split():
-                yield parse_ledger_range(text)
+            if len(line) == _LINE_CHARS_MAX and not line.endswith("\n"):  # it may end within an id
+                raise BadInputError(f"stdin has a line of over {_LINE_CHARS_MAX:,} characters; split it")
+            for word in line.lstrip("\ufeff").split():
+                for text in split_commas(word):
+                    yield parse_ledger_range(text)
 
 
 def _summary(result: "VerificationResult") -> Iterator[str]:

@@ -6,7 +6,6 @@ entries and bytes allow it.
 
 import sys
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TextIO
 
 import typer
@@ -29,7 +28,8 @@ from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.render import Column, Row
-from bkctl.cli.shared.entry_source import EntrySource
+from bkctl.cli.shared.entry_source import EntrySource, how_to_write
+from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.frame import FRAME_BYTES_MAX, RESPONSE_BYTES_MAX
@@ -53,7 +53,8 @@ def write(
         typer.Argument(metavar="[LEDGER]", help="An open, empty ledger. Default: a new one."),
     ] = None,
     files: Annotated[
-        list[Path] | None, typer.Argument(metavar="[FILE...]", help="The entries, with --entry-per file.")
+        list[str] | None,
+        typer.Argument(metavar="[FILE...]", help="The entries, with --entry-per file; - is stdin."),
     ] = None,
     ensemble: EnsembleSize = None,
     write_quorum: WriteQuorumSize = None,
@@ -102,8 +103,9 @@ def write(
     wanted = parse_new_ledger(
         ensemble, write_quorum, ack_quorum, digest, meta, new_id, read_password(password_file)
     )
-    words = [*([ledger] if ledger is not None else []), *map(str, files or [])]
+    words = [*([ledger] if ledger is not None else []), *(files or [])]
     source, existing = _parse_arguments(words, entry_per, frame_bytes)
+    source.check_input()
     if existing is not None and new_id is not None:
         raise BadInputError("--id is for a new ledger; leave out --id or the argument")
     uri = metadata_uri_to_change()
@@ -130,12 +132,16 @@ def _parse_arguments(
     if framing is Framing.FILE:
         if not words:
             raise BadInputError("--entry-per file needs the files as arguments")
-        source = EntrySource(framing, tuple(map(Path, words)), frame_bytes)
-        source.check_files()
-        return source, None
-    if len(words) > 1:
-        raise BadInputError(f"'{words[1]}' is one argument too many; files need --entry-per file")
-    return EntrySource(framing, (), frame_bytes), parse_ledger_id(words[0]) if words else None
+        return EntrySource(framing, tuple(words), frame_bytes), None
+    arguments = [word for word in words if word != STDIN]  # stdin is the input anyway
+    try:
+        existing = parse_ledger_id(arguments[0]) if arguments else None
+    except BadInputError as error:
+        raise BadInputError(f"{error}; {how_to_write(arguments, 'ledger write')}") from None
+    if len(arguments) > 1:
+        advice = how_to_write(arguments[1:], f"ledger write {arguments[0]}")
+        raise BadInputError(f"'{arguments[1]}' is one argument too many; {advice}")
+    return EntrySource(framing, (), frame_bytes), existing
 
 
 _COLUMNS = [
@@ -159,6 +165,7 @@ async def _write(
 ) -> Row:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.operations.ledgers.appender import EntryAppender
+    from bkctl.runtime.tasks import supervised
 
     async with await BookKeeper.connect(
         uri,
@@ -173,8 +180,9 @@ async def _write(
             writer = attach_writer(client, existing, metadata)
         appender = EntryAppender(writer, ids)
         try:
-            async for payloads in source.batches():
-                await appender.append(payloads)
+            async with supervised(appender.raise_on_failure):
+                async for payloads in source.batches():
+                    await appender.append(payloads)
             await appender.finish()
         except BaseException as error:
             if not isinstance(error, Exception):

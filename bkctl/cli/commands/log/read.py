@@ -2,25 +2,35 @@
 
 import sys
 from collections.abc import Sequence
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing, nullcontext
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Any, Protocol
 
 import typer
 
 from bkctl.cli.arguments import EntryPer, Hex, Raw
-from bkctl.cli.commands.log.namespace import NamespaceOption, StreamArgument, namespace_to_read
+from bkctl.cli.commands.log.namespace import (
+    NamespaceOption,
+    StreamArgument,
+    namespace_to_read,
+    require_change_allowed,
+)
+from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError
+from bkctl.errors import BadInputError, NoClusterError, NotFoundError, RefusedError
 from bkctl.filters.quantities import parse_since
 from bkctl.operations.ledgers.framing import Framing, frame_entries
 from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
+    from bkctl.cli.commands.log.subscription import Subscription
+    from bkctl.streams.namespace import LogNamespace
+    from bkctl.streams.reader import LogReader
     from bkctl.streams.reader_state import Gap, LogRecord
     from bkctl.streams.start import Start
 
@@ -42,6 +52,17 @@ Since = Annotated[
         "--since", metavar="TIME", help="Start with this time: 30m, 4h, 2d, or 2026-01-31T12:00:00Z."
     ),
 ]
+Subscriber = Annotated[
+    str | None,
+    typer.Option(
+        "--subscriber",
+        metavar="NAME",
+        help="Resume after this subscriber's position, and commit the records that are written out. The other"
+        " options set the start only for a new subscriber.",
+    ),
+]
+NoCommit = Annotated[bool, typer.Option("--no-commit", help="Leave the position of --subscriber unchanged.")]
+_EXISTS_INTERVAL_S = 0.5
 
 _COLUMNS = [
     Column("dlsn"),
@@ -52,11 +73,14 @@ _COLUMNS = [
 ]
 
 
+@Traits(read_only=True)
 def read(
     stream: StreamArgument,
     first: From = None,
     txid: FromTxid = None,
     since: Since = None,
+    subscriber: Subscriber = None,
+    no_commit: NoCommit = False,
     raw: Raw = False,
     entry_per: EntryPer = Framing.LINE,
     hexadecimal: Hex = False,
@@ -67,29 +91,37 @@ def read(
     `bkctl log read orders`
     `bkctl log read orders --since 1h -o jsonl`
     `bkctl log read orders --raw > orders.txt`
+    `bkctl log read orders --subscriber billing --limit 100`
 
     The output is a table on a terminal, and otherwise JSON lines. --since is exact if transaction ids are
     timestamps in ms, as `bkctl log write` assigns them; otherwise reading starts with the segment of that
     time. Records that are truncated before they are read are reported on stderr.
 
-    Exit code 7: records that an operator has given up were skipped.
+    Exit code 7: records were skipped that an operator has given up, or that the subscriber had not read.
     """
     sink = _sink(raw, entry_per, hexadecimal)
-    start = _start(first, txid, since)
-    run(_read(namespace, stream, start, sink, follows=False), busy=True)
+    request = _Request(namespace, stream, _start(first, txid, since), subscriber, no_commit)
+    _check_subscriber(request, sink)
+    run(_read(request, sink), busy=True)
 
 
-@Traits(endless=True)
+@Traits(read_only=True, endless=True)
 def tail(
     stream: StreamArgument,
     follow: Annotated[
         bool,
         typer.Option("-f", "--follow", help="Print new records as they arrive, until the stream ends."),
     ] = False,
+    retry: Annotated[
+        bool,
+        typer.Option("-F", "--retry", help="Like --follow, but first wait for the stream to be created."),
+    ] = False,
     count: Annotated[int, typer.Option("-n", min=0, metavar="N", help="Start with the last N records.")] = 10,
     first: From = None,
     txid: FromTxid = None,
     since: Since = None,
+    subscriber: Subscriber = None,
+    no_commit: NoCommit = False,
     raw: Raw = False,
     entry_per: EntryPer = Framing.LINE,
     hexadecimal: Hex = False,
@@ -99,14 +131,57 @@ def tail(
 
     `bkctl log tail orders`
     `bkctl log tail -f orders -n 0 --raw`
+    `bkctl log tail -F orders --subscriber billing`
 
     If records are truncated before they are read, the command reports the gap and continues.
     """
     from bkctl.streams.start import Last
 
     sink = _sink(raw, entry_per, hexadecimal)
-    start = _start(first, txid, since) or Last(count)
-    run(_read(namespace, stream, start, sink, follows=follow), busy=not follow)
+    start, follows = _start(first, txid, since) or Last(count), follow or retry
+    request = _Request(namespace, stream, start, subscriber, no_commit, follows=follows, waits=retry)
+    _check_subscriber(request, sink)
+    run(_read(request, sink), busy=not follows, follows=follows)
+
+
+@dataclass(frozen=True, slots=True)
+class _Request:
+    """What to read. If `waits` is set, the stream need not exist yet."""
+
+    namespace: str | None
+    stream: str
+    start: "Start | None"
+    subscriber_id: str | None
+    no_commit: bool
+    follows: bool = False
+    waits: bool = False
+
+    @property
+    def commits(self) -> bool:
+        return self.subscriber_id is not None and not self.no_commit
+
+
+def _check_subscriber(request: _Request, sink: "_Sink") -> None:
+    """Reject options with which a commit would pass over records that were not printed."""
+    if request.no_commit and request.subscriber_id is None:
+        raise BadInputError("--no-commit needs --subscriber")
+    if not request.commits:
+        return
+    options = global_options()
+    if options.filters or (options.sort and options.limit is not None):
+        raise BadInputError(
+            f"{'--filter' if options.filters else '--sort with --limit'} would make the subscriber skip"
+            " records that are not printed; select them later in the pipeline, or add --no-commit"
+        )
+    if request.follows and sink.is_document:
+        raise BadInputError(
+            "a follower cannot commit output that is complete only at its end; use -o jsonl, without --sort"
+        )
+    try:
+        require_change_allowed(request.namespace)
+    except RefusedError as error:
+        error.add_note("to read without moving the subscriber, add --no-commit")
+        raise
 
 
 def _start(first: str | None, txid: int | None, since: str | None) -> "Start | None":
@@ -124,7 +199,9 @@ def _start(first: str | None, txid: int | None, since: str | None) -> "Start | N
 
 
 class _Sink(Protocol):
-    """Prints records to stdout."""
+    """Prints records to stdout. If `is_document` is set, the output is usable only after `end`."""
+
+    is_document: bool
 
     @property
     def full(self) -> bool: ...
@@ -136,7 +213,7 @@ class _Sink(Protocol):
 class _RawSink:
     """Prints payloads as raw bytes."""
 
-    full = False
+    full = is_document = False
 
     def __init__(self, framing: Framing) -> None:
         self._framing = framing
@@ -164,6 +241,7 @@ class _RowSink:
             empty="no records",
         )
         self._hexadecimal = hexadecimal
+        self.is_document = self._rows.waits or global_options().output is Output.JSON
 
     @property
     def full(self) -> bool:
@@ -201,26 +279,103 @@ def _sink(raw: bool, framing: Framing, hexadecimal: bool) -> _Sink:
     return _RawSink(framing) if raw else _RowSink(hexadecimal=hexadecimal)
 
 
-async def _read(
-    namespace: str | None, stream: str, start: "Start | None", sink: _Sink, *, follows: bool
-) -> None:
+async def _read(request: _Request, sink: _Sink) -> None:
     from bkctl.streams.reader_state import GivenUpGap
-    from bkctl.streams.start import OLDEST
+    from bkctl.streams.start import OLDEST, Last
 
-    async with namespace_to_read(namespace) as logs:
+    async with AsyncExitStack() as stack:
+        logs, is_new = await _open_namespace(request, stack)
+        if is_new and isinstance(request.start, Last):  # all records were written after the command began
+            request = replace(request, start=None)
         reader = await logs.reader(
-            stream, start or OLDEST, follows=follows, skip_gaps=True, on_gap=_report_gap
+            request.stream,
+            request.start or OLDEST,
+            follows=request.follows,
+            subscriber_id=request.subscriber_id,
+            skip_gaps=True,
+            on_gap=_report_gap,
         )
-        async with aclosing(reader.batches()) as batches:
-            async for records in batches:
-                sink.write(records)
-                if follows:
-                    sink.flush()
-                if sink.full:
-                    break
-        sink.end()
-    if any(isinstance(gap, GivenUpGap) for gap in reader.gaps):
+        subscription = await _subscribe(logs, request, reader)
+        async with nullcontext() if subscription is None else subscription.committing():
+            await _print_records(reader, sink, subscription, follows=request.follows)
+    if any(request.subscriber_id is not None or isinstance(gap, GivenUpGap) for gap in reader.gaps):
         raise typer.Exit(ExitCode.INTEGRITY)
+
+
+async def _open_namespace(request: _Request, stack: AsyncExitStack) -> "tuple[LogNamespace, bool]":
+    """Open the namespace until `stack` ends. Also return whether the stream had to be waited for."""
+    import asyncio
+
+    from bkctl.metadata.retry import STORE_UNAVAILABLE
+
+    logs, waited = None, False
+    while True:
+        try:
+            logs = logs or await stack.enter_async_context(namespace_to_read(request.namespace))
+            if not request.waits or await logs.store.exists(request.stream):
+                return logs, waited
+        except NotFoundError as error:  # the first writer also creates the namespace
+            if not request.waits or isinstance(error, NoClusterError):
+                raise
+        except STORE_UNAVAILABLE:
+            if not waited:
+                raise
+        if not waited:
+            note(f"waiting for stream {request.stream} to be created")
+        waited = True
+        await asyncio.sleep(_EXISTS_INTERVAL_S)
+
+
+async def _subscribe(logs: "LogNamespace", request: _Request, reader: "LogReader") -> "Subscription | None":
+    """Return the subscription that commits the output, or None if nothing is committed."""
+    if request.subscriber_id is None:
+        return None
+    from bkctl.cli.commands.log.subscription import Subscription
+    from bkctl.formats.dlsn import FIRST
+    from bkctl.streams.start import Last
+
+    upkeep = logs.upkeep(request.stream)
+    is_new = await upkeep.resume_position(request.subscriber_id) is None
+    if not is_new and request.start is not None and not isinstance(request.start, Last):
+        note(
+            f"subscriber {request.subscriber_id} resumes after its position, so the start is ignored; to move"
+            f" it: bkctl log subscribers {request.stream} --set {request.subscriber_id}=POSITION"
+        )
+    if not request.commits:
+        return None
+    subscription = Subscription(upkeep, request.subscriber_id)
+    # Without its start, a subscriber that receives no record would miss those before its next run.
+    if is_new and (reader.position > FIRST or isinstance(request.start, Last)):
+        subscription.flushed = reader.position
+    return subscription
+
+
+async def _print_records(
+    reader: "LogReader", sink: _Sink, subscription: "Subscription | None", *, follows: bool
+) -> None:
+    # Rows are otherwise limited by their writer, after --filter and --sort.
+    left = global_options().limit if subscription is not None or isinstance(sink, _RawSink) else None
+    last = None
+    async with aclosing(reader.batches()) as batches:
+        async for batch in batches:
+            records = batch if left is None else batch[:left]
+            if subscription is not None:
+                await subscription.wait_for_turn()
+            sink.write(records)
+            last = records[-1].dlsn if records else last
+            if follows or (subscription is not None and not sink.is_document):
+                sink.flush()
+                if subscription is not None:
+                    subscription.flushed = last
+            left = None if left is None else left - len(records)
+            if sink.full or left == 0:
+                break
+        else:
+            if reader.gaps:  # a gap at the end is reported only once
+                last = reader.position
+    sink.end()
+    if subscription is not None and last is not None:
+        subscription.flushed = last
 
 
 def _report_gap(gap: "Gap") -> None:

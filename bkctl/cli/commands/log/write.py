@@ -1,7 +1,6 @@
 """`bkctl log write`: reads records from its input, and appends them to a stream."""
 
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -17,7 +16,8 @@ from bkctl.cli.commands.log.namespace import (
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row
-from bkctl.cli.shared.entry_source import EntrySource
+from bkctl.cli.shared.entry_source import EntrySource, how_to_write
+from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.log_record import PAYLOAD_BYTES_MAX, codec_named
@@ -60,7 +60,8 @@ AcceptLost = Annotated[
 def write(
     stream: StreamArgument,
     files: Annotated[
-        list[Path] | None, typer.Argument(metavar="[FILE...]", help="The records, with --entry-per file.")
+        list[str] | None,
+        typer.Argument(metavar="[FILE...]", help="The records, with --entry-per file; - is stdin."),
     ] = None,
     entry_per: EntryPer = Framing.LINE,
     txid: TransactionId = None,
@@ -99,10 +100,13 @@ def write(
     codec = codec_named(compression)
     if entry_per is Framing.NONE:
         raise BadInputError("--entry-per none does not separate records; use line or len")
-    if bool(files) != (entry_per is Framing.FILE):
-        raise BadInputError("FILE arguments and --entry-per file must be used together")
+    if entry_per is Framing.FILE and not files:
+        raise BadInputError("--entry-per file needs the files as arguments")
+    if entry_per is not Framing.FILE and files and files != [STDIN]:
+        advice = how_to_write(files, f"log write {stream}")
+        raise BadInputError(f"'{files[0]}' is one argument too many; {advice}")
     source = _RecordSource(entry_per, tuple(files or ()))
-    source.check_files()
+    source.check_input()
     require_change_allowed(namespace)
     stops = ", after stopping its current writer" if take_over else ""
     confirm.preview(f"appends the input to stream {stream}{stops}; a missing stream is created")
@@ -156,10 +160,23 @@ class _WriteTally:
     """Counts the acknowledged records, and prints their positions if `print_positions` is set."""
 
     def __init__(self, *, print_positions: bool) -> None:
+        import asyncio
+
         self.records = 0
         self.first: Dlsn | None = None
         self.last: Dlsn | None = None
         self._print_positions = print_positions
+        self._output_error: OSError | None = None
+        self._output_failed = asyncio.Event()
+
+    async def raise_on_output_failure(self) -> None:
+        """Wait until a position cannot be printed, and raise that error."""
+        await self._output_failed.wait()
+        self.check_output()
+
+    def check_output(self) -> None:
+        if self._output_error is not None:
+            raise self._output_error
 
     def settled(self, done: Any) -> None:
         if done.cancelled() or done.exception() is not None:
@@ -167,9 +184,13 @@ class _WriteTally:
         self.last = done.result()
         self.first = self.first or self.last
         self.records += 1
-        if self._print_positions:
-            sys.stdout.write(f'{{"dlsn":"{self.last}"}}\n')
-            sys.stdout.flush()
+        if self._print_positions and self._output_error is None:
+            try:
+                sys.stdout.write(f'{{"dlsn":"{self.last}"}}\n')
+                sys.stdout.flush()
+            except OSError as error:  # for example, the pipe that receives the positions was closed
+                self._output_error = error
+                self._output_failed.set()
 
 
 async def _write(
@@ -182,23 +203,19 @@ async def _write(
     **opening: Any,
 ) -> Row:
     """Append all input to the stream. `opening` holds the options of `LogNamespace.writer`."""
+    from bkctl.runtime.tasks import supervised
+
     if await logs.create(stream):
         confirm.note(f"created stream {stream}")
     writer = await logs.writer(stream, **opening)
     written = _WriteTally(print_positions=print_positions)
     try:
-        async for payloads in source.batches():
-            if (
-                source.unterminated
-                and source.framing is Framing.LINE
-                and max(map(len, payloads)) == PAYLOAD_BYTES_MAX
-            ):
-                raise BadInputError(
-                    f"a line is longer than {PAYLOAD_BYTES_MAX} bytes, the maximum record size;"
-                    " split it, or write it to a ledger"
-                )
-            await _append(writer, payloads, txid, written)
+        async with supervised(writer.wait_closed), supervised(written.raise_on_output_failure):
+            async for payloads in source.batches():
+                _check_line_lengths(source, payloads)
+                await _append(writer, payloads, txid, written)
         await writer.close()
+        written.check_output()
     except BaseException as error:
         if isinstance(error, Exception):
             await _close_writer(writer)
@@ -213,6 +230,18 @@ async def _write(
         "first": None if written.first is None else str(written.first),
         "last": None if written.last is None else str(written.last),
     }
+
+
+def _check_line_lengths(source: _RecordSource, payloads: list[bytes]) -> None:
+    if (
+        source.unterminated
+        and source.framing is Framing.LINE
+        and max(map(len, payloads)) == PAYLOAD_BYTES_MAX
+    ):
+        raise BadInputError(
+            f"a line is longer than {PAYLOAD_BYTES_MAX} bytes, the maximum record size;"
+            " split it, or write it to a ledger"
+        )
 
 
 async def _append(writer: "LogWriter", payloads: list[bytes], txid: int | None, written: _WriteTally) -> None:

@@ -14,6 +14,7 @@ from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.shared.node_rows import decode_node_or_error
+from bkctl.cli.standard_input import InputFile
 from bkctl.formats.metadata_backup import Head
 from bkctl.operations.metadata.backup import BackupSource, read_live_backup
 from bkctl.operations.metadata.backup_file import open_backup
@@ -31,10 +32,12 @@ _PROBLEM_COLUMNS = [Column("kind"), Column("name"), Column("problem"), Column("p
 
 
 def diff(
-    before: Annotated[Path, typer.Argument(metavar="BACKUP", help="A backup file.")],
+    before: Annotated[Path, typer.Argument(click_type=InputFile(), metavar="BACKUP", help="A backup file.")],
     after: Annotated[
         Path | None,
-        typer.Argument(metavar="[BACKUP]", help="A later backup. Default: the current cluster."),
+        typer.Argument(
+            click_type=InputFile(), metavar="[BACKUP]", help="A later backup. Default: the current cluster."
+        ),
     ] = None,
 ) -> None:
     """Show what changed since a backup.
@@ -51,7 +54,9 @@ def diff(
 def verify(
     file: Annotated[
         Path | None,
-        typer.Argument(metavar="[BACKUP]", help="A backup file. Default: the cluster."),
+        typer.Argument(
+            click_type=InputFile(), metavar="[BACKUP]", help="A backup file. Default: the cluster."
+        ),
     ] = None,
 ) -> None:
     """Validate all metadata of the cluster or of a backup.

@@ -16,6 +16,7 @@ from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.restore_backup import describe_consequences, report_steps
+from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import format_bytes
 
@@ -48,7 +49,11 @@ def import_(
     ledger: LedgerArgument,
     file: Annotated[
         Path,
-        typer.Argument(metavar="FILE", help="A file from 'metadata export' or Apache BookKeeper's shell."),
+        typer.Argument(
+            click_type=InputFile(),
+            metavar="FILE",
+            help="A file from 'metadata export' or Apache BookKeeper's shell.",
+        ),
     ],
     update: Annotated[
         bool, typer.Option("--update", help="Replace the metadata of a ledger that exists.")

@@ -19,6 +19,7 @@ from bkctl.cli.event_loop import run, store_use_of, termination_signals
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
+from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataUnreachableError
 
@@ -65,7 +66,12 @@ def top(
     ] = None,
     replay: Annotated[
         Path | None,
-        typer.Option("--replay", metavar="FILE", help="Show a recording. This needs no cluster."),
+        typer.Option(
+            "--replay",
+            click_type=InputFile(),
+            metavar="FILE",
+            help="Show a recording. This needs no cluster.",
+        ),
     ] = None,
     web: Annotated[
         bool, typer.Option("--web", help="Serve the view to local browsers until Ctrl-C.")

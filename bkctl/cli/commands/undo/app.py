@@ -13,7 +13,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
-from bkctl.cli.shared.ledger_lists import selected_ledgers
+from bkctl.cli.shared.empty_lists import selected_ledgers
 from bkctl.cli.shared.restore_backup import describe_consequences, report_steps, restore_backup
 from bkctl.cli.traits import Traits
 from bkctl.config.contexts import read_contexts
