@@ -12,7 +12,12 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from bkctl.client.blocking import BlockingBookKeeper, BlockingLedgerReader, BlockingLedgerWriter
+    from bkctl.client.blocking import (
+        BlockingBookKeeper,
+        BlockingLedgerReader,
+        BlockingLedgerWriter,
+        BlockingLedgerWriterAdv,
+    )
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.reader import LedgerReader
     from bkctl.client.settings import ClientSettings
@@ -23,6 +28,7 @@ __all__ = [
     "BlockingBookKeeper",
     "BlockingLedgerReader",
     "BlockingLedgerWriter",
+    "BlockingLedgerWriterAdv",
     "BookKeeper",
     "ClientSettings",
     "LedgerReader",
@@ -34,6 +40,7 @@ _MODULES = {
     "BlockingBookKeeper": "blocking",
     "BlockingLedgerReader": "blocking",
     "BlockingLedgerWriter": "blocking",
+    "BlockingLedgerWriterAdv": "blocking",
     "BookKeeper": "bookkeeper",
     "ClientSettings": "settings",
     "LedgerReader": "reader",

@@ -22,6 +22,17 @@ def check_bytes(name: str, value: object) -> None:
         raise IncorrectParameterError(f"{name} must be bytes, not {type(value).__name__}{advice}")
 
 
+def payload_bytes(payload: bytes | bytearray | memoryview) -> bytes:
+    """Return a payload as bytes. A non-buffer raises TypeError here, where it cannot fail other adds."""
+    if type(payload) is bytes:
+        return payload
+    try:
+        return bytes(memoryview(payload))  # bytes(3) would accept a number
+    except TypeError:
+        advice = "; call .encode() on it" if isinstance(payload, str) else ""
+        raise TypeError(f"a payload must be bytes, not {type(payload).__name__}{advice}") from None
+
+
 def check_ledger_options(
     digest_type: object, password: object, custom_metadata: Mapping[str, bytes] | None
 ) -> None:

@@ -23,8 +23,9 @@ from typing import Any, Self, TypeVar, Unpack
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.options import ClientOptions, LedgerOptions
 from bkctl.client.reader import FIRST_ENTRY_ID, LedgerReader, PollResult
-from bkctl.client.recovery import RecoveryReport
+from bkctl.client.recovery import OnProgress, RecoveryReport
 from bkctl.client.writer import LedgerWriter
+from bkctl.client.writer_adv import LedgerWriterAdv
 from bkctl.errors import ClientClosedError, IllegalOperationError
 from bkctl.quorum.add_pipeline import Payload
 from bkctl.quorum.reads import Entry
@@ -248,6 +249,37 @@ class BlockingLedgerWriter:
         """The last entry that readers may see, or -1 if there is none."""
         return self._writer.last_add_confirmed
 
+    @property
+    def last_add_pushed(self) -> EntryId:
+        """The highest entry id that was submitted to the bookies, acknowledged or not, or -1."""
+        return self._writer.last_add_pushed
+
+    @property
+    def length(self) -> int:
+        """The total payload size in bytes of all submitted adds that have not failed."""
+        return self._writer.length
+
+    @property
+    def ensemble_changes(self) -> int:
+        """The number of ensemble changes that this writer has attempted."""
+        return self._writer.ensemble_changes
+
+    @property
+    def closed(self) -> bool:
+        """Whether the writer has stopped accepting adds, because it was closed, was fenced or has failed."""
+        return self._writer.closed
+
+    def add(self, payload: Payload) -> EntryId:
+        """Add an entry and wait until an ack quorum has stored it, as `append` does.
+
+        Args:
+            payload: The content of the entry, as a bytes-like object.
+
+        Returns:
+            The id of the entry.
+        """
+        return self.append(payload)
+
     def append(self, payload: Payload) -> EntryId:
         """Add an entry and wait until an ack quorum has stored it.
 
@@ -281,6 +313,18 @@ class BlockingLedgerWriter:
 
         return self._loop.wait(add())
 
+    def tell_readers(self) -> None:
+        """Let tailing readers see the last confirmed entry soon; see `LedgerWriter.tell_readers`."""
+
+        async def tell() -> None:
+            self._writer.tell_readers()
+
+        self._loop.wait(tell())
+
+    def publish_last_add_confirmed(self) -> None:
+        """Make all confirmed entries visible to readers; see `LedgerWriter.publish_last_add_confirmed`."""
+        self._loop.wait(self._writer.publish_last_add_confirmed())
+
     def force(self) -> None:
         """Make all acknowledged adds durable and visible to readers; see `LedgerWriter.force`."""
         self._loop.wait(self._writer.force())
@@ -289,6 +333,14 @@ class BlockingLedgerWriter:
         """Wait for pending adds and close the ledger; see `LedgerWriter.close`."""
         self._loop.wait(self._writer.close())
 
+    def close_soon(self) -> None:
+        """Close the ledger, or `abort` if that takes too long; see `LedgerWriter.close_soon`."""
+        self._loop.wait(self._writer.close_soon())
+
+    def abort(self) -> None:
+        """Stop the writer and leave the ledger open; see `LedgerWriter.abort`."""
+        self._loop.release(self._writer.abort())
+
     def __enter__(self) -> Self:
         return self
 
@@ -296,6 +348,32 @@ class BlockingLedgerWriter:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._loop.exit_context(self._writer.__aexit__(kind, error, trace), error)
+
+
+class BlockingLedgerWriterAdv(BlockingLedgerWriter):
+    """The synchronous counterpart of `LedgerWriterAdv`, returned by `BlockingBookKeeper.create_ledger_adv`.
+
+    An add returns only when all earlier entries are stored, so adding out of order needs several threads.
+    """
+
+    _writer: LedgerWriterAdv
+
+    def append(self, payload: Payload, entry_id: int | None = None) -> EntryId:
+        """Add an entry with the given id, and wait until it and all earlier entries are acknowledged.
+
+        Args:
+            payload: The content of the entry, as a bytes-like object.
+            entry_id: The id of the entry. It is required.
+
+        Returns:
+            The id of the entry.
+
+        Raises:
+            BookKeeperError: The add failed; see `LedgerWriterAdv.add`.
+        """
+        return self._loop.wait(self._writer.add(payload, entry_id))
+
+    add = append
 
 
 class BlockingLedgerReader(Closeable):
@@ -328,6 +406,11 @@ class BlockingLedgerReader(Closeable):
         """Whether the ledger is closed, so that its end is final. This is not the state of the reader."""
         return self._reader.closed
 
+    @property
+    def length(self) -> int:
+        """The total payload size in bytes if the ledger is closed, and 0 otherwise."""
+        return self._reader.length
+
     def read(self, first: int, last: int) -> list[Entry]:
         """Read a range of confirmed entries.
 
@@ -343,6 +426,30 @@ class BlockingLedgerReader(Closeable):
         """
         return self._loop.wait(self._reader.read(first, last))
 
+    def read_unconfirmed(self, first: int, last: int) -> list[Entry]:
+        """Read a range of entries, even beyond the last add confirmed; see `LedgerReader.read_unconfirmed`.
+
+        Args:
+            first: The id of the first entry.
+            last: The id of the last entry, inclusive.
+
+        Returns:
+            All entries of the range, in order.
+        """
+        return self._loop.wait(self._reader.read_unconfirmed(first, last))
+
+    def batches(self, first: int = FIRST_ENTRY_ID, last: int | None = None) -> Iterator[list[Entry]]:
+        """Iterate over the same entries as `entries` in batches; see `LedgerReader.batches`.
+
+        Args:
+            first: The id of the first entry.
+            last: The id of the last entry, inclusive. Defaults to the current `last_add_confirmed`.
+
+        Yields:
+            Lists of consecutive entries, in order.
+        """
+        yield from self._loop.iterate(self._reader.batches(first, last))
+
     def entries(self, first: int = FIRST_ENTRY_ID, last: int | None = None) -> Iterator[Entry]:
         """Iterate over a range of confirmed entries, with a read-ahead that is limited in bytes.
 
@@ -356,7 +463,7 @@ class BlockingLedgerReader(Closeable):
         Raises:
             BookKeeperError: An entry cannot be read; see `LedgerReader.read`.
         """
-        for batch in self._loop.iterate(self._reader.batches(first, last)):
+        for batch in self.batches(first, last):
             yield from batch
 
     def poll(self, entry_id: int, timeout_ms: int) -> PollResult:
@@ -396,6 +503,14 @@ class BlockingLedgerReader(Closeable):
         """
         return self._loop.wait(self._reader.read_last_add_confirmed())
 
+    def try_read_last_add_confirmed(self) -> EntryId:
+        """Read the last add confirmed without waiting for a quorum; see the method of `LedgerReader`.
+
+        Returns:
+            The updated `last_add_confirmed`.
+        """
+        return self._loop.wait(self._reader.try_read_last_add_confirmed())
+
     def close(self) -> None:
         """Release the reader and interrupt `tail` and `poll`. The ledger is not affected."""
         self._loop.release(self._reader.close())
@@ -409,17 +524,22 @@ class BlockingBookKeeper(Closeable):
 
     Args:
         metadata_uri: The metadata service URI of the cluster; see `BookKeeper.connect`.
+        context: Instead of a URI, the name of one of the user's contexts. Its client file provides the
+            defaults of `settings`. If it is read-only, changes to the cluster raise `RefusedError`.
         **settings: Fields of `ClientSettings`.
 
     Raises:
         BadInputError: The URI or a setting is invalid.
+        NotFoundError: The context does not exist.
         NoClusterError: The metadata store has no cluster at the given root.
         MetadataUnreachableError: The metadata store is unavailable.
     """
 
-    def __init__(self, metadata_uri: str, **settings: Unpack[ClientOptions]) -> None:
+    def __init__(
+        self, metadata_uri: str = "", *, context: str = "", **settings: Unpack[ClientOptions]
+    ) -> None:
         self._loop = LoopThread()
-        self._client = self._loop.open(BookKeeper.connect(metadata_uri, **settings))
+        self._client = self._loop.open(BookKeeper.connect(metadata_uri, context=context, **settings))
 
     def create_ledger(self, **options: Unpack[LedgerOptions]) -> BlockingLedgerWriter:
         """Create a ledger and open it for writing.
@@ -431,6 +551,18 @@ class BlockingBookKeeper(Closeable):
             The writer of the new ledger.
         """
         return BlockingLedgerWriter(self._loop, self._loop.wait(self._client.create_ledger(**options)))
+
+    def create_ledger_adv(self, **options: Unpack[LedgerOptions]) -> BlockingLedgerWriterAdv:
+        """Create a ledger whose entry ids are chosen by the caller.
+
+        Args:
+            **options: The keyword arguments of `BookKeeper.create_ledger`, which also lists the errors.
+
+        Returns:
+            The writer of the new ledger.
+        """
+        writer = self._loop.wait(self._client.create_ledger_adv(**options))
+        return BlockingLedgerWriterAdv(self._loop, writer)
 
     def open_ledger(self, ledger_id: int, password: bytes = b"") -> BlockingLedgerReader:
         """Open a ledger for reading, and recover it first if it is not closed.
@@ -465,29 +597,35 @@ class BlockingBookKeeper(Closeable):
         reader = self._loop.wait(self._client.open_ledger_no_recovery(ledger_id, password, follows=follows))
         return BlockingLedgerReader(self._loop, reader)
 
-    def recover_ledger(self, ledger_id: int, password: bytes | None = None) -> RecoveryReport:
+    def recover_ledger(
+        self, ledger_id: int, password: bytes | None = None, *, on_progress: OnProgress | None = None
+    ) -> RecoveryReport:
         """Fence, recover and close a ledger; see `BookKeeper.recover_ledger`.
 
         Args:
             ledger_id: The id of the ledger.
             password: The ledger's password. If None, the password in its metadata is used.
+            on_progress: Called on the client's thread as the work progresses. It must not call the client.
 
         Returns:
             A report that includes the last entry of the ledger.
         """
-        return self._loop.wait(self._client.recover_ledger(ledger_id, password))
+        return self._loop.wait(self._client.recover_ledger(ledger_id, password, on_progress=on_progress))
 
-    def fence_ledger(self, ledger_id: int, password: bytes | None = None) -> RecoveryReport:
+    def fence_ledger(
+        self, ledger_id: int, password: bytes | None = None, *, on_progress: OnProgress | None = None
+    ) -> RecoveryReport:
         """Fence a ledger without closing it; see `BookKeeper.fence_ledger`.
 
         Args:
             ledger_id: The id of the ledger.
             password: The ledger's password. If None, the password in its metadata is used.
+            on_progress: Called on the client's thread as the work progresses. It must not call the client.
 
         Returns:
             A report that includes the last add confirmed of each bookie that responded.
         """
-        return self._loop.wait(self._client.fence_ledger(ledger_id, password))
+        return self._loop.wait(self._client.fence_ledger(ledger_id, password, on_progress=on_progress))
 
     def delete_ledger(self, ledger_id: int) -> None:
         """Delete a ledger; see `BookKeeper.delete_ledger`.

@@ -21,7 +21,7 @@ from weakref import WeakSet
 
 from bkctl.client.arguments import check_bytes, check_ledger_options, checked_ledger_id
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
-from bkctl.client.factory import client_settings, open_store
+from bkctl.client.factory import client_settings, open_store, select_cluster
 from bkctl.client.options import ClientOptions
 from bkctl.client.reader import LedgerReader
 from bkctl.client.recovery import OnProgress, RecoveryReport, RecoveryRun
@@ -43,6 +43,7 @@ from bkctl.errors import (
     MetadataStoreError,
     NoSuchLedgerOnMetadataServerError,
     NotEnoughBookiesError,
+    RefusedError,
     RequestTimeoutError,
     UnauthorizedAccessError,
 )
@@ -94,6 +95,7 @@ class BookKeeper:
         metadata: The session with the metadata store.
         pool: The connections to bookies.
         settings: The effective `ClientSettings`.
+        read_only: Whether its context forbids it to create, fence, recover and delete ledgers.
     """
 
     def __init__(
@@ -115,6 +117,7 @@ class BookKeeper:
         self.metadata = metadata
         self.pool = pool
         self.settings = settings
+        self.read_only = False
         self.chooser = BookieWatcher.of(metadata, pool, settings, shuffle)
         self._shared: _Shared = {
             "pool": pool,
@@ -131,12 +134,16 @@ class BookKeeper:
         self._closed = False
 
     @classmethod
-    async def connect(cls, metadata_uri: str, **settings: Unpack[ClientOptions]) -> Self:
+    async def connect(
+        cls, metadata_uri: str = "", *, context: str = "", **settings: Unpack[ClientOptions]
+    ) -> Self:
         """Connect to a cluster. Connections to bookies are opened when they are first needed.
 
         Args:
             metadata_uri: The metadata service URI, such as `zk+hierarchical://zk1:2181/ledgers` or
                 `sqlite:///var/lib/bkctl/metadata.db`.
+            context: Instead of a URI, the name of one of the user's contexts. Its client file provides the
+                defaults of `settings`. If it is read-only, changes to the cluster raise `RefusedError`.
             **settings: Fields of `ClientSettings`.
 
         Returns:
@@ -144,16 +151,19 @@ class BookKeeper:
 
         Raises:
             BadInputError: The URI or a setting is invalid.
+            NotFoundError: The context does not exist.
             NoClusterError: The metadata store has no cluster at the given root.
             MetadataUnreachableError: The metadata store is unavailable.
         """
-        parsed = client_settings(**settings)
+        metadata_uri, parsed, read_only = select_cluster(metadata_uri, context, **settings)
         store = await open_store(metadata_uri, parsed)
         try:
-            return cls.over(store, parsed)
+            client = cls.over(store, parsed)
         except BadInputError:
             await store.close()
             raise
+        client.read_only = read_only
+        return client
 
     @classmethod
     def over(cls, metadata: MetadataStore, settings: ClientSettings) -> Self:
@@ -270,6 +280,7 @@ class BookKeeper:
         deferred_sync: bool,
     ) -> W:
         self._require_open()
+        self._require_writable()
         check_ledger_options(digest_type, password, custom_metadata)
         wanted_id = None if ledger_id is None else checked_ledger_id(ledger_id)
         if wanted_id is not None and wanted_id < 0:
@@ -356,6 +367,7 @@ class BookKeeper:
                 metadata = (await self._recover(ledger_id, metadata, digester)).metadata
             except (
                 ClientClosedError,
+                RefusedError,
                 UnauthorizedAccessError,
                 RequestTimeoutError,
                 LedgerRecoveryError,
@@ -494,6 +506,8 @@ class BookKeeper:
         fence_only: bool = False,
     ) -> RecoveryReport:
         """Recover a ledger. This client runs at most one recovery per ledger at a time."""
+        if not metadata.value.closed:
+            self._require_writable()
         while (running := self._recoveries.get(ledger_id)) is not None:
             await asyncio.wait([running])
         self._require_open()
@@ -531,6 +545,7 @@ class BookKeeper:
         """
         ledger_id = checked_ledger_id(ledger_id)
         self._require_open()
+        self._require_writable()
         await self._retry_store(partial(self.metadata.ledgers.read, ledger_id))
         await self.metadata.ledgers.delete(ledger_id, timeout_ms=self.settings.store_patience_ms)
 
@@ -539,6 +554,10 @@ class BookKeeper:
     def _require_open(self) -> None:
         if self._closed:
             raise ClientClosedError("the client is closed")
+
+    def _require_writable(self) -> None:
+        if self.read_only:
+            raise RefusedError("the client's context is read-only; nothing was changed")
 
     async def close(self) -> None:
         """Close all readers, writers and connections, and the metadata store session.

@@ -95,6 +95,27 @@ def settings_from_file(path: str, **options: "Unpack[ClientOptions]") -> "Client
     return _with_placement(conf, **merged)
 
 
+def select_cluster(
+    uri: str, context: str, /, **options: "Unpack[ClientOptions]"
+) -> "tuple[str, ClientSettings, bool]":
+    """Return the URI and the settings for a URI or a context's name, and whether changes are forbidden.
+
+    Raises:
+        BadInputError: Both or neither are given, or an option or the context's client file is invalid.
+        NotFoundError: The context does not exist.
+    """
+    if bool(uri) == bool(context):
+        raise BadInputError("give either a metadata URI or the name of a context")
+    if uri:
+        return uri, client_settings(**options), False
+    from bkctl.config.contexts import select_context
+
+    cluster = select_context(None, context)
+    file = cluster.client_conf
+    settings = settings_from_file(file, **options) if file else client_settings(**options)
+    return cluster.metadata_uri, settings, cluster.read_only
+
+
 def _with_placement(conf: "AccessSettings | None", /, **options: "Unpack[ClientOptions]") -> "ClientSettings":
     from bkctl.client.settings import ClientSettings, UnplaceableSettings
 

@@ -24,6 +24,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
+from bkctl.client.arguments import payload_bytes
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.repair.backfill import Backfill
@@ -76,11 +77,6 @@ log = logging.getLogger(__name__)
 
 Outcome = asyncio.Future[Any]
 """The future that `append` and `append_many` return."""
-
-
-def _copied(payload: Payload) -> bytes:
-    """Copy `payload`. A non-buffer raises TypeError here, where it cannot fail other adds."""
-    return bytes(memoryview(payload))
 
 
 class LedgerWriter:
@@ -226,8 +222,7 @@ class LedgerWriter:
         outcome: Outcome | None = self._appends.take(payload)
         if outcome is not None:
             return outcome
-        if type(payload) is not bytes:
-            payload = _copied(payload)
+        payload = payload_bytes(payload)
         return self._enqueue((payload,), len(payload), single=True)
 
     def append_many(self, payloads: Sequence[Payload]) -> "asyncio.Future[tuple[EntryId, EntryId]]":
@@ -254,7 +249,7 @@ class LedgerWriter:
         if not payloads:
             raise IncorrectParameterError("no payload to add")
         if set(map(type, payloads)) != {bytes}:
-            payloads = list(map(_copied, payloads))
+            payloads = list(map(payload_bytes, payloads))
         sizes = list(map(len, payloads))
         if max(sizes) > self._payload_bytes_max:
             raise self._too_large(max(sizes))

@@ -8,6 +8,7 @@ from bisect import insort
 from collections.abc import Sequence
 from operator import itemgetter
 
+from bkctl.client.arguments import payload_bytes
 from bkctl.client.writer import LedgerWriter, Outcome
 from bkctl.errors import IllegalOperationError
 from bkctl.quorum.add_pipeline import Payload
@@ -39,6 +40,7 @@ class LedgerWriterAdv(LedgerWriter):
             BookKeeperError: One of the errors of `LedgerWriter.append` applies.
         """
         self._require_capacity()
+        payload = payload_bytes(payload)
         if len(payload) > self._payload_bytes_max:
             raise self._too_large(len(payload))
         entry_id = None if entry_id is None else EntryId(entry_id)

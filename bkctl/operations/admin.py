@@ -8,7 +8,6 @@ cluster, or that create or delete one, are static methods.
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
 
-from bkctl.errors import BadInputError
 from bkctl.operations.api.backups import BackupOperations
 from bkctl.operations.api.bookies import BookieOperations
 from bkctl.operations.api.checks import CheckOperations
@@ -72,22 +71,17 @@ class BookKeeperAdmin(
             MetadataUnreachableError: The metadata store is unavailable.
         """
         from bkctl.client.bookkeeper import client_over
-        from bkctl.client.factory import client_settings, open_store, settings_from_file
-        from bkctl.config.contexts import Context, select_context
+        from bkctl.client.factory import open_store, select_cluster
         from bkctl.operations.metadata.recording import new_undo_log_tree
 
-        if bool(metadata_uri) == bool(context):
-            raise BadInputError("give either a metadata URI or the name of a context")
-        cluster = select_context(None, context) if context else Context("", metadata_uri)
-        metadata_uri, file = cluster.metadata_uri, cluster.client_conf
-        parsed = settings_from_file(file, **settings) if file else client_settings(**settings)
+        metadata_uri, parsed, read_only = select_cluster(metadata_uri, context, **settings)
         store = await open_store(metadata_uri, parsed, tree=new_undo_log_tree(metadata_uri, parsed))
         try:
             admin = cls.from_client(client_over(store, parsed))
         except BaseException:
             await store.close()
             raise
-        admin._read_only = cluster.read_only
+        admin._read_only = read_only
         admin._audited = True
         return admin
 

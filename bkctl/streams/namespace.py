@@ -21,7 +21,7 @@ from weakref import WeakSet
 
 from bkctl.client.arguments import check_bytes
 from bkctl.client.bookkeeper import BookKeeper, client_over
-from bkctl.client.factory import client_settings, new_tree, open_store
+from bkctl.client.factory import new_tree, open_store, select_cluster
 from bkctl.client.options import ClientOptions
 from bkctl.client.settings import ClientSettings
 from bkctl.errors import (
@@ -96,9 +96,10 @@ class LogNamespace:
     @classmethod
     async def open(
         cls,
-        uri: str,
+        uri: str = "",
         path: str = DEFAULT_PATH,
         *,
+        context: str = "",
         bind: bool = False,
         shape: LedgerShape = LedgerShape(),  # noqa: B008 it is frozen
         **settings: Unpack[ClientOptions],
@@ -109,6 +110,8 @@ class LogNamespace:
             uri: Either a DistributedLog URI such as `distributedlog://zk1:2181/logs`, or the metadata service
                 URI of a cluster.
             path: The path of the namespace. It is ignored for a DistributedLog URI, which contains the path.
+            context: Instead of a URI, the name of one of the user's contexts. Its client file provides the
+                defaults of `settings`. If it is read-only, changes to the cluster raise `RefusedError`.
             bind: Create the namespace if it does not exist. This is ignored for a DistributedLog URI, which
                 does not identify a cluster.
             shape: The quorum sizes of new ledgers, and the password of all ledgers.
@@ -119,9 +122,10 @@ class LogNamespace:
 
         Raises:
             BadInputError: The URI, the path or a setting is invalid.
-            NotFoundError: No namespace is bound at the path.
+            NotFoundError: No namespace is bound at the path, or the context does not exist.
             ConflictError: `bind` is set, and the path holds other data or is bound to another cluster.
         """
+        uri, parsed, read_only = select_cluster(uri, context, **settings)
         if uri.strip().lower().startswith(log_binding.SCHEME):
             named = log_binding.parse_uri(uri)
             cluster = ServiceUri(uri, Driver.ZOOKEEPER, "/", servers=named.servers)
@@ -129,19 +133,24 @@ class LogNamespace:
         else:
             cluster, path = service_uri.parse(uri), log_binding.check_path(path)
         check_bytes("the password of `shape`", shape.password)
-        parsed = client_settings(**settings)
         tree = new_tree(cluster, parsed)
         if (guard := guard_of(tree)) is not None:
             guard.obstacle = "it uses streams, which Oxia cannot hold"
         async with AsyncExitStack() as on_error:
             on_error.push_async_callback(tree.close)
             await tree.open()
-            if bind:
+            if bind and not read_only:
                 await bind_namespace(tree, cluster, path)
-            binding = await find_binding(tree, path)
+            try:
+                binding = await find_binding(tree, path)
+            except NotFoundError:
+                if bind and read_only:
+                    raise RefusedError(f"the context is read-only, so {path} was not created") from None
+                raise
             store = await _cluster_of(binding, cluster, tree, parsed)
             on_error.push_async_callback(store.close)
             logs = cls(client_over(store, parsed), tree, path, binding, shape)
+            logs.store.read_only = logs.client.read_only = read_only
             on_error.pop_all()
         return logs
 
@@ -174,6 +183,7 @@ class LogNamespace:
             BadInputError: The name is invalid.
             RefusedError: The namespace is federated, so only DistributedLog may create streams in it.
         """
+        self.store.require_writable()
         if self.binding.federated and not await self.store.exists(name):
             raise RefusedError(
                 f"{self.path} is a federated namespace, which may have stream {name} elsewhere: "
@@ -191,6 +201,7 @@ class LogNamespace:
             NotFoundError: The stream does not exist.
             ConflictError: The stream has a writer.
         """
+        self.store.require_writable()
         lock = WriterLock(self.store, name, client_id())
         try:
             await Upkeep(self.store, self.client, name).delete(lock)
@@ -240,7 +251,7 @@ class LogNamespace:
         Args:
             name: The name of the stream.
             take_over: Take the lock from the current writer instead of waiting for it.
-            wait_ms: How long to wait for the lock, in milliseconds.
+            wait_ms: How long to wait for the lock, in milliseconds. A standby passes `math.inf`.
             create: Create the stream if it does not exist.
             accept_lost: Continue even if the ledger of an open segment was deleted. Its records are lost.
             options: Compression, segment rolling and retention.
@@ -255,6 +266,7 @@ class LogNamespace:
             CorruptDataError: The ledger of an open segment was deleted, and `accept_lost` is false.
             BookKeeperError: The ledger of an open segment could not be recovered.
         """
+        self.store.require_writable()
         if create:
             await self.create(name)
         lock = WriterLock(self.store, name, client_id())

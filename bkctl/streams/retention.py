@@ -81,6 +81,7 @@ class Upkeep:
         Raises:
             NotFoundError: The stream does not exist.
         """
+        self._store.require_writable()
         while True:
             nodes = await self._store.nodes(self._name)
             names = {node.segment.number: node for node in nodes}
@@ -101,6 +102,7 @@ class Upkeep:
         Returns:
             The segments that were deleted.
         """
+        self._store.require_writable()
         nodes = await self._store.nodes(self._name)
         names = {node.segment.number: node.name for node in nodes}
         deleted = removable(sorted_segments(node.segment for node in nodes))
@@ -192,6 +194,7 @@ class Upkeep:
         Returns:
             The segments that were deleted.
         """
+        self._store.require_writable()
         found = await self.older_than(hours * 3_600_000, unread_too=unread_too)
         return [] if found is None else await self.truncate(found[0])
 
@@ -246,6 +249,7 @@ class Upkeep:
             subscriber_id: The name of the subscriber.
             position: The `dlsn` of the last record that was processed, or a reader's `position`.
         """
+        self._store.require_writable()
         if not isinstance(position, tuple):
             raise BadInputError(f"a position must be a Dlsn, not {type(position).__name__}")
         if isinstance(position, ReaderPosition):
@@ -272,6 +276,7 @@ class Upkeep:
         Raises:
             NotFoundError: The subscriber does not exist.
         """
+        self._store.require_writable()
         path = self._paths.subscriber(_checked(subscriber_id))
         if await self._store.call(partial(self._store.tree.exists, path)) is None:
             raise NotFoundError(f"stream {self._name} has no subscriber {subscriber_id}")

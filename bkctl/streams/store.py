@@ -14,6 +14,7 @@ from bkctl.errors import (
     NodeExistsError,
     NoNodeError,
     NotFoundError,
+    RefusedError,
     StreamTakenError,
     UnsupportedByStoreError,
 )
@@ -68,6 +69,7 @@ class StreamStore:
     def __init__(self, tree: MetadataTree, root: str, timeout_ms: float | None) -> None:
         self.tree = tree
         self.root = root
+        self.read_only = False  # set for a read-only context
         self.locks: set[str] = set()  # lock nodes of this process's writers
         self._tasks: set[asyncio.Task[None]] = set()
         self._timeout_ms = timeout_ms
@@ -75,6 +77,11 @@ class StreamStore:
     def paths(self, name: str) -> StreamPaths:
         """Return the node paths of a stream. Raises BadInputError if the name is invalid."""
         return StreamPaths(f"{self.root}/{check_name(name)}")
+
+    def require_writable(self) -> None:
+        """Raise RefusedError if the namespace was opened with a read-only context."""
+        if self.read_only:
+            raise RefusedError("the namespace's context is read-only; nothing was changed")
 
     async def call(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run a metadata operation, and retry it while the store is unavailable."""

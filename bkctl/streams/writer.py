@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self
 
+from bkctl.client.arguments import payload_bytes
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BadInputError,
@@ -148,7 +149,7 @@ class LogWriter:
         self._require_capacity()
         self._wake()
         outcome: asyncio.Future[Dlsn] = new_outcome(self._loop)
-        self._state.take(_copied(payload), txid, self._buffer.now_ms, outcome)
+        self._state.take(payload_bytes(payload), txid, self._buffer.now_ms, outcome)
         self._send_full()
         return outcome
 
@@ -173,7 +174,7 @@ class LogWriter:
         if not payloads:
             raise BadInputError("no record to write")
         if payload_sizes(payloads) is None:
-            payloads = list(map(_copied, payloads))
+            payloads = list(map(payload_bytes, payloads))
         self._require_capacity()
         self._wake()
         outcome: asyncio.Future[tuple[Dlsn, Dlsn]] = self._loop.create_future()
@@ -549,8 +550,3 @@ class LogWriter:
         except BkctlError:
             if error is None:
                 raise
-
-
-def _copied(payload: Payload) -> bytes:
-    """Return the payload as bytes. A non-buffer raises TypeError, whereas bytes(3) would accept it."""
-    return payload if type(payload) is bytes else bytes(memoryview(payload))
