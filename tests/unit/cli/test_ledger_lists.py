@@ -13,7 +13,6 @@ from bkctl.types import MetadataState
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers
-from tests.unit.cli.test_confirm import Keyboard
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
 
@@ -113,7 +112,7 @@ def test_the_prompt_for_one_ledger_accepts_its_id_or_the_count(
 ) -> None:
     create_ledgers(uri, [MetadataState.CLOSED] * 4)
     assert bkctl("ledger", "delete", ledgers, "--confirm", "3").code == 4
-    monkeypatch.setattr("sys.stdin", Keyboard(f"{answer}\n"))
+    give(monkeypatch, f"{answer}\n")
     monkeypatch.setattr("bkctl.cli.confirm._can_prompt", lambda options: True)
     assert bkctl("ledger", "delete", ledgers).code == code
     assert len(states(bkctl)) == (4 if code else 3)

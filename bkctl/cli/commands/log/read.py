@@ -308,10 +308,12 @@ async def _open_namespace(request: _Request, stack: AsyncExitStack) -> "tuple[Lo
 
     from bkctl.metadata.retry import STORE_UNAVAILABLE
 
-    logs, waited = None, False
+    logs: LogNamespace | None = None
+    waited = False
     while True:
         try:
-            logs = logs or await stack.enter_async_context(namespace_to_read(request.namespace))
+            if logs is None:
+                logs = await stack.enter_async_context(namespace_to_read(request.namespace))
             if not request.waits or await logs.store.exists(request.stream):
                 return logs, waited
         except NotFoundError as error:  # the first writer also creates the namespace
