@@ -178,7 +178,7 @@ def test_show_takes_several_ledgers_and_stdin(
     assert [row["ledger_id"] for row in document["items"]] == [ledgers[2], ledgers[1], ledgers[0]]
     result = bkctl("ledger", "show", "7777", str(ledgers[0]), "-u", uri, "-o", "name")
     assert (result.code, result.out, "7777" in result.err) == (9, f"{ledgers[0]}\n", True)
-    assert bkctl("ledger", "show", "-", "-u", uri).code == 2
+    assert bkctl("ledger", "show", "-", "-u", uri).code == 0  # stdin is now empty
 
 
 @pytest.mark.parametrize("verb", ["fence", "recover", "delete"])
