@@ -191,6 +191,22 @@ def test_a_failed_write_commits_only_the_earlier_records(
     assert (bkctl(*READ).code, position(bkctl)) == (1, "1,0,0")
 
 
+def test_a_commit_that_is_due_precedes_the_next_batch(
+    bkctl: Bkctl, uri: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A slow reader of the pipe blocks the event loop, so a commit in the background would not finish."""
+    append(uri, b"a")
+    append(uri, b"b")
+    monkeypatch.setattr("bkctl.cli.commands.log.subscription.COMMIT_INTERVAL_S", 0)
+    committed = []
+    with BlockingLogNamespace(uri) as logs:
+        monkeypatch.setattr(
+            log_read._RawSink, "write", lambda *_: committed.append(logs.upkeep("jobs").position("me"))
+        )
+        assert bkctl(*READ).code == 0
+    assert committed == [None, Dlsn(1, 0, 0)]
+
+
 def test_a_subscriber_learns_once_of_truncated_records(bkctl: Bkctl, uri: str) -> None:
     append(uri, b"a", b"b")
     append(uri, b"c")

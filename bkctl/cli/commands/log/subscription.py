@@ -5,6 +5,7 @@ a pipe, read from it. A record may therefore be printed twice after a failure, b
 """
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
@@ -32,13 +33,15 @@ class Subscription:
         self._upkeep = upkeep
         self._subscriber_id = subscriber_id
         self._committed: Dlsn | None = None
-        self._output = asyncio.Lock()  # a commit holds back the output, or the pipe might never be empty
+        self._due_s = time.monotonic() + COMMIT_INTERVAL_S
+        # A commit holds back the output. Otherwise the pipe might never be empty, and writes to a full one
+        # would block the event loop between the steps of the commit.
+        self._output = asyncio.Lock()
 
     async def wait_for_turn(self) -> None:
         """Wait until the command may write its next batch."""
-        await asyncio.sleep(0)  # batches that were read ahead would otherwise delay commits and signals
-        async with self._output:
-            pass
+        await asyncio.sleep(0)  # batches that were read ahead would otherwise delay signals
+        await self._commit_if_due()
 
     @asynccontextmanager
     async def committing(self) -> AsyncIterator[None]:
@@ -57,18 +60,24 @@ class Subscription:
             raise
 
     async def _commit_periodically(self) -> None:
+        """Commit while the command waits for records."""
         while True:
-            await asyncio.sleep(COMMIT_INTERVAL_S)
+            await asyncio.sleep(self._due_s - time.monotonic())
+            await self._commit_if_due()
+
+    async def _commit_if_due(self) -> None:
+        async with self._output:
+            if time.monotonic() < self._due_s:
+                return
             try:
                 await self._commit()
             except STORE_UNAVAILABLE as error:
                 note(f"warning: cannot commit the position of {self._subscriber_id} yet: {error}")
+            self._due_s = time.monotonic() + COMMIT_INTERVAL_S
 
     async def _commit(self) -> None:
-        async with self._output:
-            position = self.flushed
-            if position is None or position is self._committed:
-                return
+        position = self.flushed
+        if position is not None and position is not self._committed:
             await wait_until_read()
-        await self._upkeep.commit(self._subscriber_id, position)
-        self._committed = position
+            await self._upkeep.commit(self._subscriber_id, position)
+            self._committed = position
