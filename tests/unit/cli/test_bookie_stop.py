@@ -357,7 +357,7 @@ def test_a_store_that_does_not_say_where_bookies_are_makes_none_silent(
     async def away(*_: object) -> None:
         raise MetadataUnreachableError("gone")
 
-    monkeypatch.setattr(RegistrationClient, "resolve", away)
+    monkeypatch.setattr(RegistrationClient, "locate", away)
     result = bkctl("bookie", "ok-to-stop", B1, "-u", uri, "-o", "json")
     assert (result.code, result.out) == (6, "")
 
