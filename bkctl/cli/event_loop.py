@@ -11,11 +11,13 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, TypeVar
 
+import click
 import typer
 
 from bkctl.cli.audit import announce_if_long
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, global_options
+from bkctl.cli.traits import traits_of
 from bkctl.runtime.log_format import configured_level, log_to
 
 if TYPE_CHECKING:
@@ -135,7 +137,14 @@ async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions) ->
 def _configure_logging(options: GlobalOptions) -> None:
     level = (configured_level(logging.WARNING), logging.INFO, logging.DEBUG)[min(options.verbose, 2)]
     level = logging.ERROR if options.quiet else level
-    log_to(sys.stderr, level, "%(asctime)s %(levelname)s %(name)s: %(message)s")
+    traits = traits_of(click.get_current_context().command)
+    is_server = traits.changes and not traits.is_operation
+    is_log = is_server or level < logging.WARNING or not sys.stderr.isatty()
+    log_to(
+        sys.stderr,
+        level,
+        f"{'%(asctime)s %(levelname)s %(name)s' if is_log else '%(levelname)s'}: %(message)s",
+    )
     # The driver's messages would repeat bkctl's own error messages.
     logging.getLogger("kazoo").setLevel(logging.WARNING if options.verbose else logging.CRITICAL)
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from bkctl.cli.commands.ledger import sentences
+from bkctl.cli.shared import ledger_sentences as sentences
 from bkctl.types import MetadataState
 from tests.support.polling import eventually
 from tests.unit.cli.terminal_output import WIDTH, four_bookies, terminal

@@ -12,12 +12,12 @@ from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.autorecovery.underreplicated import list_marked
 from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change, open_admin
-from bkctl.cli.description import emit_sentences
+from bkctl.cli.description import Description, emit_descriptions, emit_sentences, fields_of
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import global_options, is_dry_run
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.shared.status_rows import status_row
@@ -163,7 +163,13 @@ def status() -> None:
     `-o wide` also shows when the auditor last completed its periodic checks.
     """
     rows = run(_status(metadata_uri()))
-    emit("AutoRecovery", rows, _STATUS_COLUMNS)
+    columns = [column for column in _STATUS_COLUMNS if not column.wide]
+    emit_descriptions(
+        "AutoRecovery",
+        rows,
+        _STATUS_COLUMNS,
+        lambda row: Description("autorecovery", fields_of(row, columns)),
+    )
     _note_status(*rows)
 
 

@@ -13,7 +13,6 @@ from typer.core import TyperCommand
 
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.commands.bookie.description import describe_bookie
 from bkctl.cli.confirm import confirm_option, require_changes_allowed
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.description import emit_descriptions, emit_sentences
@@ -330,6 +329,8 @@ def show(bookie_id: Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie
         Column("error", wide=True),
         Column("maintenance", wide=True),
     ]
+    from bkctl.cli.commands.bookie.description import describe_bookie
+
     emit_descriptions("Bookie", [row], columns, describe_bookie)
     if row["state"] == "lost" and row["maintenance"]:
         confirm.note(f"{bookie_id} is down for maintenance; see 'bkctl bookie maintenance list'")

@@ -99,7 +99,7 @@ def logs(
         sys.stdout.buffer.writelines(log if last is None else deque(log, maxlen=last))
         sys.stdout.buffer.flush()
         if follow:
-            run(_follow(path, log))
+            run(_follow(path, log), follows=True)
 
 
 async def _follow(path: Path, log: BinaryIO) -> None:

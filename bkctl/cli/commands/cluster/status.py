@@ -11,7 +11,7 @@ import typer
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
-from bkctl.cli.render import Column, Row, RowWriter, colored, emit, use_color
+from bkctl.cli.render import Column, Row, RowWriter, colored, emit, is_for_people, use_color
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots, take_snapshot
 from bkctl.errors import MetadataUnreachableError
 from bkctl.runtime.text import format_bytes, one_line
@@ -184,8 +184,13 @@ def screen(snapshot: "Snapshot", *, color: bool) -> str:
     def line(title: str, text: str) -> str:
         return f"{title:<12}{one_line(text)}\n"
 
+    instance_id, uri = row["instance_id"] or "-", row["metadata_uri"] or ""
     lines = [
-        line("cluster", f"{row['instance_id'] or '-'}  {row['metadata_uri'] or ''}"),
+        *(
+            [line("cluster", instance_id), line("metadata", uri)]
+            if is_for_people()
+            else [line("cluster", f"{instance_id}  {uri}")]
+        ),
         f"{'health':<12}{painted(snapshot.state)}\n",
         *_problem_lines(snapshot, painted),
         line("bookies", f"{len(snapshot.bookies)}: {snapshot.describe_bookies()}"),

@@ -15,11 +15,12 @@ import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.context import report_current_context
+from bkctl.cli.description import emit_status
 from bkctl.cli.event_loop import termination_signals
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.local_context import enter_context, leave_context, report_previous_context
 from bkctl.cli.options import global_options
-from bkctl.cli.render import Column, emit
+from bkctl.cli.render import Column
 from bkctl.config.contexts import read_contexts
 from bkctl.errors import BookieStartError, NotFoundError
 from bkctl.localcluster.cluster import (
@@ -109,7 +110,7 @@ def _announce(directory: Path, state: ClusterState) -> None:
         "bookies": [bookie.bookie_id for bookie in state.bookies],
         "pid": None if state.supervisor is None else state.supervisor.pid,
     }
-    emit(
+    emit_status(
         "LocalCluster",
         [row],
         [

@@ -26,7 +26,6 @@ from bkctl.cli.arguments import (
     parse_new_ledger,
     read_password,
 )
-from bkctl.cli.commands.ledger import sentences
 from bkctl.cli.confirm import confirm_option
 from bkctl.cli.context import client_to_change, metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
@@ -38,6 +37,7 @@ from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit, emit_count, row_filters
 from bkctl.cli.run_admin import run_admin, run_on_store
+from bkctl.cli.shared import ledger_sentences
 from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import (
     LEDGER_COLUMNS,
@@ -112,7 +112,7 @@ def create(
     )
     uri = metadata_uri_to_change()
     confirm.preview("creates an empty ledger" + ("" if ledger_id is None else f" with the id {ledger_id}"))
-    emit_sentences("Ledger", [run(_create(uri, wanted))], LEDGER_COLUMNS, sentences.created)
+    emit_sentences("Ledger", [run(_create(uri, wanted))], LEDGER_COLUMNS, ledger_sentences.created)
 
 
 @app.command("list")
@@ -208,14 +208,17 @@ def fence(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
         confirm.confirm_change(plan, (_describe_target(each, impact) for each in ledger_ids))
         password = read_password(password_file)
         outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=True))
-        _report_recoveries("LedgerFence", outcomes, impact, sentences.fenced)
+        _report_recoveries("LedgerFence", outcomes, impact, ledger_sentences.fenced)
         return
     (ledger_id,) = ledger_ids
     confirm.confirm_change(f"fences ledger {ledger_id}, so its writer can add no more entries{impact.users}")
     with suggest_diagnosis(ledger_id):
         row = run(_recover(uri, ledger_id, read_password(password_file), fence_only=True))
     emit_sentences(
-        "LedgerFence", [with_stream(row, impact.streams.get(ledger_id))], _RECOVERY_COLUMNS, sentences.fenced
+        "LedgerFence",
+        [with_stream(row, impact.streams.get(ledger_id))],
+        _RECOVERY_COLUMNS,
+        ledger_sentences.fenced,
     )
 
 
@@ -243,7 +246,7 @@ def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> Non
             confirm.confirm_change(plan + impact.users, (_describe_target(each, impact) for each in unclosed))
         password = read_password(password_file)
         outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=False))
-        _report_recoveries("LedgerRecovery", outcomes, impact, sentences.recovered)
+        _report_recoveries("LedgerRecovery", outcomes, impact, ledger_sentences.recovered)
         return
     (ledger_id,) = ledger_ids
     if impact.unclosed:
@@ -261,7 +264,7 @@ def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> Non
         "LedgerRecovery",
         [with_stream(row, impact.streams.get(ledger_id))],
         _RECOVERY_COLUMNS,
-        sentences.recovered,
+        ledger_sentences.recovered,
     )
 
 
@@ -328,7 +331,7 @@ def delete(
     )
     rows = [_deletion_row(target, result.errors.get(target), impact) for target in ledger_ids]
     errors = list(result.errors.values())
-    emit_sentences("LedgerDeletion", rows, _DELETION_COLUMNS, sentences.deleted)
+    emit_sentences("LedgerDeletion", rows, _DELETION_COLUMNS, ledger_sentences.deleted)
     if len(errors) < len(rows):
         confirm.note("this can be undone until the bookies' next garbage collection: bkctl undo list")
     if errors:
@@ -512,7 +515,17 @@ async def _describe_closed(store: "MetadataStore", ledger_id: LedgerId, password
 
 
 _NAMED_STREAM = [Column("stream"), *STREAM_COLUMNS[1:]]
-_DELETION_COLUMNS = [Column("ledger_id"), Column("state"), Column("error"), *_NAMED_STREAM]
+
+
+class _TargetColumn(Column):
+    """Shows a ledger id, or the path of a node that is not a ledger."""
+
+    @property
+    def value_type(self) -> None:
+        return None
+
+
+_DELETION_COLUMNS = [_TargetColumn("ledger_id"), Column("state"), Column("error"), *_NAMED_STREAM]
 _RECOVERY_COLUMNS = [
     Column("ledger_id"),
     Column("state"),
