@@ -269,6 +269,8 @@ class LedgerChecker(ReplicaLister):
             in_doubt = {b for b, a in zip(members, results, strict=True) if isinstance(a, DataUnknownError)}
             every = find_missing_fragments(metadata, confirmed, {})
             found = replace(found, unknown=tuple(each for each in every if each.bookie_id in in_doubt))
+            if metadata.closed and not any(each.gaps for each in found.unknown):  # no entry is in doubt
+                return replace(found, unknown=(), unknown_error=None)
             if not (fragments and metadata.closed):
                 raise UnknownReplicasError(replace(found, fragments=[]))
         return found

@@ -131,10 +131,9 @@ class LedgerReplicator:
             return found
         for bookie_id in sorted({f.bookie_id for f in found.unknown} - rejecting):
             probe = next((f for f in found.unknown if f.bookie_id == bookie_id and f.gaps), None)
-            if probe is None:
-                if found.metadata.closed:  # it holds no entry, so its replacement costs nothing
-                    rejecting.add(bookie_id)
-            elif await self._fragment_replicator.rejects(ledger_id, found.metadata, probe):
+            if probe is not None and await self._fragment_replicator.rejects(
+                ledger_id, found.metadata, probe
+            ):
                 rejecting.add(bookie_id)
         fragments = [*found.fragments, *(f for f in found.unknown if f.bookie_id in rejecting)]
         if not fragments:
