@@ -45,7 +45,7 @@ _TYPES = (
     (
         ValueType.NUMBER,
         r"(.*_)?(ledger|entry|sequence)_id|.*_(size|count)|count|ledger_id_m(in|ax)|(.*_)?txid|(explicit_)?lac"
-        r"|last_add_confirmed|lag|pid|format_version|.*_behind",
+        r"|last_add_confirmed|lag|pid|format_version|(records|entries)_behind",
     ),
     (ValueType.TEXT, r"(.*_)?bookie_id|instance_id|name|path|owner|stream|topic|subscriber|subscription"),
 )

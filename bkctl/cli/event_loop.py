@@ -137,9 +137,7 @@ async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions) ->
 def _configure_logging(options: GlobalOptions) -> None:
     level = (configured_level(logging.WARNING), logging.INFO, logging.DEBUG)[min(options.verbose, 2)]
     level = logging.ERROR if options.quiet else level
-    traits = traits_of(click.get_current_context().command)
-    is_server = traits.changes and not traits.is_operation
-    is_log = is_server or level < logging.WARNING or not sys.stderr.isatty()
+    is_log = level < logging.WARNING or not sys.stderr.isatty() or _is_server()
     log_to(
         sys.stderr,
         level,
@@ -147,6 +145,11 @@ def _configure_logging(options: GlobalOptions) -> None:
     )
     # The driver's messages would repeat bkctl's own error messages.
     logging.getLogger("kazoo").setLevel(logging.WARNING if options.verbose else logging.CRITICAL)
+
+
+def _is_server() -> bool:
+    context = click.get_current_context(silent=True)
+    return context is None or ((traits := traits_of(context.command)).changes and not traits.is_operation)
 
 
 def _uvloop_factory() -> "Callable[[], asyncio.AbstractEventLoop]":

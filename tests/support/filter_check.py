@@ -9,7 +9,7 @@ import pytest
 from bkctl.cli.render import Column, RowWriter
 from bkctl.errors import BadInputError
 from bkctl.filters.conditions import parse_condition
-from bkctl.filters.values import ValueType
+from bkctl.filters.values import ValueType, time_ms_of
 
 _checked: set[tuple[str, str, type]] = set()
 
@@ -17,6 +17,8 @@ _checked: set[tuple[str, str, type]] = set()
 def check_column(column: Column, row: dict) -> None:
     """Assert that the row's value selects it in each displayed form, and that nonsense is rejected."""
     fields, value = [column.field()], row[column.key]
+    if value is not None and column.value_type is ValueType.TIME and time_ms_of(value) is None:
+        return  # a corrupt time, such as one in the year 146140482, is shown as it is and cannot be typed
     for name, cell in (column.key, column.cell(row)), (column.title, column.plain_cell(row)):
         assert parse_condition(f"{name}={cell}", fields, 0)(row), f"{name}={cell} does not select {value!r}"
         assert not parse_condition(f"{name}!={cell}", fields, 0)(row)
@@ -25,7 +27,7 @@ def check_column(column: Column, row: dict) -> None:
     found, declared = ValueType.of(value), column.value_type
     if found is ValueType.NUMBER:
         assert declared not in (ValueType.TEXT, ValueType.TIME), f"{column.key} is a number"
-    elif found is not ValueType.TEXT or declared is not ValueType.TIME:  # a corrupt time is shown as it is
+    else:
         assert declared in (None, found), f"{column.key} is {found.value}, not {declared.value}"
     if found is not ValueType.TEXT or column.words:
         with pytest.raises(BadInputError):

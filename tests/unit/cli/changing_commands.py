@@ -200,12 +200,17 @@ class Other:
 
 
 _REQUEST = Other("", "tests/unit/cli/test_gc_commands.py")
+_LOCAL = Other("", "tests/integration/test_cli_cluster.py")
 _INDEX = Other("the old or the new index", "tests/unit/offline/repair/test_index_swap.py")
 _FILES = Other(_PART, "tests/unit/cli/test_generate.py")  # as `generate systemd`
 OTHERS = {
     "bookie flush": _REQUEST,
     "bookie log-level": _REQUEST,
     "bookie readonly": _REQUEST,
+    "cluster bookie add": _LOCAL,
+    "cluster bookie kill": _LOCAL,
+    "cluster bookie start": _LOCAL,
+    "cluster bookie stop": _LOCAL,
     "cluster rolling-restart": Other(_PART, "tests/unit/operations/bookies/test_rolling_restart.py"),
     "disk offline": Other("", "tests/unit/server/directories/test_online.py"),
     "disk online": Other("", "tests/unit/server/directories/test_online.py"),

@@ -20,6 +20,7 @@ from bkctl.errors import (
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.announced_spare import with_spare
+from bkctl.formats.bookie_identity import BookieIdentity, encode_request
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
@@ -75,6 +76,11 @@ class Cluster:
 
     async def make(self, ledger_id: int, metadata: LedgerMetadata = OPEN) -> None:
         await self.store.ledgers.create(metadata, LedgerId(ledger_id), creator_token=1)
+
+    async def verify_identity(self) -> None:
+        """Do so as bkctl's client does, so that a fencing read needs no response from the store."""
+        self.wire.send(encode_request(BookieIdentity(ME)))
+        await self.wire.frame()
 
     async def add(self, ledger_id: int, entry_id: int = 0, *, flags: int = 0) -> int:
         """The rc."""
@@ -359,6 +365,7 @@ async def test_other_ledgers_of_the_connection_do_not_wait(
 async def test_a_fence_that_comes_meanwhile_holds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with cluster(tmp_path) as c:
         await c.make(7)
+        await c.verify_identity()
         store = SlowStore(c, monkeypatch)
         c.wire.send(add(7, 0).encode())
         assert (await c.wire.ask(fence(7))).rc == ResultCode.ENOENTRY.rc
@@ -507,6 +514,7 @@ async def test_a_late_add_behind_a_fence_waits_for_the_store(
     async with cluster(tmp_path) as c:
         await old_ledgers_known(c)
         await c.make(7)
+        await c.verify_identity()
         store = SlowStore(c, monkeypatch)
         assert (await c.wire.ask(fence(7))).rc == ResultCode.ENOENTRY.rc
         assert await c.add(7, 0) == ResultCode.EFENCED.rc, "no answer in time"
