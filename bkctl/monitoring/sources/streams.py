@@ -21,14 +21,19 @@ STREAMS_MAX = 100
 _AT_ONCE = 16
 
 
+def namespace_path() -> str:
+    """Return the namespace whose streams are shown: BKCTL_LOG_NAMESPACE, or else /logs."""
+    path = os.environ.get("BKCTL_LOG_NAMESPACE", "/logs").rstrip("/")
+    return path if path.startswith("/") else "/logs"
+
+
 class StreamRows:
-    """Builds a row for each stream in the namespace BKCTL_LOG_NAMESPACE, which defaults to /logs."""
+    """Builds a row for each stream in the namespace."""
 
     def __init__(self, store: MetadataStore, timeout_ms: int) -> None:
         settings = client_settings(open_timeout_ms=timeout_ms, read_timeout_ms=timeout_ms)
         self._client = client_over(store, settings)
-        path = os.environ.get("BKCTL_LOG_NAMESPACE", "/logs").rstrip("/")
-        self._path = path if path.startswith("/") else "/logs"
+        self._path = namespace_path()
         self._store = StreamStore(store.tree, self._path, timeout_ms)
         self._before: dict[str, tuple[int, float]] = {}  # the previous record count and its time
 
