@@ -5,6 +5,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from bkctl.errors import ConnectionFault
 from bkctl.formats.pause_reasons import DISK_FULL
@@ -45,6 +46,13 @@ class StoppedBookies:
         return problem.code in _ALL_STOPPED_CODES and self.are_all(snapshot)
 
 
+class LastResort(NamedTuple):
+    """A drastic step. `command` is the one in `text`, if it can be run as it is."""
+
+    text: str
+    command: str = ""
+
+
 def suggest_command(
     problem: Problem, snapshot: Snapshot | None, stopped: StoppedBookies | None = None
 ) -> str:
@@ -59,11 +67,22 @@ def suggest_command(
 def suggest_last_resort(
     problem: Problem, snapshot: Snapshot | None, stopped: StoppedBookies | None = None
 ) -> str | None:
+    """Return the text of `last_resort`, or None."""
+    found = last_resort(problem, snapshot, stopped)
+    return None if found is None else found.text
+
+
+def last_resort(
+    problem: Problem, snapshot: Snapshot | None, stopped: StoppedBookies | None = None
+) -> LastResort | None:
     """Return the drastic step that resolves a problem if nothing else does, or None if there is none."""
     if problem.code == "METADATA_STORE_OLDER":
-        return "if the current store cannot be restored: bkctl gc accept-store, then start the bookies"
+        command = "bkctl gc accept-store"
+        return LastResort(
+            f"if the current store cannot be restored: {command}, then start the bookies", command
+        )
     if problem.code == "METADATA_MIGRATED":
-        return (
+        return LastResort(
             "stop bkctl's bookies, and start Apache BookKeeper on their directories with the new metadata URI"
         )
     if snapshot is None:
@@ -73,20 +92,22 @@ def suggest_last_resort(
     if problem.code == "BOOKIE_LOST" and _lost_bookie(problem, snapshot) is None:
         found = ledgers_on(snapshot, problem.subject)
         if found is not None and not found.ledgers:
-            return f"if it cannot be restarted: bkctl bookie decommission {problem.subject}"
+            command = f"bkctl bookie decommission {problem.subject}"
+            return LastResort(f"if it cannot be restarted: {command}", command)
     if problem.code == "REPLICATION_BLOCKED" and (unreadable := unreadable_ledgers(snapshot)):
         options = "".join(f" --lost-bookie {bookie_id}" for bookie_id in unreadable[0].missing)
-        return f"if those bookies never return: {_accept_loss(f'{unreadable[0].ledger_id}{options}')}"
+        return _accept_loss("if those bookies never return:", f"{unreadable[0].ledger_id}{options}")
     if problem.code == "GC_PAUSED" and _paused_compaction(problem, snapshot) is not None:
-        return "its disk is too full to compact: delete ledgers, or set isForceGCAllowWhenNoSpace=true"
+        return LastResort(
+            "its disk is too full to compact: delete ledgers, or set isForceGCAllowWhenNoSpace=true"
+        )
     if (
         problem.code == "ENTRIES_UNREPAIRED"
         and (lost := _ledger_with_lost_entries(problem, snapshot)) is not None
     ):
-        return f"if no backup has them: {_accept_loss(lost)}"
+        return _accept_loss("if no backup has them:", lost)
     if problem.code == "DATA_INCOMPLETE":
-        failing = _failing_ledger(problem, snapshot)
-        return f"if it persists: {_accept_loss('LEDGER' if failing is None else failing)}"
+        return _accept_loss("if it persists:", _failing_ledger(problem, snapshot))
     if problem.code != "LEDGERS_UNDERREPLICATED" or _stalled_replication(problem, snapshot) is not None:
         return None
     # Corrupt entries are invisible in the metadata: their ledger just keeps its marker.
@@ -94,11 +115,13 @@ def suggest_last_resort(
         return None
     if marker.marked_ms and snapshot.taken_ms - marker.marked_ms < _PERSISTENT_MARKER_MS:
         return None
-    return f"if it persists: bkctl ledger diagnose {marker.ledger_id}; {_accept_loss(marker.ledger_id)}"
+    return _accept_loss(f"if it persists: bkctl ledger diagnose {marker.ledger_id};", marker.ledger_id)
 
 
-def _accept_loss(arguments: int | str) -> str:
-    return f"bkctl ledger accept-loss {arguments} gives up lost or corrupt entries, or an unknown end"
+def _accept_loss(condition: str, arguments: int | str | None) -> LastResort:
+    command = f"bkctl ledger accept-loss {'LEDGER' if arguments is None else arguments}"
+    text = f"{condition} {command} gives up lost or corrupt entries, or an unknown end"
+    return LastResort(text, "" if arguments is None else command)
 
 
 def _lost_bookie(problem: Problem, snapshot: Snapshot) -> str | None:

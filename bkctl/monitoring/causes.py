@@ -1,0 +1,91 @@
+"""Groups health problems by their cause, so that one incident appears once.
+
+For example, a full directory also makes its bookie read-only, pauses compaction and skews the usage.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from bkctl.formats.pause_reasons import DISK_FULL
+from bkctl.monitoring.snapshot import Problem, Severity, Snapshot
+
+_ABSENT = ("BOOKIE_IN_MAINTENANCE", "BOOKIE_LOST", "BOOKIE_IDENTITY_MISMATCH", "BOOKIE_UNREACHABLE")
+_FULL = ("DIRECTORY_FULL", "DISK_NEARLY_FULL")
+# The problems of the same bookie that can cause each code, in the order of preference.
+_CAUSES_ON_BOOKIE = {
+    "BOOKIE_LOST": ("BOOKIE_IN_MAINTENANCE",),
+    "BOOKIE_UNREACHABLE": ("BOOKIE_IN_MAINTENANCE",),
+    "BOOKIE_READONLY": ("JOURNAL_STUCK", "DIRECTORY_FAILED", "DIRECTORY_FULL"),
+    "DIRECTORY_FULL": ("DIRECTORY_FULL",),  # further directories
+    "DISK_NEARLY_FULL": ("DIRECTORY_FULL",),
+    "DIR_SKEW": _FULL,
+    "GC_PAUSED": _FULL,
+    "JOURNAL_FILES_RETAINED": ("DIRECTORY_OFFLINE",),
+    "DATA_INCOMPLETE": ("DIRECTORY_RESTORING",),
+}
+_CAPACITY = ("NO_WRITABLE_BOOKIE", "TOO_FEW_WRITABLE")
+_SEVERITIES = (Severity.ERROR, Severity.WARNING, Severity.INFO)
+
+
+@dataclass(frozen=True, slots=True)
+class Incident:
+    """A problem with the others that follow from it."""
+
+    cause: Problem
+    effects: tuple[Problem, ...] = ()
+
+    @property
+    def problems(self) -> tuple[Problem, ...]:
+        return (self.cause, *self.effects)
+
+    @property
+    def severity(self) -> Severity:
+        """The highest severity of its problems."""
+        return min((problem.severity for problem in self.problems), key=_SEVERITIES.index)
+
+    @property
+    def name(self) -> str:
+        return name_of(self.cause)
+
+
+def name_of(problem: Problem) -> str:
+    """Return the code and the subject, which identify a problem while its text changes."""
+    return f"{problem.code} {problem.subject}".rstrip()
+
+
+def incidents_of(snapshot: Snapshot) -> list[Incident]:
+    """Return all problems of a snapshot, grouped by cause, with the most severe group first."""
+    first: dict[tuple[str, str], Problem] = {}
+    for problem in snapshot.problems:
+        first.setdefault((problem.code, problem.subject), problem)
+
+    def root_of(problem: Problem) -> Problem:
+        subject, codes = _possible_causes(problem, snapshot)
+        cause = next((first[code, subject] for code in codes if (code, subject) in first), problem)
+        return problem if cause is problem else root_of(cause)
+
+    groups: dict[Problem, list[Problem]] = {}
+    for problem in snapshot.problems:
+        groups.setdefault(root_of(problem), []).append(problem)
+    found = [Incident(root, tuple(p for p in group if p is not root)) for root, group in groups.items()]
+    return sorted(found, key=lambda incident: _SEVERITIES.index(incident.severity))
+
+
+def _possible_causes(problem: Problem, snapshot: Snapshot) -> tuple[str, Sequence[str]]:
+    """Return the subject and the codes of the problems that would explain `problem`."""
+    if problem.code == "GC_PAUSED" and DISK_FULL not in problem.text:
+        return "", ()
+    if problem.subject:
+        return problem.subject, _CAUSES_ON_BOOKIE.get(problem.code, ())
+    # An effect on the whole cluster is attributed to a bookie only if no other one can have contributed.
+    unwritable = [bookie.bookie_id for bookie in snapshot.bookies if bookie.condition != "rw"]
+    if problem.code in _CAPACITY and len(unwritable) == 1:
+        return unwritable[0], (*_ABSENT, "BOOKIE_READONLY")
+    lost = tuple(bookie.bookie_id for bookie in snapshot.bookies if bookie.condition == "lost")
+    markers = () if snapshot.replication.value is None else snapshot.replication.value.marks
+    if len(lost) != 1 or any(marker.missing != lost for marker in markers):
+        return "", ()
+    lacks_spare = problem.code == "REPLICATION_BLOCKED" and problem.severity is not Severity.ERROR
+    if problem.code == "LEDGERS_UNDERREPLICATED" or (lacks_spare and len(unwritable) == 1):
+        return lost[0], ("BOOKIE_LOST",)
+    return "", ()
