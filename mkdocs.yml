@@ -51,6 +51,7 @@ nav:
       - admin/deployment.md
       - admin/security.md
       - admin/monitoring.md
+      - admin/top.md
       - admin/autorecovery.md
       - admin/disks.md
       - admin/placement.md

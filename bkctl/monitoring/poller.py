@@ -79,6 +79,11 @@ class ClusterPoller:
         self._ledger_id = None if ledger_id is None else LedgerId(ledger_id)
         self._wake.set()
 
+    def watch_streams(self, every_ms: int | None) -> None:
+        """Start reading the streams at this interval, or stop with None. Their last entries are read."""
+        self.settings = replace(self.settings, streams_every_ms=every_ms)
+        self._wake.set()
+
     def refresh_soon(self) -> None:
         """Start the next refresh immediately."""
         self._wake.set()
@@ -231,6 +236,8 @@ class ClusterPoller:
             match key:
                 case ("space" | "statistics", bookie_id):
                     return bookie_id in bookie_ids
+                case "streams":
+                    return self.settings.streams_every_ms is not None
                 case ("row", ledger_id):
                     return ledger_id in followed
                 case ("ledger" | "lac" | "entries", ledger_id, *_):

@@ -5,6 +5,7 @@ from typing import Any
 
 PROBE_ATTEMPTS = 2  # a bookie is unreachable only after this many probes have timed out
 RESPONSE_MS = 3_000
+STREAMS_EVERY_MS = 5_000
 _SCAN_MS = 5_000  # a single snapshot counts the ledgers that it has read by then
 _RATES_MS = 250  # between the two responses from which rates are computed
 _BUDGET_MS_MIN = 300

@@ -1,170 +1,178 @@
-"""The actions that `bkctl top` offers for a bookie or a ledger, each a bkctl command with a danger level.
+"""The actions that `bkctl top` offers for the selected rows: screens, and bkctl commands with a danger level.
 
-The interface runs only these commands, through `RunCommand`, and displays exactly the command line that it
-runs.
+The interface changes a cluster only through commands, and displays exactly the command line that it runs.
 """
 
 import enum
 import shlex
-from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+
+from bkctl.monitoring.remedies import literal
+
+Target = tuple[str, str]  # a screen name and its subject
+
+DIRECT_KEYS = ("e", "l", "d", "i", "v", "O", "M", "F", "C", "ctrl+d")
 
 
 class Danger(enum.Enum):
-    """The confirmation levels of `bkctl.cli.confirm`, preceded by two for commands that change nothing."""
+    """The confirmation levels of `bkctl.cli.confirm`, preceded by those for actions that change nothing."""
 
-    CHECK = "check"  # runs in place
-    READ = "copy only"  # its output is too long, or never ends
+    SCREEN = "screen"
+    CHECK = "check"  # runs with --read-only
+    COPY = "copy only"  # the view cannot run commands
     REVERSIBLE = "reversible"  # level D2
     HARD = "hard to undo"  # level D3
     DESTROYS = "destroys"  # level D4
+    UNDECLARED = ""  # the command's own traits decide
 
 
 @dataclass(frozen=True, slots=True)
-class CommandResult:
-    """The exit code and output of a command."""
+class Selection:
+    """The bookies, ledgers or streams (`kind`) to act on. With `directory`, it is that of one bookie."""
 
-    code: int
-    output: str
-    errors: str
+    kind: str
+    subjects: tuple[str, ...]
+    directory: str = ""
 
-
-RunCommand = Callable[[Sequence[str]], Awaitable[CommandResult]]
-"""Runs `bkctl` with the given arguments against the cluster that is being displayed."""
-
-
-async def result_of(running: Awaitable[CommandResult]) -> CommandResult:
-    """Await a command, and report a process that cannot be started as a failed command."""
-    try:
-        return await running
-    except OSError as error:
-        return CommandResult(1, "", f"cannot start bkctl: {error.strerror or error}")
-
-
-@dataclass(frozen=True, slots=True)
-class ContextChoice:
-    """One entry of the context menu."""
-
-    name: str
-    metadata_uri: str
-    read_only: bool = False
-    current: bool = False
-
-
-class Contexts(Protocol):
-    """The contexts to which the view can switch."""
-
-    def choices(self) -> Sequence[ContextChoice]:
-        """Return all contexts. Raises BkctlError or OSError."""
-
-    async def try_out(self, name: str) -> CommandResult:
-        """Connect to the cluster of a context."""
+    @property
+    def title(self) -> str:
+        if self.directory:
+            return f"directory {self.directory} of {self.subjects[0]}"
+        count = len(self.subjects)
+        return f"{self.kind} {self.subjects[0]}" if count == 1 else f"{count} {self.kind}s"
 
 
 @dataclass(frozen=True, slots=True)
 class Action:
     """One entry of the action menu.
 
-    `words` are the arguments for `bkctl`. The flags in `consent` are appended after the user has confirmed
-    `effect`.
+    Attributes:
+        words: the arguments for `bkctl`.
+        effect: what the dry run of a changing command does not say.
+        key: runs the action without the menu.
+        undo: the command that reverts it, if the undo log does not.
+        place: the screen that shows the same as the command.
     """
 
     title: str
     danger: Danger
     words: tuple[str, ...]
     effect: str = ""
-    consent: tuple[str, ...] = ()
+    key: str = ""
+    undo: tuple[str, ...] = ()
+    place: Target | None = None
 
     @property
     def command(self) -> str:
-        return shlex.join(["bkctl", *self.words, *self.consent])
+        return shlex.join(["bkctl", *self.words])
+
+    @property
+    def changes(self) -> bool:
+        return self.danger in (Danger.REVERSIBLE, Danger.HARD, Danger.DESTROYS)
 
 
-def actions_on(kind: str, subject: str) -> list[Action]:
-    """Return the actions for the bookie or ledger (`kind`) with the id `subject`, with the checks first."""
-    if subject.startswith("-"):  # a command would take this id for an option
+def actions_on(selection: Selection) -> list[Action]:
+    """Return the actions for a selection, with the changes last. Some apply only to a single row."""
+    if any(subject.startswith("-") for subject in selection.subjects):  # a command would see an option
         return []
-    return _on_bookie(subject) if kind == "bookie" else _on_ledger(subject)
+    if selection.directory:
+        return _on_directory(selection.subjects[0], selection.directory)
+    build = {"bookie": _on_bookies, "ledger": _on_ledgers, "stream": _on_streams}[selection.kind]
+    first = selection.subjects[:1]
+    # An action that takes only one id has the same words for the first row as for all of them.
+    for_one = {action.words for action in build(first)} if selection.subjects != first else set()
+    return [action for action in build(selection.subjects) if action.words not in for_one]
 
 
-def _on_bookie(bookie_id: str) -> list[Action]:
-    def reversible(title: str, *words: str, effect: str) -> Action:
-        return Action(title, Danger.REVERSIBLE, (*words, bookie_id), effect)
+def key_name(key: str) -> str:
+    """Return Textual's name of a key as the help writes it."""
+    return f"Ctrl-{key[-1].upper()}" if key.startswith("ctrl+") else key
 
-    stop = ("bookie", "ok-to-stop", bookie_id, "--explain")
+
+def _check(title: str, *words: str, key: str = "") -> Action:
+    return Action(title, Danger.CHECK, words, key=key)
+
+
+def _on_bookies(ids: tuple[str, ...]) -> list[Action]:
+    def reversible(title: str, command: str, effect: str, undo: str = "", key: str = "") -> Action:
+        inverse = (*undo.split(), *ids) if undo else ()
+        return Action(title, Danger.REVERSIBLE, (*command.split(), *ids), effect, key, inverse)
+
+    one, stop = ids[0], ("bookie", "ok-to-stop", *ids, "--explain")
+    listing = ("ledger", "list", "--bookie", one)
     return [
-        Action("check if safe to stop", Danger.CHECK, stop),
-        Action("check if safe to restart", Danger.CHECK, (*stop, "--for-restart")),
-        Action("probe", Danger.CHECK, ("bookie", "probe", bookie_id)),  # only --write creates a ledger
-        Action("explain read-only state", Danger.CHECK, ("bookie", "why-readonly", bookie_id)),
-        Action("garbage collection status", Danger.CHECK, ("gc", "status", bookie_id)),
-        Action("scrub status", Danger.CHECK, ("scrub", "status", bookie_id)),
-        Action("list directories", Danger.CHECK, ("disk", "list", bookie_id)),
-        Action("list ledgers", Danger.READ, ("ledger", "list", "--bookie", bookie_id)),
+        _check("check if safe to stop", *stop, key="O"),
+        _check("check if safe to restart", *stop, "--for-restart"),
+        _check("probe", "bookie", "probe", one, key="v"),  # only --write creates a ledger
+        _check("describe", "bookie", "show", one, key="d"),
+        _check("explain read-only state", "bookie", "why-readonly", *ids, key="i"),
+        _check("garbage collection status", "gc", "status", *ids),
+        _check("scrub status", "scrub", "status", *ids),
+        _check("list directories", "disk", "list", *ids),
+        Action("list ledgers", Danger.SCREEN, listing, key="l", place=("ledgers", one)),
         reversible(
-            "make read-only",
-            "bookie", "readonly", "on",
-            effect="Writers use other bookies. To undo: bkctl bookie readonly off, or a restart.",
+            "make read-only", "bookie readonly on", "Writers use other bookies. A restart also ends this.",
+            "bookie readonly off",
         ),
         reversible(
-            "make writable",
-            "bookie", "readonly", "off",
-            effect="Removes the operator's read-only reason. Other reasons, such as a full disk, remain.",
+            "make writable", "bookie readonly off",
+            "Removes the operator's read-only reason. Other reasons, such as a full disk, remain.",
+            "bookie readonly on",
         ),
         reversible(
-            "start maintenance",
-            "bookie", "maintenance", "start",
-            effect="If it may stop, its ledgers are not re-replicated for 30 minutes. This does not stop it.",
+            "start maintenance", "bookie maintenance start",
+            "If it may stop, its ledgers are not re-replicated for 30 minutes. This does not stop it.",
+            "bookie maintenance stop", key="M",
         ),
         reversible(
-            "stop maintenance",
-            "bookie", "maintenance", "stop",
-            effect="If the bookie is still down, it counts as lost from now on.",
+            "stop maintenance", "bookie maintenance stop",
+            "If the bookie is still down, it counts as lost from now on.",
         ),
-        reversible("flush", "bookie", "flush", effect="Flushes its write caches to entry logs and indexes."),
-        reversible("collect garbage", "gc", "run", effect="Starts a garbage collection now."),
-        reversible(
-            "major compaction",
-            "gc", "run", "--major",
-            effect="Starts a garbage collection with a major compaction, which causes heavy disk I/O.",
-        ),
-        reversible(
-            "pause compactions",
-            "gc", "pause",
-            effect="No compaction starts. To undo: bkctl gc resume, or a restart of the bookie.",
-        ),
-        reversible("resume compactions", "gc", "resume", effect="Ends an operator's pause."),
+        reversible("flush", "bookie flush", ""),
+        reversible("collect garbage", "gc run --wait", ""),
+        reversible("major compaction", "gc run --major --wait", "This causes heavy disk I/O."),
+        reversible("pause compactions", "gc pause", "A restart also ends the pause.", "gc resume"),
+        reversible("resume compactions", "gc resume", "", "gc pause"),
+        reversible("scrub and repair", "scrub start --wait", "This reads all entries of the bookie."),
+        Action("move its replicas", Danger.HARD, ("bookie", "recover", *ids)),
+        Action("decommission", Danger.HARD, ("bookie", "decommission", one), key="ctrl+d"),
     ]  # fmt: skip
 
 
-def _on_ledger(ledger_id: str) -> list[Action]:
+def _on_directory(bookie_id: str, path: str) -> list[Action]:
     return [
-        Action("show replicas", Danger.CHECK, ("ledger", "replicas", ledger_id)),
-        Action("verify replicas", Danger.CHECK, ("ledger", "verify", ledger_id)),
-        Action("diagnose", Danger.CHECK, ("ledger", "diagnose", ledger_id)),
-        Action("last add confirmed", Danger.CHECK, ("ledger", "lac", ledger_id)),
-        Action("read entries", Danger.READ, ("ledger", "read", ledger_id)),
-        Action("tail entries", Danger.READ, ("ledger", "tail", ledger_id)),
-        Action(
-            "fence",
-            Danger.HARD,
-            ("ledger", "fence", ledger_id),
-            f"Fences ledger {ledger_id}, so its writer can add nothing more.",
-            ("--yes",),
-        ),
-        Action(
-            "recover and close",
-            Danger.HARD,
-            ("ledger", "recover", ledger_id),
-            f"Stops the writer of ledger {ledger_id}, recovers the ledger and closes it.",
-            ("--yes",),
-        ),
-        Action(
-            "delete",
-            Danger.DESTROYS,
-            ("ledger", "delete", ledger_id),
-            f"Deletes ledger {ledger_id} permanently, with all its entries.",
-            ("--confirm", "1"),
-        ),
+        _check("list directories", "disk", "list", bookie_id, key="d"),
+        _check("explain read-only state", "bookie", "why-readonly", bookie_id, key="i"),
+        _check("garbage collection status", "gc", "status", bookie_id),
+        Action("major compaction", Danger.REVERSIBLE, ("gc", "run", "--major", "--wait", bookie_id)),
+        Action("scrub and repair", Danger.REVERSIBLE, ("scrub", "start", "--wait", bookie_id)),
+        Action("take offline", Danger.HARD, ("disk", "offline", bookie_id, *literal(path)), key="ctrl+d"),
+        Action("bring online", Danger.REVERSIBLE, ("disk", "online", bookie_id, *literal(path))),
+    ]
+
+
+def _on_ledgers(ids: tuple[str, ...]) -> list[Action]:
+    one = ids[0]
+    return [
+        Action("browse entries", Danger.SCREEN, ("ledger", "read", one), key="e", place=("entries", one)),
+        _check("describe", "ledger", "show", *ids, key="d"),
+        _check("show replicas", "ledger", "replicas", one),
+        _check("verify replicas", "ledger", "verify", *ids, key="v"),
+        _check("diagnose", "ledger", "diagnose", one, key="i"),
+        _check("last add confirmed", "ledger", "lac", one),
+        Action("copy missing replicas", Danger.HARD, ("autorecovery", "replicate", *ids)),
+        Action("fence", Danger.HARD, ("ledger", "fence", *ids), key="F"),
+        Action("recover and close", Danger.HARD, ("ledger", "recover", *ids), key="C"),
+        Action("delete", Danger.DESTROYS, ("ledger", "delete", *ids), key="ctrl+d"),
+    ]
+
+
+def _on_streams(names: tuple[str, ...]) -> list[Action]:
+    one = names[0]
+    return [
+        Action("browse records", Danger.SCREEN, ("log", "read", one), key="e", place=("records", one)),
+        _check("list segments", "log", "show", one, key="d"),
+        _check("subscriber lag", "log", "lag", *names, key="i"),
+        _check("verify", "log", "verify", one, key="v"),
+        Action("delete", Danger.DESTROYS, ("log", "delete", one), key="ctrl+d"),
     ]

@@ -4,10 +4,12 @@ The application handles key bindings and navigation. Each screen draws itself fr
 """
 
 import gc
+import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import ClassVar
+from typing import Any, ClassVar
 
+from rich.text import Text
 from textual import events
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
@@ -20,25 +22,34 @@ from textual.widgets import Input, Static
 
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.filters.search import invert_filter
+from bkctl.monitoring.causes import incidents_of
+from bkctl.monitoring.entries.api import EntryLogs
 from bkctl.monitoring.history import History
 from bkctl.monitoring.snapshot import Snapshot
 from bkctl.tui import graphs, numbers, tasks
-from bkctl.tui.actions import Contexts, RunCommand
+from bkctl.tui.actions import DIRECT_KEYS, key_name
 from bkctl.tui.chrome import KeyLine, StateLine, TabLine, WhereLine
 from bkctl.tui.command_palette import TopCommands
+from bkctl.tui.commands import Commands
+from bkctl.tui.contexts import Contexts
+from bkctl.tui.dialogs import ColumnMenu
 from bkctl.tui.feed import Feed
 from bkctl.tui.frame import WINDOWS, Frame
 from bkctl.tui.help import HelpPage
 from bkctl.tui.host import TopHost
+from bkctl.tui.key_queue import KeyQueue
 from bkctl.tui.line_filters import AsciiOnly, NoControls
-from bkctl.tui.palette import PALETTES
+from bkctl.tui.palette import PALETTES, TERMINAL_PALETTE
+from bkctl.tui.preferences import Preferences, TableLayout
 from bkctl.tui.screens.bookie import BookieView
 from bkctl.tui.screens.bookies import Bookies
 from bkctl.tui.screens.disks import Disks
+from bkctl.tui.screens.entries import Entries, Records
 from bkctl.tui.screens.events import Events
 from bkctl.tui.screens.ledger import LedgerScreen
 from bkctl.tui.screens.ledgers import Ledgers
 from bkctl.tui.screens.overview import Overview
+from bkctl.tui.screens.problem import ProblemView
 from bkctl.tui.screens.replication import ReplicationView
 from bkctl.tui.screens.streams import Streams
 from bkctl.tui.screens.view import TITLES, View
@@ -57,8 +68,14 @@ _VIEWS: dict[str, type[View]] = {
     "gc": Disks,
     "streams": Streams,
     "events": Events,
+    "problem": ProblemView,
+    "entries": Entries,
+    "records": Records,
 }
 _DEPTH_MAX = 16  # screens in the navigation history
+_TICK_S = 1.0
+_REDRAW_MS = 2_500  # the screen is redrawn without a new snapshot only if its ages are this far out of date
+_HINTED_KEYS = {"e": "entries", "l": "ledgers", "d": "describe"}
 
 
 def freeze_objects() -> None:
@@ -83,6 +100,7 @@ class TopApp(TopHost):
     CSS = """
     Screen { background: $background; }
     ModalScreen { background: $background 60%; }
+    ModalScreen:ansi, CommandPrompt { background: transparent; }
     #body { height: 1fr; }
     #filter { height: 1; border: none; padding: 0 1; background: $panel; display: none; }
     #too-small { display: none; padding: 0; }
@@ -123,7 +141,12 @@ class TopApp(TopHost):
         Binding("o", "save", show=False),
         Binding("R", "record", show=False),
         Binding("x", "copy_command", show=False),
-        Binding("colon,ctrl+p", "command_palette", show=False),
+        Binding("colon", "command_line", show=False),
+        Binding("ctrl+p", "command_palette", show=False),
+        Binding("m", "mark", show=False),
+        Binding("P", "problem", show=False),
+        Binding("vertical_line", "columns", show=False),
+        *(Binding(key, f"direct({key!r})", show=False) for key in DIRECT_KEYS),
         Binding("left_square_bracket", "step(-1)", show=False),
         Binding("right_square_bracket", "step(1)", show=False),
         Binding("q", "leave", show=False),
@@ -137,8 +160,10 @@ class TopApp(TopHost):
         *,
         start: str = "overview",
         ticking: bool = True,
-        operate: RunCommand | None = None,
-        check: RunCommand | None = None,
+        commands: Commands | None = None,
+        entry_logs: EntryLogs | None = None,
+        why_no_entries: str = "a recording contains no entries",
+        preferences: Preferences | None = None,
         contexts: Contexts | None = None,
         selection: str = "",
         ascii_only: bool = False,
@@ -147,17 +172,25 @@ class TopApp(TopHost):
 
         Args:
             start: the first screen.
-            ticking: redraw every second, so that ages stay current.
-            operate: runs commands for the action menu; None disables actions that change the cluster.
-            check: runs read-only commands; None means that they are copied instead.
+            ticking: redraw between snapshots, so that ages stay current.
+            commands: runs commands. Without it, those that only read are offered for copying.
+            entry_logs: reads entries. Without it, the browser shows `why_no_entries`.
             contexts: enables the context switch.
             selection: the options that select the cluster, such as `-C prod`.
             ascii_only: the terminal cannot show other characters.
         """
         self._own_filters = [NoControls(), AsciiOnly()] if ascii_only else [NoControls()]
-        super().__init__()
-        self.operate = operate
-        self.check = check
+        # Unless Textual is told to use the terminal's colours, it paints shades of grey for NO_COLOR.
+        super().__init__(ansi_color=True if "NO_COLOR" in os.environ else None)
+        self.commands = commands
+        self.entry_logs = entry_logs
+        self.why_no_entries = why_no_entries
+        self.passwords = {}
+        self.keys = KeyQueue(self, super().on_event)
+        self._preferences = preferences or Preferences()
+        self._lines: list[str] = []  # entered after `:`
+        self._own_reads_ms: int | None = None
+        self._drawn_ms = 0
         self.contexts = contexts
         self.next_context: str | None = None
         self.cluster = cluster
@@ -171,10 +204,10 @@ class TopApp(TopHost):
         self._held: Snapshot | None = None  # the latest snapshot received while paused
         self.paused = False
         self.error: BkctlError | None = None
-        self.palette = PALETTES[0]
+        chosen = next((each for each in PALETTES if each.name == self._preferences.theme), PALETTES[0])
+        self.palette = TERMINAL_PALETTE if self.no_color else chosen
         self._graph_style = "ascii" if ascii_only else graphs.STYLES[0]
         self._window = WINDOWS[2]
-        self._wide = False
         self._views: list[View] = []  # the navigation stack; the last view is displayed
         self._filter_texts: dict[View, str] = {}
         self._last_subject = {"bookie": "", "ledger": ""}
@@ -204,8 +237,18 @@ class TopApp(TopHost):
         self._fit(self.size)  # there is no resize event for the first size
         await self._enter([self._new_view(self._start)])
         self.run_worker(self._follow(), name="feed", exit_on_error=True)
+        self.run_worker(self.keys.run(), name="keys")
         if self._ticking:
-            self.set_interval(1.0, self._draw)
+            self.set_interval(_TICK_S, self._tick)
+
+    async def on_event(self, event: events.Event) -> None:
+        if isinstance(event, events.Key) and not event.is_forwarded and event.key != "ctrl+c":
+            self.keys.put(event)
+        else:
+            await super().on_event(event)
+
+    def on_descendant_focus(self) -> None:
+        self._draw_where()
 
     async def _follow(self) -> None:
         try:
@@ -216,6 +259,8 @@ class TopApp(TopHost):
 
     async def on_unmount(self) -> None:
         await self.feed.close()
+        if self.entry_logs is not None:
+            await self.entry_logs.close()
 
     def on_resize(self, event: events.Resize) -> None:
         self._fit(event.size)
@@ -232,6 +277,8 @@ class TopApp(TopHost):
 
     def _publish(self, snapshot: Snapshot) -> None:
         self.history.add(snapshot)
+        if snapshot.streams.value or (self._views and self._view.reads_entries):
+            self._own_reads_ms = snapshot.taken_ms
         stepped = self.feed.position is not None
         if self.feed.error_text != self._notified_error:
             self._notified_error = self.feed.error_text
@@ -243,9 +290,18 @@ class TopApp(TopHost):
             self.snapshot = snapshot
         self._draw()
 
+    def _tick(self) -> None:
+        if self.feed.now_ms() - self._drawn_ms >= _REDRAW_MS:
+            self._draw()
+
+    @property
+    def _can_draw(self) -> bool:
+        return bool(self._views) and not self._exit and self.is_running
+
     def _draw(self) -> None:
-        if self.snapshot is None or not self._views or self._exit or not self.is_running:
+        if self.snapshot is None or not self._can_draw:
             return
+        self._drawn_ms = self.feed.now_ms()
         frame = Frame(
             self.snapshot,
             self.history,
@@ -253,23 +309,38 @@ class TopApp(TopHost):
             self.palette,
             self._graph_style,
             self._window,
+            self._own_reads_ms,
         )
         for table in self._view.query(RowTable):
-            table.set_wide(self._wide)
+            table.set_wide(self._preferences.wide)
         self._view.show(frame)
         self.query_one(StateLine).show(frame, self._mode)
         self._draw_where()
 
     def _draw_where(self) -> None:
+        if not self._can_draw:
+            return
         crumbs = [f"{TITLES[_screen_name(v)]} {v.subject}".strip() for v in self._views]
         root = _screen_name(self._views[0])
         self.query_one(TabLine).show(root, self.palette)
         try:
-            status = self._view.status
+            status, hints = self._status(), self._hints()
         except NoMatches:  # the widgets do not exist yet, or no longer
-            status = ""
+            status, hints = "", []
         self.query_one(WhereLine).show(crumbs, self._filter_texts.get(self._view, ""), status, self.palette)
-        self.query_one(KeyLine).show(self.palette, replay=self.feed.position is not None)
+        self.query_one(KeyLine).show(hints, self.palette)
+
+    def _status(self) -> Text | str:
+        table = self._view.table_in_use
+        marked = 0 if table is None else len(table.marked_rows)
+        return Text(f"{marked:,} marked", self.palette.warning) if marked else self._view.status
+
+    def _hints(self) -> list[tuple[str, str]]:
+        here = _screen_name(self._view)
+        actions = tasks.offered_actions(self, self._view.selection)
+        keys = [a.key for a in actions if a.key in _HINTED_KEYS and (a.place is None or a.place[0] != here)]
+        replay = [] if self.feed.position is None else [("[ ]", "step")]
+        return [*replay, *self._view.hints, *((key, _HINTED_KEYS[key]) for key in keys)]
 
     @property
     def _mode(self) -> str:
@@ -300,6 +371,8 @@ class TopApp(TopHost):
         body = self.query_one("#body", Container)
         for view in self._views:
             view.end_zoom()
+        if self._views and self._view.reads_entries:
+            self._own_reads_ms = self.feed.now_ms()
         self._end_filter()
         gone = [view for view in self._views if view not in views]
         self._views = views
@@ -308,25 +381,31 @@ class TopApp(TopHost):
             await view.remove()
         for view in views:
             view.display = view is views[-1]
+            if not view.display:
+                view.cover()
         if not self._view.is_attached:
             await body.mount(self._view)
+            for table in self._view.query(RowTable):
+                table.arrange_as(self._preferences.tables.get(self._table_name(table), TableLayout()))
         self._view.take_focus()
         self._update_selection()
         self._draw()
+        self.call_after_refresh(self._draw)  # only now does the screen know its size
 
     def _update_selection(self) -> None:
         view = self._view
-        query = view.asked if isinstance(view, Ledgers) else None
         ledger_id = None
         if isinstance(view, LedgerScreen) and view.subject.isdecimal():
             ledger_id = int(view.subject)
         if _screen_name(view) in self._last_subject:
             self._last_subject[_screen_name(view)] = view.subject
-        self.feed.select(query, ledger_id)
+        self.feed.watch_streams(isinstance(view, Streams))
+        self.feed.select(view.asked, ledger_id)
 
     async def open_place(self, place: str, subject: str = "") -> None:
         """Open a screen on top of the current one, to which Esc returns."""
         if self._view.subject == subject and _screen_name(self._view) == place:
+            self._view.reopen()
             return
         await self._enter([*self._views[-_DEPTH_MAX:], self._new_view(place, subject)])
 
@@ -336,8 +415,18 @@ class TopApp(TopHost):
     async def on_tab_line_clicked(self, message: TabLine.Clicked) -> None:
         await self.action_goto(message.place)
 
-    def on_ledgers_asked(self, message: Ledgers.Asked) -> None:
-        self.feed.select(message.query, None)
+    def on_view_asked(self) -> None:
+        self._update_selection()
+
+    async def on_view_run(self, message: View.Run) -> None:
+        await tasks.perform(self, message.action)
+
+    async def action_problem(self) -> None:
+        incidents = [] if self.snapshot is None else incidents_of(self.snapshot)
+        if incidents:
+            await self.open_place("problem", incidents[0].name)
+        else:
+            self.notify("no problem is known", timeout=2)
 
     async def action_goto(self, place: str) -> None:
         if place in self._last_subject:
@@ -361,8 +450,11 @@ class TopApp(TopHost):
             await self._enter([self._new_view(parent), self._new_view(place, subject)])
 
     async def action_back(self) -> None:
+        table = self._view.table_in_use
         if self._view.zoomed:
             self._view.end_zoom()
+        elif not self.query_one("#filter", Input).display and table is not None and table.clear_marks():
+            self._draw_where()
         elif self.query_one("#filter", Input).display or self._filter_texts.get(self._view):
             self._end_filter()
             self._set_filter("", asked=True)
@@ -433,10 +525,29 @@ class TopApp(TopHost):
             table.reverse()
 
     def action_wide(self) -> None:
-        self._wide = not self._wide
-        words = "all columns; ← → move sideways" if self._wide else "the columns that fit"
-        self.notify(words, timeout=2)
+        wide = self._preferences.wide = not self._preferences.wide
+        self.notify("all columns; ← → move sideways" if wide else "the columns that fit", timeout=2)
+        self._save_preferences()
         self._draw()
+
+    def action_columns(self) -> None:
+        if (table := self._view.table_in_use) is not None:
+            self.push_screen(ColumnMenu(table, self.palette))
+
+    def on_row_table_rearranged(self, message: RowTable.Rearranged) -> None:
+        if self._view in message.table.ancestors:
+            self._preferences.tables[self._table_name(message.table)] = message.table.layout_choice
+            self._save_preferences()
+
+    def _table_name(self, table: RowTable[Any]) -> str:
+        return f"{_screen_name(self._view)}/{table.id or 'rows'}"
+
+    def _save_preferences(self) -> None:
+        try:
+            self._preferences.save()
+        except OSError as error:
+            self._preferences.path = None  # one warning is enough
+            self.notify(f"display options are not remembered: {error}", severity="warning", markup=False)
 
     def action_zoom(self) -> None:
         if self._view.zoomed:
@@ -458,6 +569,9 @@ class TopApp(TopHost):
 
     def action_scale_interval(self, factor: float) -> None:
         self.feed.set_refresh(int(self.feed.refresh_ms * factor))
+        if self.feed.position is None:
+            self._preferences.refresh_ms = self.feed.refresh_ms
+            self._save_preferences()
         self.notify(f"refresh every {self.feed.refresh_ms / 1000:g} s", timeout=2)
 
     def action_step(self, count: int) -> None:
@@ -474,8 +588,12 @@ class TopApp(TopHost):
         self._draw()
 
     def action_next_theme(self) -> None:
+        if self.no_color:
+            self.notify("NO_COLOR is set, so there are no themes", timeout=3)
+            return
         self.palette = PALETTES[(PALETTES.index(self.palette) + 1) % len(PALETTES)]
-        self.theme = self.palette.name
+        self.theme = self._preferences.theme = self.palette.name
+        self._save_preferences()
         self._draw()
 
     def action_copy_command(self) -> None:
@@ -498,7 +616,25 @@ class TopApp(TopHost):
         self.run_worker(tasks.record(self, Path.cwd()), group="errand")
 
     def action_act(self) -> None:
-        self.run_worker(tasks.act(self, self._view.action_target), group="errand")
+        self.run_worker(tasks.act(self, self._view.selection), group="errand")
+
+    async def action_direct(self, key: str) -> None:
+        """Perform the action that has this key, without the menu."""
+        selection = self._view.selection
+        if action := next((a for a in tasks.offered_actions(self, selection) if a.key == key), None):
+            await tasks.perform(self, action)
+        elif selection is not None:
+            words = f"{key_name(key)} does nothing for {selection.title} here; a lists the actions"
+            self.notify(words, timeout=3, markup=False)
+
+    def action_mark(self) -> None:
+        table = self._view.table_in_use
+        if table is not None and table.chosen is not None and self._view.can_mark(table.chosen):
+            table.toggle_mark()
+            self._draw_where()
+
+    def action_command_line(self) -> None:
+        self.run_worker(tasks.run_line(self, self._lines), group="errand")
 
     def action_context(self) -> None:
         self.run_worker(tasks.switch_context(self), group="context", exclusive=True)

@@ -6,10 +6,9 @@ from bkctl.formats.scrub import PAUSED, SCRUBBING, WAITING, ScrubStatus
 from bkctl.monitoring.snapshot import Bookie, Directory, Maintenance
 from bkctl.runtime.text import count_of
 from bkctl.tui import numbers
+from bkctl.tui.disk_usage import OUT_OF_SERVICE
 from bkctl.tui.frame import Frame
 from bkctl.tui.palette import Palette
-
-OUT_OF_SERVICE = ("failed", "offline")  # states of a directory
 
 
 def maintenance_text(frame: Frame, maintenance: Maintenance) -> Text:

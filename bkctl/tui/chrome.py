@@ -11,7 +11,7 @@ from textual.widget import Widget
 from bkctl.tui import numbers
 from bkctl.tui.failures import state_of
 from bkctl.tui.frame import Frame
-from bkctl.tui.palette import PALETTES, Palette
+from bkctl.tui.palette import PALETTES, Palette, styled
 
 TABS = (
     ("1", "overview", "Overview"),
@@ -26,19 +26,20 @@ TABS = (
 )
 _SHORT_TABS = tuple(tab for tab in TABS if tab[1] not in ("bookie", "ledger"))  # omits the detail screens
 _HINTS = (
-    ("?", "help"),
+    ("a", "actions"),
+    (":", "command"),
     ("/", "filter"),
     ("Enter", "open"),
     ("Esc", "back"),
+    ("m", "mark"),
     ("s S", "sort"),
     ("p", "pause"),
-    ("a", "actions"),
     ("c", "context"),
-    (":", "commands"),
     ("x", "as command"),
     ("o", "save"),
     ("z", "zoom"),
     ("w", "wide"),
+    ("|", "columns"),
     ("!", "inverse"),
     ("R", "record"),
     ("+ -", "refresh"),
@@ -69,7 +70,7 @@ class StateLine(Widget):
     def render(self) -> Text:
         frame = self._frame
         palette = PALETTES[0] if frame is None else frame.palette
-        left = Text(" bkctl top ", f"bold {palette.accent}")
+        left = styled(" bkctl top ", f"bold {palette.accent}")
         if frame is None:
             return left.append(f"{self._cluster}  loading …", palette.muted)
         snapshot = frame.snapshot
@@ -122,8 +123,9 @@ class TabLine(Widget):
         self._palette = PALETTES[0]
 
     def show(self, place: str, palette: Palette) -> None:
-        self._place, self._palette = place, palette
-        self.refresh()
+        if (place, palette) != (self._place, self._palette):
+            self._place, self._palette = place, palette
+            self.refresh()
 
     def render(self) -> Text:
         text, palette = Text(" "), self._palette
@@ -131,7 +133,7 @@ class TabLine(Widget):
         for key, place, title in tabs:
             here = place == self._place
             text.append(f" {key} ", f"bold {palette.accent}")
-            text.append(title + gap, f"bold {palette.text} on {palette.selected}" if here else palette.muted)
+            text.append(title + gap, f"bold {palette.cursor}" if here else palette.muted)
         text.no_wrap = True
         return text
 
@@ -184,24 +186,25 @@ class WhereLine(Widget):
 
 
 class KeyLine(Widget):
-    """The hints for the global keys, as many as fit on one line."""
+    """The hints for the keys of the screen and the global ones, as many as fit on one line."""
 
     DEFAULT_CSS = "KeyLine { height: 1; background: $surface; }"
 
     def __init__(self) -> None:
         super().__init__()
         self._palette = PALETTES[0]
-        self._replay = False
+        self._own: Sequence[tuple[str, str]] = ()
 
-    def show(self, palette: Palette, *, replay: bool) -> None:
-        self._palette, self._replay = palette, replay
-        self.refresh()
+    def show(self, own: Sequence[tuple[str, str]], palette: Palette) -> None:
+        if (own, palette) != (self._own, self._palette):
+            self._own, self._palette = own, palette
+            self.refresh()
 
     def render(self) -> Text:
         text, available = Text(" "), self.size.width
         *others, last = _HINTS  # the key that quits is always shown
-        if self._replay:
-            others = [("[ ]", "step"), *others]
+        taken = {key for keys, _ in self._own for key in keys.split()}
+        others = [("?", "help"), *self._own, *(hint for hint in others if hint[0] not in taken)]
         keep = len(last[0]) + len(last[1]) + 3
         for key, word in [*others, last]:
             if text.cell_len + len(key) + len(word) + 3 > available - (keep if (key, word) != last else 0):

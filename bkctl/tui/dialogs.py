@@ -1,7 +1,7 @@
 """Modal dialogs that request a line of text, a confirmation, or a choice from a menu."""
 
 from collections.abc import Iterable, Sequence
-from typing import ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from rich.text import Text
 from textual import events
@@ -11,8 +11,10 @@ from textual.containers import Vertical
 from textual.screen import ModalScreen
 from textual.widgets import Input, Static
 
-from bkctl.tui.actions import Action, ContextChoice, Danger
+from bkctl.tui.actions import Action, Danger, key_name
+from bkctl.tui.contexts import ContextChoice
 from bkctl.tui.palette import Palette
+from bkctl.tui.preferences import TableLayout
 from bkctl.tui.table import Column, RowTable
 
 R = TypeVar("R")
@@ -29,33 +31,25 @@ _BOX = """
 
 
 class Prompt(ModalScreen[str | None]):
-    """Requests a line of text, and returns None on Escape.
-
-    If `expected` is set, only that text is accepted.
-    """
+    """Requests a line of text, and returns None on Escape. A `secret` is neither shown nor stripped."""
 
     DEFAULT_CSS = _BOX.format(name="Prompt", height=1)
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape", "leave", show=False)]
 
-    def __init__(self, title: str, words: Iterable[str], *, value: str = "", expected: str = "") -> None:
+    def __init__(self, title: str, words: Iterable[str], *, value: str = "", secret: bool = False) -> None:
         super().__init__()
         self._heading, self._words = title, "\n".join(words)
-        self._value, self._expected = value, expected
+        self._value, self._secret = value, secret
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box") as box:
             box.border_title, box.border_subtitle = Text(self._heading), "Enter: confirm   Esc: cancel"
             yield Static(self._words, id="words", markup=False)
-            yield Input(self._value, select_on_focus=False, id="line")
+            yield Input(self._value, select_on_focus=False, password=self._secret, id="line")
 
     def on_input_submitted(self, message: Input.Submitted) -> None:
         message.stop()
-        text = message.value.strip()
-        if self._expected and text != self._expected:
-            text_with_error = f"{self._words}\n'{text}' is not {self._expected}; nothing was done."
-            self.query_one("#words", Static).update(text_with_error)
-            message.input.clear()
-        elif text:
+        if text := message.value if self._secret else message.value.strip():
             self.dismiss(text)
 
     def on_input_changed(self, message: Input.Changed) -> None:
@@ -104,7 +98,7 @@ class Menu(ModalScreen[R | None], Generic[R]):
     def compose(self) -> ComposeResult:
         with Vertical(id="box") as box:
             box.border_title, box.border_subtitle = Text(self._heading), f"Enter: {self._hint}   Esc: close"
-            yield RowTable(self._columns, lambda row: row)
+            yield RowTable(self._columns, lambda row: row, sorts=(), ranked=True)  # it counts the hidden rows
 
     def on_mount(self) -> None:
         table = self.query_one(RowTable)
@@ -128,7 +122,40 @@ class ActionMenu(Menu[Action]):
     """Lists the actions for a row."""
 
     def __init__(self, title: str, actions: Sequence[Action], palette: Palette) -> None:
-        super().__init__(title, "choose (changes need confirmation)", _COLUMNS, actions, palette)
+        super().__init__(title, "choose (a change shows its dry run first)", _COLUMNS, actions, palette)
+
+    def on_key(self, event: events.Key) -> None:
+        if action := next((action for action in self.rows if action.key == event.key), None):
+            event.stop()
+            self.dismiss(action)
+
+
+class ColumnMenu(Menu[str]):
+    """Lists the columns of `table`. Enter shows or hides one, and the last row restores the defaults."""
+
+    _RESET = ""
+
+    def __init__(self, table: RowTable[Any], palette: Palette) -> None:
+        titles = table.optional_columns | {self._RESET: "restore the default columns and order"}
+
+        def text(key: str) -> str:
+            return f"{'   ' if not key else '[ ]' if key in table.hidden else '[x]'} {titles[key]}"
+
+        columns: list[Column[str]] = [Column("column", "COLUMN", 44, text)]
+        super().__init__("columns", "show or hide", columns, list(titles), palette)
+        self._table = table
+
+    def on_row_table_chosen(self, message: RowTable.Chosen) -> None:
+        message.stop()
+        message.prevent_default()  # the menu stays open
+        table = self._table
+        if message.row == self._RESET:
+            table.arrange_as(TableLayout())
+        else:
+            table.hidden ^= {message.row}
+        table.refresh()
+        table.post_message(table.Rearranged(table))
+        message.table.refresh()
 
 
 class ContextMenu(Menu[ContextChoice]):
@@ -140,8 +167,9 @@ class ContextMenu(Menu[ContextChoice]):
 
 def _danger(action: Action, palette: Palette, _width: int) -> Text:
     styles = {
+        Danger.SCREEN: palette.accent,
         Danger.CHECK: palette.accent,
-        Danger.READ: palette.muted,
+        Danger.COPY: palette.muted,
         Danger.REVERSIBLE: palette.ok,
         Danger.HARD: palette.warning,
     }
@@ -158,7 +186,10 @@ _CONTEXT_COLUMNS: list[Column[ContextChoice]] = [
     Column("notes", "", 16, _context_notes, lambda c, p, w: Text(_context_notes(c), p.muted)),
 ]
 _COLUMNS: list[Column[Action]] = [
-    Column("title", "ACTION", 28, lambda a: a.title, flexible=True, width_max=40),
+    Column(
+        "key", "KEY", 6, lambda a: key_name(a.key), lambda a, p, w: Text(key_name(a.key), f"bold {p.accent}")
+    ),
+    Column("title", "ACTION", 25, lambda a: a.title, flexible=True, width_max=40),
     Column("danger", "", max(len(danger.value) for danger in Danger), lambda a: a.danger.value, _danger),
     Column("command", "COMMAND", 16, lambda a: a.command, flexible=True, width_max=80, rank=1),
 ]

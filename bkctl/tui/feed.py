@@ -9,11 +9,12 @@ from typing import Protocol
 from bkctl.errors import BadInputError, CorruptDataError
 from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.recording import Recorder, Recording
+from bkctl.monitoring.settings import STREAMS_EVERY_MS
 from bkctl.monitoring.snapshot import LedgerQuery, Snapshot
 
 Publish = Callable[[Snapshot], None]
 
-_REFRESH_MS_MIN, _REFRESH_MS_MAX = 500, 60_000
+REFRESH_MS_MIN, REFRESH_MS_MAX = 500, 60_000
 
 
 class Feed(Protocol):
@@ -29,6 +30,9 @@ class Feed(Protocol):
 
     def select(self, query: LedgerQuery | None, ledger_id: int | None) -> None:
         """Choose the page of ledgers, and the ledger to collect in detail."""
+
+    def watch_streams(self, wanted: bool) -> None:
+        """Choose whether snapshots include the streams, whose figures cost reads on the bookies."""
 
     def refresh_soon(self) -> None: ...
 
@@ -75,6 +79,7 @@ class LiveFeed:
         self._recorded = 0
         self.error_text = ""
         self.refresh_ms = poller.settings.refresh_ms
+        self.watch_streams(False)
 
     @property
     def position(self) -> tuple[int, int] | None:
@@ -91,11 +96,17 @@ class LiveFeed:
     def select(self, query: LedgerQuery | None, ledger_id: int | None) -> None:
         self._poller.select(query=query, ledger_id=ledger_id)
 
+    def watch_streams(self, wanted: bool) -> None:
+        self._shows_streams = wanted
+        every_ms = STREAMS_EVERY_MS if wanted or self._recorder is not None else None
+        if every_ms != self._poller.settings.streams_every_ms:
+            self._poller.watch_streams(every_ms)
+
     def refresh_soon(self) -> None:
         self._poller.refresh_soon()
 
     def set_refresh(self, refresh_ms: int) -> None:
-        self.refresh_ms = min(max(refresh_ms, _REFRESH_MS_MIN), _REFRESH_MS_MAX)
+        self.refresh_ms = min(max(refresh_ms, REFRESH_MS_MIN), REFRESH_MS_MAX)
         self._poller.set_refresh(self.refresh_ms)
 
     def set_paused(self, paused: bool) -> None:
@@ -113,9 +124,11 @@ class LiveFeed:
 
     def start_recording(self, path: Path) -> None:
         self._recorder, self._recorded, self.error_text = Recorder(path), 0, ""
+        self.watch_streams(self._shows_streams)
 
     def stop_recording(self) -> int:
         recorder, self._recorder = self._recorder, None
+        self.watch_streams(self._shows_streams)
         if recorder is not None:
             with suppress(OSError):  # `error_text` already reports a failed write
                 recorder.close()
@@ -176,11 +189,14 @@ class ReplayFeed:
     def select(self, query: LedgerQuery | None, ledger_id: int | None) -> None:
         """Do nothing, because a recording contains only what was selected when it was made."""
 
+    def watch_streams(self, wanted: bool) -> None:
+        """Do nothing, because a recording always includes the streams."""
+
     def refresh_soon(self) -> None:
         self._moved.set()
 
     def set_refresh(self, refresh_ms: int) -> None:
-        self.refresh_ms = min(max(refresh_ms, 100), _REFRESH_MS_MAX)
+        self.refresh_ms = min(max(refresh_ms, 100), REFRESH_MS_MAX)
 
     def set_paused(self, paused: bool) -> None:
         self._paused = paused

@@ -23,6 +23,7 @@ class Frame:
     """A snapshot together with its history and the display options.
 
     `now_ms` is the reference time for ages, and `window` is the number of refreshes that a graph covers.
+    `own_reads_ms` is when the view itself last read entries, which bookies count like any other reads.
     """
 
     snapshot: Snapshot
@@ -31,10 +32,16 @@ class Frame:
     palette: Palette
     graph_style: str = "braille"
     window: int = 150
+    own_reads_ms: int | None = None
 
     @cached_property
     def failures(self) -> Failures:
         return Failures(self.snapshot)
+
+    @property
+    def has_own_reads(self) -> bool:
+        """Whether the view has read entries in the time that a graph covers."""
+        return self.own_reads_ms is not None and self.snapshot.taken_ms - self.own_reads_ms <= self.span_ms
 
     def age(self, reading: Reading[Any]) -> str:
         """Format the age of a reading.
@@ -87,11 +94,17 @@ def state_text(word: str, palette: Palette) -> Text:
     return Text(f"{SIGNS[word]} {word}", palette.of_condition(word))
 
 
-def disk_bar(used: float | None, width: int, palette: Palette, style: str = "block") -> Text:
-    """Render a usage bar with its percentage, such as `███▌   47%`, coloured by how full it is."""
+def disk_bar(
+    used: float | None, width: int, palette: Palette, style: str = "block", *, full: bool = False
+) -> Text:
+    """Render a usage bar with its percentage, such as `███▌   47%`, coloured by how full it is.
+
+    `full` means that the bookie rejects adds, which its threshold can make it do at any percentage.
+    """
     if used is None:
         return Text("-", palette.muted)
     available = width - 5
-    text = Text(graphs.bar(used, available, style) if available > 0 else "", palette.of_ratio(used))
+    colour = palette.error if full else palette.of_ratio(used)
+    text = Text(graphs.bar(used, available, style) if available > 0 else "", colour)
     text.highlight_regex("[.·]+", palette.muted)
     return text.append(f"{numbers.percent(used):>{min(width, 5)}}", palette.text)

@@ -9,6 +9,7 @@ from textual.color import Color
 from bkctl.monitoring.history import CLUSTER
 from bkctl.tui import graphs, numbers
 from bkctl.tui.frame import Frame
+from bkctl.tui.palette import Palette
 from bkctl.tui.panel import Panel
 
 _SCALE_WIDTH = 5  # four characters for a number, and a space
@@ -23,7 +24,7 @@ class GraphPanel(Panel):
 
     def __init__(self, title: str, series: str, *, place: str = "") -> None:
         super().__init__(title, place=place, id=series)
-        self._heading = title
+        self.heading = title
         self.series = series
         self._frame: Frame | None = None
         self._figures: tuple[str, ...] = ()
@@ -46,7 +47,7 @@ class GraphPanel(Panel):
         if self._frame is None:
             return
         palette, available = self._frame.palette, self._labelled_width - _BORDER_WIDTH
-        title = Text(self._heading)
+        title = Text(self.heading)
         for index, figure in enumerate(self._figures):
             if index and title.cell_len + len(figure) + 2 > available:
                 break
@@ -72,11 +73,14 @@ class GraphPanel(Panel):
         scale = {height - 1: "0", 0: _scale_label(top)}
         if height >= 7:
             scale[height // 2] = _scale_label(top / 2)
-        bright, dark = Color.parse(colour), Color.parse(palette.background)
         for row, cells in enumerate(graphs.area(series, columns, height, top, frame.graph_style)):
             mark = "+" if clipped and row == 0 else " "
             line = Text(f"{scale.get(row, ''):>{_SCALE_WIDTH - 1}}{mark}", palette.muted)
-            yield line.append(cells, bright.blend(dark, _FADE * row / max(height, 6)).hex)
+            yield line.append(cells, _faded(colour, _FADE * row / max(height, 6), palette))
+
+
+def _faded(colour: str, share: float, palette: Palette) -> str:
+    return colour if palette.native else Color.parse(colour).blend(Color.parse(palette.background), share).hex
 
 
 def plot_traffic(panels: Iterable[GraphPanel], frame: Frame, subject: str) -> None:
@@ -88,7 +92,9 @@ def plot_traffic(panels: Iterable[GraphPanel], frame: Frame, subject: str) -> No
         if panel.series in rates:
             flow, colour = rates[panel.series]
             figures = [f"{numbers.count(now)}/s", f"{numbers.size(frame.latest(subject, flow))}/s"]
-            if panel.series == "adds" and (repairs := frame.latest(subject, "recovery_adds")):
+            if panel.series == "reads":
+                panel.heading = "reads incl. top" if frame.has_own_reads else "reads"
+            elif repairs := frame.latest(subject, "recovery_adds"):
                 figures.insert(1, f"+{numbers.count(repairs)}/s repair")
         else:
             colour = palette.latency

@@ -1,11 +1,13 @@
-"""The part of the application that the command palette and the background tasks use."""
+"""The part of the application that dialogs, screens and background tasks use."""
 
 from abc import abstractmethod
 
 from textual.app import App
 
+from bkctl.monitoring.entries.api import EntryLogs
 from bkctl.monitoring.snapshot import Snapshot
-from bkctl.tui.actions import Contexts, RunCommand
+from bkctl.tui.commands import Commands
+from bkctl.tui.contexts import Contexts
 from bkctl.tui.feed import Feed
 from bkctl.tui.palette import Palette
 
@@ -15,8 +17,10 @@ class TopHost(App[int]):
 
     cluster: str
     feed: Feed
-    operate: RunCommand | None  # None if actions are disabled
-    check: RunCommand | None  # None if checks are only copied
+    commands: Commands | None  # None if commands are only copied
+    entry_logs: EntryLogs | None
+    why_no_entries: str  # if there are no `entry_logs`
+    passwords: dict[str, bytes]  # those that the user has entered, for each ledger or stream
     contexts: Contexts | None  # None if the view cannot switch
     palette: Palette
     snapshot: Snapshot | None  # the one on the screen

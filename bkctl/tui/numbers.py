@@ -29,6 +29,11 @@ def whole(value: int | None, width: int = 100) -> str:
     return grouped if len(grouped) <= width else str(value)
 
 
+def entry_id(value: int | None, width: int = 100) -> str:
+    """Format an entry id. The protocol's -1 means that there is no entry."""
+    return "none" if value is not None and value < 0 else whole(value, width)
+
+
 def tail(text: str, width: int) -> str:
     """Truncate a name at the start, because the names of owners often share a prefix."""
     if len(text) <= width:

@@ -1,11 +1,17 @@
 """The colour themes. Every state also has a symbol, so that no information depends on colour alone."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from textual.theme import Theme
+from rich.text import Text
+from textual.theme import BUILTIN_THEMES, Theme
 
 SIGNS = {"rw": "●", "ro": "◐", "down": "✗", "lost": "✗", "maint": "◆"}
 SEVERITY_SIGNS = {"error": "✗", "warning": "!", "info": "·"}
+
+
+def styled(text: str, style: str) -> Text:
+    """Return text for Textual to render. It would take a base style such as "red" for a fixed web colour."""
+    return Text.assemble((text, style))
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +32,17 @@ class Palette:
     surface: str
     band: str  # the background of column titles that separate tables
     selected: str
+    dark: bool = True
+
+    @property
+    def native(self) -> bool:
+        """Whether it uses the terminal's own colours, whose values are unknown."""
+        return self.background == "default"
+
+    @property
+    def cursor(self) -> str:
+        """The style of the row under the cursor, and of the current tab."""
+        return "not dim default reverse" if self.native else f"{self.text} on {self.selected}"
 
     def of_condition(self, condition: str) -> str:
         return {"rw": self.ok, "ro": self.warning, "maint": self.warning}.get(condition, self.error)
@@ -47,6 +64,9 @@ class Palette:
 
     def theme(self) -> Theme:
         """Return the equivalent Textual theme."""
+        if self.native:
+            base = BUILTIN_THEMES["ansi-dark"]
+            return replace(base, name=self.name, accent="ansi_cyan", primary="ansi_cyan")
         return Theme(
             name=self.name,
             primary=self.accent,
@@ -59,7 +79,7 @@ class Palette:
             background=self.background,
             surface=self.surface,
             panel=self.selected,
-            dark=True,
+            dark=self.dark,
         )
 
 
@@ -97,4 +117,39 @@ PALETTES = (
         band="#222222",
         selected="#3a3a3a",
     ),
+    Palette(
+        name="bkctl-light",
+        ok="#137a36",
+        warning="#8f5b00",
+        error="#c4202c",
+        accent="#0a5fc2",
+        muted="#5f6873",
+        text="#1f2328",
+        adds="#087580",
+        reads="#7a3fd0",
+        latency="#3550c8",
+        background="#ffffff",
+        surface="#f1f3f6",
+        band="#e8ecf1",
+        selected="#cfe0f5",
+        dark=False,
+    ),
+    # Muted text is dim, because no colour of a terminal is a readable grey on every background.
+    Palette(
+        name="bkctl-terminal",
+        ok="not dim green",
+        warning="not dim yellow",
+        error="not dim red",
+        accent="not dim cyan",
+        muted="dim default",
+        text="not dim default",
+        adds="not dim cyan",
+        reads="not dim magenta",
+        latency="not dim blue",
+        background="default",
+        surface="default",
+        band="default",
+        selected="default",
+    ),
 )
+TERMINAL_PALETTE = PALETTES[-1]

@@ -9,7 +9,7 @@ from textual.binding import Binding
 from textual.message import Message
 from textual.widget import Widget
 
-from bkctl.tui.palette import PALETTES, Palette
+from bkctl.tui.palette import PALETTES, Palette, styled
 
 Draw = Callable[[int, int, Palette], Iterable[Text]]  # width and height in characters
 
@@ -35,17 +35,23 @@ class Panel(Widget, can_focus=True):
         super().__init__(id=id)
         self.border_title = Text(title)
         self._place = place
+        self._stale = ""
         self._draw: Draw = lambda _width, _height, _palette: ()
         self._palette = PALETTES[0]
 
-    def show(self, draw: Draw, palette: Palette) -> None:
+    def show(self, draw: Draw, palette: Palette, *, stale: str = "") -> None:
+        """Draw new content. `stale` dims it, and is its age as the lower border shows it."""
         self._draw, self._palette = draw, palette
+        if stale != self._stale:
+            self._stale, self.border_subtitle = stale, styled(stale, palette.error)
         self.refresh()
 
     def render(self) -> Group:
         width, height = self.content_size.width, self.content_size.height
         lines = list(self._draw(width, height, self._palette))[:height]
         for line in lines:
+            if self._stale:
+                line.stylize(f"dim {self._palette.muted}")
             line.no_wrap = True
             line.truncate(width, overflow="ellipsis")
         return Group(*lines)

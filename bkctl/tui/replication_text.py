@@ -24,11 +24,15 @@ def time_remaining_text(frame: Frame, replication: Replication) -> str:
     """Format the estimated remaining time and the rate, such as `3m20s at 12.5/s`, or the wait before it."""
     if not replication.mark_count:
         return repair_start(frame.snapshot) or "-"
-    rate = repair_rate(frame.history)
-    if not rate:
-        return "-"
-    at_least = "" if replication.complete else "over "
-    return f"{at_least}{numbers.span(remaining_ms(replication.mark_count, rate))} at {numbers.count(rate)}/s"
+    blocked = sum(bool(marker.obstacle) for marker in replication.marks)
+    if blocked and blocked == len(replication.marks):
+        return "blocked"
+    rate, others = repair_rate(frame.history), f"{blocked:,} blocked" if blocked else ""
+    if not rate or not (replication.running and replication.enabled):
+        return others or "-"
+    left = numbers.span(remaining_ms(replication.mark_count - blocked, rate))
+    estimate = f"{'' if replication.complete else 'over '}{left} at {numbers.count(rate)}/s"
+    return f"{estimate}, {others}" if others else estimate
 
 
 def autorecovery_text(frame: Frame, replication: Replication, palette: Palette) -> Text:

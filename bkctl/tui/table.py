@@ -9,7 +9,6 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
-from rich.segment import Segment
 from rich.style import Style
 from rich.text import Text
 from textual import events
@@ -25,6 +24,8 @@ from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import Shortener, natural_sort_key
 from bkctl.runtime.timestamps import now_ms
 from bkctl.tui.palette import PALETTES, Palette
+from bkctl.tui.preferences import TableLayout
+from bkctl.tui.strips import strip_of
 
 R = TypeVar("R")
 
@@ -124,6 +125,13 @@ class RowTable(Widget, Generic[R], can_focus=True):
             self.key = key
             self.descending = descending
 
+    class Rearranged(Message):
+        """Posted when the user has changed the order or the columns."""
+
+        def __init__(self, table: "RowTable[Any]") -> None:
+            super().__init__()
+            self.table = table
+
     class Beyond(Message):
         """Posted when the cursor moves past the last (+1) or the first (-1) row."""
 
@@ -181,6 +189,11 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self._longest: dict[str, int] = {}
         self._left = 0  # horizontal scroll offset of the columns after the first
         self.palette = PALETTES[0]
+        self.hidden: frozenset[str] = frozenset()  # the columns that the user does not want
+        self.omitted: frozenset[str] = frozenset()  # those that have no meaning for the current rows
+        self._marked: set[object] = set()
+        self._default_order = sort, descending
+        self._placed: tuple[object, list[_Placed]] | None = None  # with the state that it was computed for
 
     # -- content ---------------------------------------------------------------------------------
 
@@ -188,6 +201,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self._all = rows
         self._shorteners.clear()
         self._longest.clear()
+        self._placed = None
         self.palette = palette or self.palette
         self._arrange()
 
@@ -204,6 +218,24 @@ class RowTable(Widget, Generic[R], can_focus=True):
         return self.rows[self._cursor] if self.rows else None
 
     @property
+    def marked_rows(self) -> list[R]:
+        """The marked rows that are listed. An action never includes a row that the filter hides."""
+        return [row for row in self.rows if self._row_id(row) in self._marked] if self._marked else []
+
+    def toggle_mark(self) -> None:
+        """Mark or unmark the row under the cursor, and move down."""
+        if self.chosen is not None:
+            self._marked ^= {self._row_id(self.chosen)}
+            self._move_to(self._cursor + 1)
+
+    def clear_marks(self) -> bool:
+        """Remove all marks, and return whether any was visible."""
+        were_visible = bool(self.marked_rows)
+        self._marked.clear()
+        self.refresh()
+        return were_visible
+
+    @property
     def total(self) -> int:
         """The number of rows before filtering."""
         return len(self._all)
@@ -217,12 +249,38 @@ class RowTable(Widget, Generic[R], can_focus=True):
         """Return a row's values for the columns in `column_names`."""
         return [column.value(row) for column in self._columns if not column.drawn]
 
+    @property
+    def optional_columns(self) -> dict[str, str]:
+        """The title of each column that can be hidden, by key. The first column identifies a row."""
+        return {c.key: (c.title if isinstance(c.title, str) else "") or c.key for c in self._columns[1:]}
+
+    @property
+    def layout_choice(self) -> TableLayout:
+        """The user's choice. A ranked table's order is not kept, because it could hide new failures."""
+        is_default = self._ranked or (self.sort_key, self.descending) == self._default_order
+        return TableLayout(
+            *(("", False) if is_default else (self.sort_key, self.descending)), sorted(self.hidden)
+        )
+
+    def arrange_as(self, layout: TableLayout) -> None:
+        """Apply an order and hide columns. Keys that the table does not have are ignored."""
+        self.hidden = frozenset(layout.hidden) & frozenset(self.optional_columns)
+        known = self.column_names if self._sorts is None else self._sorts
+        key, descending = (layout.sort, layout.descending) if layout.sort in known else self._default_order
+        if (key, descending) != (self.sort_key, self.descending):
+            self._sort(key, descending)
+        self.refresh()
+
     def set_wide(self, wide: bool) -> None:
         if wide != self.wide:
             self.wide, self._left = wide, 0
             self.refresh()
 
     def sort_by(self, key: str, *, descending: bool) -> None:
+        self._sort(key, descending)
+        self.post_message(self.Rearranged(self))
+
+    def _sort(self, key: str, descending: bool) -> None:
         self.sort_key, self.descending = key, descending
         if self._sorts is None:
             self._arrange()
@@ -237,11 +295,13 @@ class RowTable(Widget, Generic[R], can_focus=True):
             if self._sorts is not None
             else [c.key for c, _, _ in self._layout() if not c.drawn]
         )
-        at = keys.index(self.sort_key) if self.sort_key in keys else -step
-        self.sort_by(keys[(at + step) % len(keys)], descending=self.descending)
+        if keys:
+            at = keys.index(self.sort_key) if self.sort_key in keys else -step
+            self.sort_by(keys[(at + step) % len(keys)], descending=self.descending)
 
     def reverse(self) -> None:
-        self.sort_by(self.sort_key or self._columns[0].key, descending=not self.descending)
+        if self._sorts is None or self._sorts:
+            self.sort_by(self.sort_key or self._columns[0].key, descending=not self.descending)
 
     def _arrange(self) -> None:
         at_top = self._ranked and self._cursor == 0
@@ -249,7 +309,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
         rows: Iterable[R] = self._all
         if self._filter is not None:
             rows = filter(self._filter, rows)
-        self.rows = list(rows)
+        self.rows, self._placed = list(rows), None
         column = next((c for c in self._columns if c.key == self.sort_key), None)
         if column is not None and self._sorts is None:
             self.rows.sort(key=lambda row: _sort_key(column.value(row)), reverse=self.descending)
@@ -340,8 +400,14 @@ class RowTable(Widget, Generic[R], can_focus=True):
 
     def _layout(self) -> list[_Placed]:
         """Return the visible columns with their widths: those that fit, or all of them in wide mode."""
+        state = self.size, self.wide and self._top + 1, self.hidden, self.omitted
+        if self._placed is None or self._placed[0] != state:
+            self._placed = state, self._place_columns()
+        return self._placed[1]
+
+    def _place_columns(self) -> list[_Placed]:
         available = self.size.width - _CURSOR
-        shown = list(self._columns)
+        shown = [column for column in self._columns if column.key not in self.hidden | self.omitted]
         widths = {column.key: self._needed(column) if self.wide else column.width for column in shown}
         while (
             not self.wide and len(shown) > 1 and sum(c.width for c in shown) + sum(_gaps(shown)) > available
@@ -393,21 +459,22 @@ class RowTable(Widget, Generic[R], can_focus=True):
 
     def _in_sight(self, line: Text, style: Style) -> Strip:
         if not self.wide or self._left == 0:
-            return _strip(line, self.size.width, style)
-        whole = _strip(line, self.size.width + self._beyond, style)
+            return strip_of(line, self.size.width, style)
+        whole = strip_of(line, self.size.width + self._beyond, style)
         fixed, left = self._fixed, min(self._left, self._beyond)
         return Strip.join([whole.crop(0, fixed), whole.crop(fixed + left, self.size.width + left)])
 
     def render_line(self, y: int) -> Strip:
         width, style = self.size.width, self.rich_style
         if y == 0:
+            self._scroll_to_cursor()  # Textual does not report every change of the size
             return self._title_line(style)
         index = self._top + y - 1
         if index < len(self.rows):
             return self._row_line(index, style)
         if y == 1 and not self.rows:
             words = "nothing matches the filter" if self._all else self.empty
-            return _strip(Text(f"  {words}", self.palette.muted), width, style)
+            return strip_of(Text(f"  {words}", self.palette.muted), width, style)
         return Strip.blank(width, style)
 
     def _title_line(self, style: Style) -> Strip:
@@ -455,7 +522,8 @@ class RowTable(Widget, Generic[R], can_focus=True):
     def _row_line(self, index: int, style: Style) -> Strip:
         row, palette = self.rows[index], self.palette
         at_cursor = index == self._cursor and (self.has_focus or not self._ranked)
-        line = Text("▸ " if at_cursor else "  ", palette.accent)
+        is_marked = self._row_id(row) in self._marked
+        line = Text(f"{'▸' if at_cursor else ' '}{'*' if is_marked else ' '}", palette.accent)
         dim = self._dim is not None and self._dim(row)
         alarm = self._alarm is not None and self._alarm(row)
         for column, size, gap in self._layout():
@@ -468,8 +536,12 @@ class RowTable(Widget, Generic[R], can_focus=True):
             if dim and not column.current:
                 text.stylize(palette.error if alarm else f"dim {palette.muted}")
             line.append_text(_fitted_text(text, size, right=column.right)).append(" " * gap)
-        bold = at_cursor and self.has_focus
-        return self._in_sight(line, Style.parse(f"{palette.text} on {palette.selected}") if bold else style)
+        if is_marked:
+            line.stylize("bold")
+        if not (at_cursor and self.has_focus):
+            return self._in_sight(line, style)
+        # In reverse video, each colour of the text would become a background.
+        return self._in_sight(Text(line.plain) if palette.native else line, Style.parse(palette.cursor))
 
 
 def _gaps(columns: Sequence[Column[Any]]) -> list[int]:
@@ -495,21 +567,3 @@ def _fitted_text(text: Text, width: int, *, right: bool) -> Text:
     else:
         text.pad_right(missing)
     return text
-
-
-def _strip(line: Text, width: int, style: Style) -> Strip:
-    segments = [
-        Segment(segment.text, style + segment.style if segment.style else style)
-        for segment in line.render(_CONSOLE)
-        if segment.text
-    ]
-    return Strip(segments).adjust_cell_length(width, style).crop(0, width)
-
-
-def _console() -> Any:
-    from rich.console import Console
-
-    return Console(color_system="truecolor", force_terminal=True, width=1000)
-
-
-_CONSOLE = _console()

@@ -4,19 +4,23 @@ Each task gathers its input through dialogs and reports its result in a notifica
 """
 
 import io
+import shlex
 from dataclasses import replace
 from pathlib import Path
 
 from bkctl.errors import BkctlError
-from bkctl.tui.actions import Action, CommandResult, Danger, actions_on, result_of
-from bkctl.tui.check_output import CheckOutput
+from bkctl.tui.actions import Action, Danger, Selection, actions_on
+from bkctl.tui.command_palette import entry_named
+from bkctl.tui.command_pane import CommandPane
+from bkctl.tui.command_prompt import CommandPrompt
 from bkctl.tui.dialogs import ActionMenu, ContextMenu, Prompt, Question
 from bkctl.tui.host import TopHost
 from bkctl.tui.numbers import whole
 from bkctl.tui.saved_view import ENDINGS, as_csv, as_json, proposed_name, write_new
-from bkctl.tui.screens.view import Target, View
+from bkctl.tui.screens.view import TITLES, View
 
-_WORDS_MAX = 400  # characters of a command's output in a notification
+_HISTORY_LINES = 100
+_SHELL_OPERATORS = ("|", "||", "&&", ";", ">", ">>", "<")
 
 
 async def save(top: TopHost, view: View, place: str) -> None:
@@ -73,29 +77,59 @@ async def record(top: TopHost, directory: Path) -> None:
         top.notify(f"to {path}, until R is pressed again", title="recording", timeout=6, markup=False)
 
 
-async def act(top: TopHost, target: Target | None) -> None:
-    """Show the action menu for a bookie or ledger, obtain the required confirmation, and run the action."""
-    if target is None:
-        top.notify("no bookie or ledger under the cursor", timeout=3)
+def offered_actions(top: TopHost, selection: Selection | None) -> list[Action]:
+    """Return the actions on a selection that this view can perform, or copy."""
+    actions = [] if selection is None else actions_on(selection)
+    if top.commands is None or top.commands.read_only:
+        actions = [action for action in actions if not action.changes]
+    if top.commands is None:
+        actions = [replace(a, danger=Danger.COPY) if a.danger is Danger.CHECK else a for a in actions]
+    return actions
+
+
+async def act(top: TopHost, selection: Selection | None) -> None:
+    """Show the action menu for a selection, and perform the chosen action."""
+    if selection is None:
+        top.notify("no bookie, ledger or stream under the cursor", timeout=3)
         return
-    kind, subject = target
-    actions = actions_on(kind, subject)
-    title = f"{kind} {subject}"
-    if top.operate is None:
-        actions = [action for action in actions if action.danger in (Danger.CHECK, Danger.READ)]
-        title += " (read-only: nothing is changed)"
-    if top.check is None:
-        actions = [replace(a, danger=Danger.READ) if a.danger is Danger.CHECK else a for a in actions]
-    action = await top.push_screen_wait(ActionMenu(title, actions, top.palette))
-    if action is None:
-        return
-    if action.danger is Danger.READ:
+    is_read_only = top.commands is None or top.commands.read_only
+    title = selection.title + (" (read-only: nothing is changed)" if is_read_only else "")
+    action = await top.push_screen_wait(ActionMenu(title, offered_actions(top, selection), top.palette))
+    if action is not None:
+        await perform(top, action)
+
+
+async def perform(top: TopHost, action: Action) -> None:
+    """Open the action's screen, or run its command. A view that cannot run commands copies it."""
+    match action.words:
+        case ("top", "--screen", place) if place in TITLES:
+            action = replace(action, place=(place, ""))
+    if action.place is not None:
+        await top.open_place(*action.place)
+    elif top.commands is None:
         top.copy_command(action.command)
-    elif action.danger is Danger.CHECK:
-        assert top.check is not None
-        await top.push_screen_wait(CheckOutput(top, action, top.check))
-    elif await _confirmed(top, action, kind, subject):
-        await _run(top, action)
+    else:
+        top.push_screen(CommandPane(top, top.commands, action))
+
+
+async def run_line(top: TopHost, history: list[str]) -> None:
+    """Request a line, and open the screen or run the bkctl command that it names."""
+    line = await top.push_screen_wait(CommandPrompt(top, history))
+    if line is None:
+        return
+    history[:] = [*(earlier for earlier in history if earlier != line), line][-_HISTORY_LINES:]
+    if (entry := entry_named(top, line)) is not None:
+        top.call_later(entry)
+        return
+    try:
+        words = shlex.split(line)
+    except ValueError as error:
+        top.notify(f"{str(error).lower()} in this line", severity="error", timeout=6)
+        return
+    if operator := next((word for word in line.split() if word in _SHELL_OPERATORS and word in words), None):
+        top.notify(f"this line is not a shell, so {operator} does not work; run it in a terminal", timeout=6)
+        return
+    await perform(top, Action(line, Danger.UNDECLARED, tuple(words[words[:1] == ["bkctl"] :])))
 
 
 async def switch_context(top: TopHost) -> None:
@@ -115,40 +149,15 @@ async def switch_context(top: TopHost) -> None:
     if choice is None or choice.current:
         return
     top.notify(f"connecting to {choice.name} …", timeout=5, markup=False)
-    outcome = await result_of(top.contexts.try_out(choice.name))
-    warnings = [f"{_summary(outcome)}\n\nIf that persists, top exits."] if outcome.code else []
+    try:
+        failure = await top.contexts.try_out(choice.name)
+    except OSError as error:
+        failure = f"cannot start bkctl: {_error_text(error)}"
+    warnings = [f"{failure}\n\nIf that persists, top exits."] if failure else []
     if top.feed.recording is not None:
         warnings.append(f"The recording to {top.feed.recording} ends.")
     if not warnings or await top.push_screen_wait(Question(f"switch to {choice.name} anyway?", warnings)):
         top.leave_for(choice.name)
-
-
-async def _confirmed(top: TopHost, action: Action, kind: str, subject: str) -> bool:
-    title, words = (
-        f"{action.title}: {kind} {subject}",
-        [action.effect, "", top.on_this_cluster(action.command)],
-    )
-    if action.danger is Danger.REVERSIBLE:
-        return await top.push_screen_wait(Question(title, words))
-    prompt = Prompt(title, [*words, "", f"Type the {kind}'s id to run this command:"], expected=subject)
-    return await top.push_screen_wait(prompt) is not None
-
-
-async def _run(top: TopHost, action: Action) -> None:
-    assert top.operate is not None
-    top.notify(action.command, title="running", timeout=4, markup=False)
-    outcome = await result_of(top.operate([*action.words, *action.consent]))
-    top.feed.refresh_soon()
-    words = _summary(outcome)
-    if outcome.code == 0:
-        top.notify(words, title=f"done: {action.command}", timeout=8, markup=False)
-    else:
-        title = f"failed ({outcome.code}): {action.command}"
-        top.notify(words, title=title, severity="error", timeout=15, markup=False)
-
-
-def _summary(outcome: CommandResult) -> str:
-    return (outcome.errors or outcome.output or "done").strip().removeprefix("bkctl: ")[:_WORDS_MAX]
 
 
 def _where(top: TopHost) -> str:

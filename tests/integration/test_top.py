@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -15,7 +16,7 @@ import psutil
 import pytest
 
 from bkctl.monitoring.recording import Recording
-from bkctl.tui.actions import actions_on
+from bkctl.tui.actions import Selection, actions_on
 from tests.integration.terminal import Terminal
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.command_line import COMMAND, COMMAND_TIMEOUT_S
@@ -138,14 +139,14 @@ def conditions_in(path: Path, bookie_id: str) -> list[str]:
 
 
 def bookie_action(title: str) -> int:
-    return [action.title for action in actions_on("bookie", "b")].index(title)
+    return [action.title for action in actions_on(Selection("bookie", ("b",)))].index(title)
 
 
 def test_actions_reach_bookies_and_ledgers_and_nothing_where_it_is_read_only(
     cluster: list[BookieProcess], uri: str, tmp_path: Path
 ) -> None:
     """1. A bookie is made read-only, and writable again.  2. An open ledger is recovered, after its
-    id is typed.  3. Its rows are saved, the view recorded.  4. With --read-only none of that is offered."""
+    prompt.  3. Its rows are saved, the view recorded.  4. With --read-only none of that is offered."""
     names = sorted(bookie.name for bookie in cluster)
     assert bkctl("ledger", "create", "-u", uri).returncode == 0
     command = ["sh", "-c", f'cd {tmp_path} && exec "$@"', "sh", *top("-u", uri, "--refresh", "1")]
@@ -162,28 +163,29 @@ def test_actions_reach_bookies_and_ledgers_and_nothing_where_it_is_read_only(
         terminal.press("a")
         terminal.shows("make read-only")
         terminal.press(*["Down"] * bookie_action("make read-only"), "Enter")
-        terminal.shows(f"bkctl bookie readonly on {names[0]} -u", uri, "To undo")
+        terminal.shows(f"bkctl bookie readonly on {names[0]} -u", "Press y to run it")
         terminal.press("y")
-        terminal.shows("3 rw 1 ro", "done:")
-        terminal.press("a")
-        terminal.shows("make writable")
-        terminal.press(*["Down"] * bookie_action("make writable"), "Enter")
-        terminal.shows("Removes the operator's read-only reason")
+        terminal.shows("3 rw 1 ro", "u: undo")
+        terminal.press("u")
+        terminal.shows(f"bkctl bookie readonly off {names[0]} -u", "Press y to run it")
         terminal.press("y")
-        terminal.shows("4 rw")
+        terminal.shows("4 rw", "r: run again")
+        terminal.press("q")
 
         terminal.press("4")
-        terminal.shows("▸          0  open")
+        terminal.shows("▸        0  open")
         terminal.press("R")
         terminal.shows(" rec ")
         terminal.press("a")
         terminal.shows("recover and close")
-        terminal.press(*["Down"] * 7, "Enter")
-        terminal.shows("bkctl ledger recover 0 --yes -u", uri, "Type the ledger's id")
-        terminal.press("1", "Enter")
-        terminal.shows("'1' is not 0")
-        terminal.press("0", "Enter")
-        terminal.shows("closed")
+        terminal.press("C")
+        terminal.shows("bkctl ledger recover 0 -u", "Press y to run it")
+        terminal.press("y")
+        terminal.shows("[y/N]")
+        terminal.press("y", "Enter")
+        terminal.shows("exit code 0")
+        terminal.press("q")
+        terminal.shows("0  closed")
         terminal.press("o")
         terminal.shows("bkctl-ledgers-")
         terminal.press("Enter")
@@ -335,9 +337,7 @@ def test_a_dumb_terminal_gets_one_line(recording: Path, tmp_path: Path, term: st
 
 
 @pytest.mark.parametrize("no_color", [False, True], ids=["colours", "NO_COLOR"])
-def test_no_color_means_shades_of_grey_and_only_that_does(
-    recording: Path, tmp_path: Path, no_color: bool
-) -> None:
+def test_no_color_keeps_the_colours_of_the_terminal(recording: Path, tmp_path: Path, no_color: bool) -> None:
     wanted = {"NO_COLOR": "1"} if no_color else {}
     command = top("--replay", str(recording))
     with Terminal(command, 80, 24, environment(tmp_path, COLORTERM="truecolor", **wanted)) as terminal:
@@ -347,7 +347,21 @@ def test_no_color_means_shades_of_grey_and_only_that_does(
             for code in terminal.colored_text.replace("\x1b[", "m").split("m")
             if code.startswith(("38;2;", "48;2;"))
         }
-        assert all(len(set(color)) == 1 for color in colors) == no_color, colors
+        assert bool(colors) != no_color, colors
+
+
+def test_the_terminal_theme_is_remembered_and_paints_no_fixed_colour(recording: Path, tmp_path: Path) -> None:
+    command, variables = top("--replay", str(recording)), environment(tmp_path, COLORTERM="truecolor")
+    with Terminal(command, 120, 35, variables) as terminal:
+        terminal.shows("Overview", "replay")
+        terminal.type("tttq")
+        terminal.shows("ENDED 0")
+    with Terminal(command, 120, 35, variables) as terminal:
+        for keys, text in ("", "Overview"), ("5", "replicas"), ("6", "re-replication"), ("a", "ACTION"):
+            terminal.shows("replay")
+            terminal.type("5" * (keys == "a") + keys)
+            terminal.shows(text)
+            assert not re.search(r"[34]8;2;", terminal.colored_text), keys
 
 
 def test_20_columns_say_what_is_needed(recording: Path, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ import psutil
 import pytest
 
 from tests.integration.browser import Browser
-from tests.support.bookie_process import BookieProcess
+from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.command_line import COMMAND, COMMAND_TIMEOUT_S, gone
 from tests.support.polling import eventually_async
 from tests.unit.tui import recorded
@@ -62,11 +62,12 @@ def played(story: Callable[[Browser], Awaitable[None]], directory: Path) -> None
 def test_a_browser_shows_the_cluster_and_takes_keys(
     cluster: list[BookieProcess], uri: str, tmp_path: Path
 ) -> None:
-    """The page fills the window, shows all bookies, and receives keys without a click.
+    """The page fills the window, shows all bookies and entries, and receives keys without a click.
 
     Each tab has a process, which exits when the tab closes. The browser can change nothing, and loads nothing
     from other hosts. Ctrl-C stops the remaining processes.
     """
+    assert bkctl("ledger", "write", "-u", uri, stdin=b"<b>payload</b>\n").returncode == 0
     with serving("-u", uri, "--refresh", "1") as (server, address):
 
         async def story(browser: Browser) -> None:
@@ -80,6 +81,11 @@ def test_a_browser_shows_the_cluster_and_takes_keys(
             await until_picture(tab.screenshot, lambda picture: picture != before)
             await tab.press("a")
             await tab.shows("read-only: nothing is changed")
+            for key in "q4":
+                await tab.press(key)
+            await tab.shows("closed")
+            await tab.press("e")
+            await tab.shows("<b>payload</b>", "write set")
             assert {url.startswith(f"{address}/") for url in tab.requested} == {True}, tab.requested
             assert [error for error in tab.errors if "favicon.ico" not in error] == []
 
@@ -101,6 +107,22 @@ def test_a_browser_shows_the_cluster_and_takes_keys(
         played(story, tmp_path)
         output, errors = server.communicate(timeout=COMMAND_TIMEOUT_S)
         assert (output, errors) == (b"", b"")
+
+
+def test_a_page_that_other_machines_may_see_shows_no_entries(
+    cluster: list[BookieProcess], uri: str, tmp_path: Path
+) -> None:
+    assert bkctl("ledger", "write", "-u", uri, stdin=b"confidential\n").returncode == 0
+    with serving("-u", uri, "--allow-remote", "--screen", "ledgers") as (_, address):
+
+        async def story(browser: Browser) -> None:
+            tab = await browser.open(address)
+            await tab.shows("closed")
+            await tab.press("e")
+            await tab.shows("entries are not shown")
+            assert "confidential" not in tab.received
+
+        played(story, tmp_path)
 
 
 async def until_picture(screenshot: Callable[[], Awaitable[bytes]], wanted: Callable[[bytes], bool]) -> bytes:

@@ -1,5 +1,6 @@
 """bkctl client and commands → Java bookies: the operators' commands."""
 
+import asyncio
 import json
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -9,11 +10,14 @@ from typing import Any
 import pytest
 
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.client.bookkeeper import BookKeeper
+from tests.integration.terminal import Terminal
 from tests.interop.apache import Apache, JavaClient, forget
 from tests.interop.commands import Commands
 from tests.interop.java_bookies import STORAGES, JavaCluster, java_bookies
-from tests.support.command_line import CommandLine
+from tests.support.command_line import COMMAND, CommandLine
 from tests.support.polling import eventually
+from tests.unit.pulsar.broker_bytes import entry, in_batch, made_for
 
 ENTRIES = 400
 NAMES = ["b1", "b2", "b3", "b4"]
@@ -72,6 +76,28 @@ def test_df_events_and_the_live_view_cover_java_bookies(bkctl: Commands) -> None
         (name, "rw") for name in NAMES
     ]
     assert all(bookie["space"]["value"]["total_bytes"] > 0 for bookie in snapshot["bookies"])
+
+
+def test_top_browses_a_pulsar_topic_on_java_bookies(cluster: JavaCluster, tmp_path: Path) -> None:
+    async def write() -> int:
+        topic = made_for("managed-ledger", managed_ledger="public/default/persistent/orders")
+        async with await BookKeeper.connect(cluster.uri) as client:
+            writer = await client.create_ledger(write_quorum_size=2, custom_metadata=topic)
+            for number in range(50):
+                batch = in_batch(b"first", (2, f"a-{number}")) + in_batch(
+                    b'{"n":%d}' % number, (2, f"b-{number}")
+                )
+                await writer.add(entry(batch, (11, 2)))
+            await writer.close()
+            return writer.ledger_id
+
+    ledger_id = asyncio.run(write())
+    environment = {"XDG_CONFIG_HOME": str(tmp_path), "TERM": "tmux-256color"}
+    with Terminal([*COMMAND, "top", "-u", cluster.uri], 120, 35, environment) as terminal:
+        terminal.shows(f"{len(NAMES)} rw")
+        terminal.type(f":ledger {ledger_id}\re/b-41\r")
+        shown = terminal.shows("found 'b-41' in entry 41:1", '"n": 41', "publish time", "write set  ● b")
+        assert next(line for line in shown.splitlines() if "write set" in line).count("●") == 2
 
 
 def test_probes_and_pings_are_answered_by_java_bookies(cluster: JavaCluster, bkctl: Commands) -> None:

@@ -21,6 +21,8 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 
+from textual import events
+
 from bkctl.metadata.ledgers import LedgerResult
 from bkctl.metadata.store import MetadataStore
 from bkctl.monitoring.poller import ClusterPoller, wall_clock
@@ -115,6 +117,7 @@ async def watched(ledgers: int, uri: str | None) -> dict[str, float]:
             for kind, times in (("cpu", cpu_ms), ("wall", wall_ms)):
                 result[f"{name}_{kind}_p50_ms"] = times[len(times) // 2]
                 result[f"{name}_{kind}_p99_ms"] = times[int(len(times) * 0.99)]
+        result["key_p99_ms"] = (await _keys(app))[-2]
     if store is not None:
         await store.close()
     result["rss_mib"] = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
@@ -145,6 +148,21 @@ async def _frames(app: TopApp, collector: ClusterPoller) -> tuple[list[float], l
     return sorted(cpu_ms), sorted(wall_ms)
 
 
+async def _keys(app: TopApp) -> list[float]:
+    """Return the sorted elapsed times from a key to its rendered screen, for moves in each table."""
+    wall_ms = []
+    for screen in SCREENS:
+        for number, key in enumerate([screen, *["down"] * 25]):
+            began = time.perf_counter()
+            app.keys.put(events.Key(key, None))
+            await app.keys.handled()
+            app.screen._compositor.render_strips()
+            if number:
+                wall_ms.append((time.perf_counter() - began) * 1000)
+            await asyncio.sleep(0.05)
+    return sorted(wall_ms)
+
+
 def run_command(uri: str, words: str) -> tuple[float, float]:
     """Run a `bkctl` command, and return its CPU seconds and peak MiB."""
     process = subprocess.Popen([*COMMAND, *words.split(), "-u", uri], stdout=subprocess.DEVNULL)
@@ -167,7 +185,7 @@ def in_a_process_of_its_own(ledgers: int, uri: str | None) -> dict[str, float]:
 def table(sizes: list[int]) -> None:
     say = sys.stdout.write
     say("| ledgers | from | first pass, CPU | frame p50, p99 in ms of CPU: " + ", ".join(SCREENS.values()))
-    say(" | wall, worst p99 | memory |\n|---|---|---|---|---|---|\n")
+    say(" | wall, worst p99 | key p99 | memory |\n|---|---|---|---|---|---|---|\n")
     with tempfile.TemporaryDirectory() as directory:
         uris = {}
         for ledgers in sizes:
@@ -181,7 +199,7 @@ def table(sizes: list[int]) -> None:
                 )
                 wall = max(found[f"{screen}_wall_p99_ms"] for screen in SCREENS.values())
                 say(f"| {ledgers:,} | {name} | {found['first_pass_s']:.1f} s | {frames} | {wall:.0f} ms")
-                say(f" | {found['rss_mib']:.0f} MiB |\n")
+                say(f" | {found['key_p99_ms']:.0f} ms | {found['rss_mib']:.0f} MiB |\n")
                 sys.stdout.flush()
         say("\n| command | ledgers | CPU | memory |\n|---|---|---|---|\n")
         for ledgers, uri in uris.items():

@@ -141,6 +141,11 @@ LONG: Features = {
             "test_a_bookie_dies_under_a_writer_and_the_view_shows_it",
             "test_quitting_restores_the_terminal",
         ],
+        "integration/test_top_incidents.py": [
+            "test_a_lost_bookie_is_decommissioned",
+            "test_a_payload_is_found_among_100_000_entries_and_in_a_stream",
+        ],
+        "unit/tui/test_screens.py": ["test_the_screenshots_are_not_stale"],
         "unit/tui/test_keys.py": [
             "test_a_reversible_action_runs_after_y_and_is_reported",
             "test_r_begins_and_ends_a_recording_that_can_be_replayed",

@@ -23,12 +23,13 @@ async def replicas_by_ledger(
         return found
 
 
-def corrupt(bookie: BookieProcess, data: bytes) -> None:
+def corrupt(bookie: BookieProcess, data: bytes, *, repairs: bool = False) -> None:
     """Stop a bookie, flip a bit in the last byte of `data` in its entry logs, and start it again."""
     assert bookie.stop() == 0
     logs = [path for path in bookie.directory.glob("ledgers/current/*.log") if data in path.read_bytes()]
     assert logs
     for path in logs:
         path.write_bytes(path.read_bytes().replace(data, data[:-1] + bytes([data[-1] ^ 1])))
-    bookie.arguments += ["--set", "bkctl.scrubEnabled=false"]  # otherwise the first read would repair it
+    if not repairs:
+        bookie.arguments += ["--set", "bkctl.scrubEnabled=false"]  # otherwise the first read would repair it
     bookie.start()

@@ -6,18 +6,22 @@ from typing import Any, ClassVar
 
 from rich.text import Text
 from textual.app import ComposeResult
-from textual.binding import Binding, BindingType
 from textual.containers import Horizontal
 
 from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import Bookie, BookieStatistics
 from bkctl.tui import numbers
-from bkctl.tui.bookie_text import OUT_OF_SERVICE, directory_state_text, maintenance_text, scrub_text
+from bkctl.tui.actions import Selection
+from bkctl.tui.bookie_text import directory_state_text, maintenance_text, scrub_text
+from bkctl.tui.disk_usage import OUT_OF_SERVICE, used_ratio
 from bkctl.tui.frame import Frame, disk_bar, state_text
 from bkctl.tui.graph_panel import GraphPanel, plot_traffic
 from bkctl.tui.palette import Palette
 from bkctl.tui.panel import Panel, pairs
-from bkctl.tui.screens.view import Target, View
+from bkctl.tui.screens.view import View
+
+_DISK_LINES = 7
+_OTHER_LINES = 17  # for the boxes above the directories, with the smallest graphs
 
 Lines = Callable[[int, Palette], Iterable[Text]]  # renders lines for a given width
 
@@ -26,13 +30,11 @@ class BookieView(View):
     """Shows a bookie's state, journal, caches, directories, garbage collection and latency graphs."""
 
     HELP: ClassVar[str] = "`l` shows the ledgers with entries on this bookie."
-    BINDINGS: ClassVar[list[BindingType]] = [Binding("l", "ledgers", "ledgers on it")]
     DEFAULT_CSS = """
     BookieView Horizontal { height: 1fr; }
     BookieView #about { height: 8; }
     BookieView #disks { height: 7; }
     BookieView.tall #about { height: 13; }
-    BookieView.tall #disks { height: 10; }
     BookieView #lower { display: none; }
     BookieView.tall #lower { display: block; }
     """
@@ -64,15 +66,12 @@ class BookieView(View):
         return None if self.frame is None else self.frame.snapshot.bookie(self.subject)
 
     @property
-    def action_target(self) -> Target:
-        return "bookie", self.subject
+    def selection(self) -> Selection:
+        return Selection("bookie", (self.subject,))
 
     @property
     def whole(self) -> Any:
         return None if self.bookie is None else to_document(self.bookie)
-
-    def action_ledgers(self) -> None:
-        self.post_message(self.Goto("ledgers", self.subject))
 
     def draw(self, frame: Frame) -> None:
         bookie, palette = self.bookie, frame.palette
@@ -82,14 +81,22 @@ class BookieView(View):
                 panel.show(lambda w, h, p: [gone], palette)
             return
         statistics = bookie.statistics.value or BookieStatistics("")
+        reading = bookie.statistics if statistics.source else bookie.space
+        is_stale = reading.value is not None and (
+            bookie.condition in ("down", "lost") or frame.stale(reading)
+        )
 
         def show(name: str, lines: Lines) -> None:
-            self.query_one(f"#{name}", Panel).show(lambda w, h, p: lines(w, p), palette)
+            stale = f"{frame.age(reading)} old" if is_stale and name != "identity" else ""
+            self.query_one(f"#{name}", Panel).show(lambda w, h, p: lines(w, p), palette, stale=stale)
 
         show("identity", lambda w, p: _identity(frame, bookie, statistics, p))
         show("journal", lambda w, p: _journal(frame, bookie, statistics, p))
         show("directories", lambda w, p: _directories(frame, bookie, statistics, w, p))
         show("gc", lambda w, p: _gc(statistics, p))
+        if not self.zoomed and self.size:  # the graphs give way to the directories
+            needed = min(len(statistics.directories) + 3, self.size.height - _OTHER_LINES)
+            self.query_one("#disks").styles.height = needed if needed > _DISK_LINES else None
         plot_traffic(self.query(GraphPanel), frame, self.subject)
 
 
@@ -102,24 +109,26 @@ def _identity(frame: Frame, bookie: Bookie, statistics: BookieStatistics, palett
     address = next((f"{e.host}:{e.port}" for e in bookie.endpoints if e.protocol == "bookie-rpc"), "-")
     offers = ", ".join(f"{e.protocol} :{e.port}" for e in bookie.endpoints if e.protocol != "bookie-rpc")
     version = statistics.version or bookie.properties.get("version") or "-"
+    if statistics.uptime_ms is not None:
+        version += f", {'up' if bookie.current_statistics else 'was up'} {numbers.span(statistics.uptime_ms)}"
     yield from pairs(
         palette,
         ("state", state),
         *([] if bookie.maintenance is None else [("maint", maintenance_text(frame, bookie.maintenance))]),
         *([] if bookie.scrub is None else [("scrub", scrub_text(frame, bookie.scrub))]),
-        ("version", f"{version}, up {numbers.span(statistics.uptime_ms)}"),
+        ("version", version),
         (
             "clients",
             f"{numbers.whole(statistics.connection_count)}, ledgers {numbers.whole(statistics.ledger_count)}",
         ),
         ("memory", numbers.size(statistics.resident_bytes)),
-        ("responded", f"{frame.age(bookie.space)} ago"),
+        ("responded", "-" if bookie.space.read_ms is None else f"{frame.age(bookie.space)} ago"),
         (
             "reported",
             f"{frame.age(bookie.statistics)} ago by {statistics.source}" if statistics.source else "-",
         ),
         ("address", address),
-        ("services", offers or "bookie protocol only"),
+        ("services", offers or ("bookie protocol only" if bookie.endpoints else "-")),
         ("cookie", "yes" if bookie.has_cookie else "no"),
     )
 
@@ -127,7 +136,8 @@ def _identity(frame: Frame, bookie: Bookie, statistics: BookieStatistics, palett
 def _journal(frame: Frame, bookie: Bookie, statistics: BookieStatistics, palette: Palette) -> Iterable[Text]:
     journal, caches = statistics.journal, statistics.caches
     if not statistics.source:
-        words = frame.error_text(bookie.statistics) or "offers neither an admin service nor HTTP"
+        absent = "a lost bookie reports nothing" if bookie.condition == "lost" else ""
+        words = absent or frame.error_text(bookie.statistics) or "offers neither an admin service nor HTTP"
         yield Text(words, palette.muted)
         return
     queue = (
@@ -170,10 +180,8 @@ def _directories(
     for directory in sorted(
         statistics.directories, key=lambda d: (d.state not in OUT_OF_SERVICE, d.state == "rw")
     ):
-        used = None
-        if directory.total_bytes and directory.free_bytes is not None:
-            used = 1 - directory.free_bytes / directory.total_bytes
-        line = disk_bar(used, bar_width, palette, frame.graph_style)
+        full = directory.state == "ro"
+        line = disk_bar(used_ratio(directory), bar_width, palette, frame.graph_style, full=full)
         failed = directory.state in OUT_OF_SERVICE or directory.stuck
         if (
             failed or directory.state == "restoring"
@@ -208,4 +216,6 @@ def _gc(statistics: BookieStatistics, palette: Palette) -> Iterable[Text]:
 
 
 def _compactions(number: int | None, ago_ms: int | None) -> str:
+    if number is None:
+        return "-"
     return f"{numbers.whole(number)} times" + ("" if ago_ms is None else f", {numbers.span(ago_ms)} ago")

@@ -8,6 +8,7 @@ from bkctl.filters.values import ValueType
 from bkctl.monitoring.snapshot import Bookie, BookieStatistics
 from bkctl.tui import graphs, numbers
 from bkctl.tui.bookie_text import note_text
+from bkctl.tui.disk_usage import fullest
 from bkctl.tui.failures import state_of
 from bkctl.tui.frame import Frame, disk_bar, state_text
 from bkctl.tui.palette import Palette
@@ -21,7 +22,12 @@ def _statistics(bookie: Bookie) -> BookieStatistics:
 
 
 def _used(bookie: Bookie) -> float | None:
-    return None if bookie.space.value is None else bookie.space.value.used_ratio
+    return None if (usage := fullest([bookie])) is None else usage.ratio
+
+
+def _disk(bookie: Bookie, palette: Palette, width: int) -> Text:
+    usage = fullest([bookie])
+    return disk_bar(_used(bookie), width, palette, full=usage is not None and usage.full)
 
 
 def _cache_ratio(bookie: Bookie) -> float | None:
@@ -101,7 +107,7 @@ class BookieTable(RowTable[Bookie]):
             Column(
                 "state", "STATE", 7, self._state, lambda b, p, w: state_text(self._state(b), p), current=True,
             ),
-            Column("disk", "DISK", 13, _used, lambda b, p, w: disk_bar(_used(b), w, p), type=ValueType.RATIO),
+            Column("disk", "DISK", 13, _used, _disk, type=ValueType.RATIO),
             Column(
                 "adds", "ADDS/s", 7, lambda b: _statistics(b).add.per_second,
                 lambda b, p, w: number(_statistics(b).add.per_second), right=True, rank=1,

@@ -4,6 +4,7 @@ from rich.text import Text
 
 from bkctl.formats.scrub import PAUSED
 from bkctl.tui import numbers
+from bkctl.tui.disk_usage import fullest
 from bkctl.tui.frame import Frame, disk_bar
 from bkctl.tui.panel import pairs
 from bkctl.tui.replication_text import autorecovery_text, time_remaining_text, under_replicated_text
@@ -14,11 +15,13 @@ _NAME_WIDTH = 8
 def fact_lines(frame: Frame, width: int) -> list[Text]:
     """Render one line for each fact."""
     palette, snapshot = frame.palette, frame.snapshot
-    spaces = [b.space.value for b in snapshot.bookies if b.condition != "lost" and b.space.value is not None]
+    running = [bookie for bookie in snapshot.bookies if bookie.condition in ("rw", "ro")]
+    spaces, usage = [b.space.value for b in running if b.space.value is not None], fullest(running)
+    used, full = (None, False) if usage is None else (usage.ratio, usage.full)
     total, free = sum(s.total_bytes for s in spaces), sum(s.free_bytes for s in spaces)
     counts, replication = snapshot.counts.value, snapshot.replication.value
     facts: list[tuple[str, Text | str]] = [
-        ("disk", disk_bar(1 - free / total if total else None, width - _NAME_WIDTH - 1, palette)),
+        ("fullest", disk_bar(used, width - _NAME_WIDTH - 1, palette, full=full)),
         ("free", f"{numbers.size(free)} of {numbers.size(total)}" if total else "-"),
         ("ledgers", _ledgers(frame)),
     ]

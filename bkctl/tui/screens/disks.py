@@ -11,13 +11,16 @@ from bkctl.filters.values import ValueType
 from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import Bookie, Directory, GcStatistics
 from bkctl.tui import numbers
-from bkctl.tui.bookie_text import OUT_OF_SERVICE, directory_state_text, scrub_text
+from bkctl.tui.actions import Selection
+from bkctl.tui.bookie_text import directory_state_text, scrub_text
+from bkctl.tui.disk_usage import OUT_OF_SERVICE, used_ratio
 from bkctl.tui.frame import Frame, disk_bar
 from bkctl.tui.palette import Palette
 from bkctl.tui.panel import Panel
 from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
 
+_ALL = "all directories"
 _TENTHS = " ▁▂▃▄▅▆▇█"
 
 
@@ -30,8 +33,14 @@ class Disk:
 
     @property
     def used(self) -> float | None:
-        total, free = self.directory.total_bytes, self.directory.free_bytes
-        return None if not total or free is None else 1 - free / total
+        return used_ratio(self.directory)
+
+    @property
+    def state(self) -> str:
+        """The directory's state, or "unknown" if the bookie no longer reports it."""
+        reading = self.bookie.space if self.directory.path == _ALL else self.bookie.statistics
+        is_current = self.bookie.condition in ("rw", "ro") and reading.error is None
+        return self.directory.state if is_current else "unknown"
 
 
 def disks_of(bookie: Bookie) -> list[Disk]:
@@ -41,7 +50,7 @@ def disks_of(bookie: Bookie) -> list[Disk]:
     space = bookie.space.value
     if space is None:
         return []
-    return [Disk(bookie, Directory("all directories", "ledgers", space.total_bytes, space.free_bytes))]
+    return [Disk(bookie, Directory(_ALL, "ledgers", space.total_bytes, space.free_bytes))]
 
 
 class Disks(View):
@@ -49,7 +58,7 @@ class Disks(View):
 
     HELP: ClassVar[str] = (
         "The upper table lists directories, and the lower one garbage collection and scrubbing. Tab "
-        "switches between them, and Enter opens the bookie."
+        "switches between them, Enter opens the bookie, and a lists the actions on a directory."
     )
     DEFAULT_CSS = """
     Disks #usage { height: 5; display: none; }
@@ -112,6 +121,14 @@ class Disks(View):
     def target_of(self, row: Disk | Bookie) -> Target:
         return "bookie", row.bookie.bookie_id if isinstance(row, Disk) else row.bookie_id
 
+    @property
+    def selection(self) -> Selection | None:
+        table = self.table_in_use
+        row = None if table is None or table.marked_rows else table.chosen
+        if isinstance(row, Disk) and row.directory.path != _ALL and row.directory.kind != "journal":
+            return Selection("bookie", (row.bookie.bookie_id,), row.directory.path)
+        return super().selection
+
     def document(self, row: Disk | Bookie) -> Any:
         if isinstance(row, Disk):
             return {"bookie_id": row.bookie.bookie_id, **to_document(row.directory)}
@@ -124,7 +141,7 @@ class Disks(View):
         return Column("scrub", "SCRUB", 28, lambda b: text(b).plain, lambda b, p, w: text(b), flexible=True)
 
     def _is_stale(self, disk: Disk) -> bool:
-        return self.frame is not None and self.frame.stale(disk.bookie.space)
+        return disk.state == "unknown" or (self.frame is not None and self.frame.stale(disk.bookie.space))
 
 
 def _usage(totals: list[int], width: int, palette: Palette) -> Iterable[Text]:
@@ -168,6 +185,8 @@ def _phase_cell(bookie: Bookie, palette: Palette, _width: int) -> Text:
 
 
 def _disk_state(disk: Disk, palette: Palette, _width: int) -> Text:
+    if disk.state != disk.directory.state:
+        return Text(f"unknown, was {disk.directory.state}", palette.muted)
     return directory_state_text(disk.directory, palette)
 
 
@@ -176,7 +195,8 @@ _DISK_COLUMNS: list[Column[Disk]] = [
     Column("path", "DIRECTORY", 16, lambda d: d.directory.path, flexible=True, width_max=48, names=True),
     Column("kind", "FOR", 7, lambda d: d.directory.kind, rank=3),
     Column(
-        "used", "USED", 14, lambda d: d.used, lambda d, p, w: disk_bar(d.used, w, p),
+        "used", "USED", 14, lambda d: d.used,
+        lambda d, p, w: disk_bar(d.used, w, p, full=d.state == "ro"),
         type=ValueType.RATIO,
     ),
     Column(
@@ -197,7 +217,7 @@ _DISK_COLUMNS: list[Column[Disk]] = [
         lambda d, p, w: numbers.count(d.directory.corruption_incidents), right=True, rank=5,
         type=ValueType.NUMBER,
     ),
-    Column("state", "STATE", 9, lambda d: d.directory.state, _disk_state, flexible=True),
+    Column("state", "STATE", 9, lambda d: d.state, _disk_state, flexible=True),
 ]  # fmt: skip
 
 _GC_COLUMNS: list[Column[Bookie]] = [

@@ -1,21 +1,29 @@
 """The detail screen for one ledger."""
 
-from collections.abc import Iterable
-from typing import ClassVar
+from collections.abc import Iterable, Sequence
+from typing import Any, ClassVar
 
 from rich.text import Text
 from textual.app import ComposeResult
 
 from bkctl.filters.values import ValueType
+from bkctl.monitoring.entries.api import Item
 from bkctl.monitoring.snapshot import LedgerView, Reading, ReplicaView, SegmentView
-from bkctl.tui import numbers, ribbon
+from bkctl.tui import entry_browser, numbers, ribbon
+from bkctl.tui.actions import Selection
+from bkctl.tui.entry_browser import EntryBrowser
+from bkctl.tui.entry_table import item_document
 from bkctl.tui.failures import state_of
 from bkctl.tui.frame import Frame, state_text
+from bkctl.tui.host import TopHost
 from bkctl.tui.palette import PALETTES, Palette
 from bkctl.tui.panel import Panel
 from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
 
+_FACT_LINES = 5
+_BOX_LINES = 3  # the borders and the titles of a table
+_SEGMENT_ROWS = 4
 _LEGEND = (
     (ribbon.WHOLE, "present"),
     (ribbon.PART, "partly"),
@@ -31,13 +39,18 @@ class LedgerScreen(View):
 
     HELP: ClassVar[str] = (
         "One line per bookie: LAC, how far it lags, and which of the ledger's entries it stores. Enter "
-        "opens the bookie. Tab goes to the segments."
+        "opens the bookie. Tab goes to the segments and the entries, and e shows the entries alone."
     )
     DEFAULT_CSS = """
     LedgerScreen #facts { height: 5; }
     LedgerScreen #replicas { height: 3fr; }
     LedgerScreen #segments { height: 2fr; }
     """
+
+    def __init__(self, subject: str = "") -> None:
+        super().__init__(subject)
+        self._browser = EntryBrowser("ledger", subject, asks=False)
+        self._browser.display = False
 
     def compose(self) -> ComposeResult:
         yield Panel(f"ledger {self.subject}", id="facts")
@@ -54,6 +67,47 @@ class LedgerScreen(View):
             table.border_title = title
             table.add_class("box")
             yield table
+        yield self._browser
+
+    @property
+    def reads_entries(self) -> bool:
+        return self._browser.display
+
+    @property
+    def hints(self) -> Sequence[tuple[str, str]]:
+        return entry_browser.HINTS if self._browser.has_focus_within else ()
+
+    def on_resize(self) -> None:
+        self._fit_parts()
+
+    def cover(self) -> None:
+        self._browser.pause()
+
+    def end_zoom(self) -> None:
+        super().end_zoom()
+        self._fit_parts()
+
+    def _fit_parts(self) -> None:
+        """Give the replicas and the newest segments their lines, and the entries what remains."""
+        tables = list(self.query("#replicas, #segments").results(RowTable))
+        # A covered screen has no size, and when a screen closes, its widgets vanish first.
+        if self.zoomed or not self.display or not self.size or len(tables) < 2:
+            return
+        replicas, segments = tables
+        heights = replicas.total + _BOX_LINES, min(segments.total, _SEGMENT_ROWS) + _BOX_LINES
+        has_logs = isinstance(self.app, TopHost) and self.app.entry_logs is not None
+        fits = (
+            has_logs and bool(replicas.total) and self.size.height - _FACT_LINES - sum(heights) > _BOX_LINES
+        )
+        if not fits and self._browser.has_focus_within:
+            self.take_focus()
+        self._browser.display = fits
+        if fits and self.frame is not None:
+            self._browser.resume(self.frame.palette)
+        else:
+            self._browser.pause()
+        for table, height in zip(tables, heights, strict=True):
+            table.styles.height = height if fits else None
 
     @property
     def table(self) -> RowTable[ReplicaView]:
@@ -92,17 +146,28 @@ class LedgerScreen(View):
             title.append(" ✗ under-replicated", palette.error)
         self.query_one("#facts", Panel).border_title = title
         self.table.border_subtitle = " ".join(f"{sign} {words}" for sign, words in _LEGEND)
+        # The LAC that bookies have of a closed ledger is whatever its last add carried, and has no meaning.
+        self.table.omitted = frozenset({"lac", "lag"} if view.row.state == "CLOSED" else ())
         self.table.show(view.replicas, palette)
         segments: RowTable[SegmentView] = self.query_one("#segments", RowTable)
         segments.border_title = f"segments ({view.row.segment_count:,})"
         segments.show(list(reversed(view.segments)), palette)
+        self._fit_parts()
 
-    def target_of(self, row: ReplicaView | SegmentView) -> Target:
+    def target_of(self, row: ReplicaView | SegmentView | Item) -> Target:
+        if isinstance(row, Item):
+            return "entries", f"{self.subject}:{row.label}"
         return "bookie", row.bookie_id if isinstance(row, ReplicaView) else row.bookies[0]
 
+    def can_mark(self, row: Any) -> bool:
+        return False  # actions apply to the ledger
+
     @property
-    def action_target(self) -> Target:
-        return "ledger", self.subject
+    def selection(self) -> Selection:
+        return Selection("ledger", (self.subject,))
+
+    def document(self, row: ReplicaView | SegmentView | Item) -> Any:
+        return item_document(row) if isinstance(row, Item) else super().document(row)
 
     def _is_stale(self, replica: ReplicaView) -> bool:
         return self.frame is not None and self.frame.stale(replica.lac)
@@ -139,7 +204,7 @@ class LedgerScreen(View):
             Column("state", "STATE", 7, self._condition, self._state, current=True),
             Column(
                 "lac", "LAC", 10, lambda r: r.lac.value,
-                lambda r, p, w: numbers.whole(r.lac.value, w), right=True, type=ValueType.NUMBER,
+                lambda r, p, w: numbers.entry_id(r.lac.value, w), right=True, type=ValueType.NUMBER,
             ),
             Column(
                 "lag", "LAG", 5, self._lag,

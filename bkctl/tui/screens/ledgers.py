@@ -5,7 +5,6 @@ from typing import ClassVar
 
 from rich.text import Text
 from textual.app import ComposeResult
-from textual.message import Message
 
 from bkctl.filters.search import split_inverse
 from bkctl.monitoring.ledger_filter import parse_ledger_filter
@@ -48,12 +47,7 @@ class Ledgers(View):
         "PgDn beyond the end shows the next page. ✗ marks under-replicated ledgers and failed bookies."
     )
 
-    class Asked(Message):
-        """Posted when the user requests another page, filter or sort order."""
-
-        def __init__(self, query: LedgerQuery) -> None:
-            super().__init__()
-            self.query = query
+    asked: LedgerQuery
 
     def __init__(self, subject: str = "") -> None:
         super().__init__(subject)
@@ -112,11 +106,11 @@ class Ledgers(View):
         self.table.show(page.rows, frame.palette)
 
     def filter_by(self, text: str) -> None:
-        self._request(query_of(text, self.asked))
+        self.ask_for(query_of(text, self.asked))
 
     def on_row_table_sorted(self, message: RowTable.Sorted) -> None:
         message.stop()
-        self._request(replace(self.asked, sort=message.key, descending=message.descending, offset=0))
+        self.ask_for(replace(self.asked, sort=message.key, descending=message.descending, offset=0))
 
     def on_row_table_beyond(self, message: RowTable.Beyond) -> None:
         message.stop()
@@ -125,22 +119,17 @@ class Ledgers(View):
             return
         offset = self.asked.offset + message.direction * self.asked.limit
         if 0 <= offset < min(page.matched, WINDOW_MAX):
-            self._request(replace(self.asked, offset=offset))
+            self.ask_for(replace(self.asked, offset=offset))
 
     def target_of(self, row: LedgerRow) -> Target:
         return "ledger", str(row.ledger_id)
 
-    def _request(self, query: LedgerQuery) -> None:
-        if query != self.asked:
-            self.asked = query
-            self.post_message(self.Asked(query))
-
     def _is_under_replicated(self, row: LedgerRow) -> bool:
         return self.frame is not None and self.frame.failures.is_under_replicated(row)
 
-    def _state(self, row: LedgerRow, palette: Palette, _width: int) -> Text:
+    def _state(self, row: LedgerRow, palette: Palette, width: int) -> Text:
         if self._is_under_replicated(row):
-            return Text(f"{row.state.lower()} ✗", palette.error)
+            return Text(f"{row.state.lower()[: width - 2]} ✗", palette.error)
         style = {"OPEN": palette.ok, "IN_RECOVERY": palette.warning}.get(row.state, palette.muted)
         return Text(row.state.lower(), style)
 
@@ -149,34 +138,35 @@ class Ledgers(View):
 
     def _columns(self) -> list[Column[LedgerRow]]:
         return [
-            Column("ledger_id", "LEDGER", 10, lambda r: r.ledger_id, right=True),
-            Column("state", "STATE", 13, lambda r: r.state, self._state),
+            Column("ledger_id", "LEDGER", 8, lambda r: r.ledger_id, right=True),
+            Column("state", "STATE", 11, lambda r: r.state, self._state),
             Column(
                 "quorums", "E/Qw/Qa", 7, lambda r: r.ensemble_size,
-                lambda r, p, w: f"{r.ensemble_size}/{r.write_quorum_size}/{r.ack_quorum_size}", rank=2,
+                lambda r, p, w: f"{r.ensemble_size}/{r.write_quorum_size}/{r.ack_quorum_size}", rank=4,
             ),
             Column(
-                "entries", "ENTRIES", 11, _entries, lambda r, p, w: numbers.whole(_entries(r), w), right=True,
+                "entries", "ENTRIES", 9, _entries, lambda r, p, w: numbers.whole(_entries(r), w), right=True,
             ),
             Column(
                 "rate", "+/s", 5, lambda r: r.entries_per_second,
-                lambda r, p, w: Text(numbers.count(r.entries_per_second), p.adds), right=True, rank=1,
+                lambda r, p, w: Text(numbers.count(r.entries_per_second), p.adds), right=True, rank=3,
             ),
             Column(
                 "length", "SIZE", 8, lambda r: r.length_bytes,
                 lambda r, p, w: numbers.size(r.length_bytes), right=True, rank=1,
             ),
-            Column("segments", "SEG", 4, lambda r: r.segment_count, right=True, rank=3),
+            Column("segments", "SEG", 4, lambda r: r.segment_count, right=True, rank=5),
             Column(
                 "ctime", "AGE", 6, self._age_ms, lambda r, p, w: numbers.span(self._age_ms(r)), right=True,
+                rank=2,
+            ),
+            Column(
+                "bookies", "LAST ENSEMBLE", 22, lambda r: " ".join(r.bookies), flexible=True, width_max=80,
+                names=True,
             ),
             Column(
                 "owner", "OWNER", 8, lambda r: r.owner or None,
                 lambda r, p, w: numbers.tail(r.owner or "-", w), flexible=True, width_max=48,
-            ),
-            Column(
-                "bookies", "LAST ENSEMBLE", 42, lambda r: " ".join(r.bookies), rank=5, flexible=True,
-                width_max=80, names=True,
             ),
         ]  # fmt: skip
 

@@ -10,9 +10,11 @@ from textual.containers import Container, Horizontal
 from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import natural_sort_key
 from bkctl.monitoring.busy_ledgers import by_rate
+from bkctl.monitoring.causes import Incident, incidents_of
 from bkctl.monitoring.event_log import is_routine
 from bkctl.monitoring.history import CLUSTER
-from bkctl.monitoring.snapshot import Bookie, Event, LedgerRow, Problem, Severity, Snapshot
+from bkctl.monitoring.serialization import to_document
+from bkctl.monitoring.snapshot import Bookie, Event, LedgerRow, Severity, Snapshot
 from bkctl.tui import numbers
 from bkctl.tui.frame import Frame
 from bkctl.tui.graph_panel import GraphPanel, plot_traffic
@@ -35,15 +37,17 @@ class Overview(View):
     """Shows the traffic, the problems, the bookies, the busiest open ledgers and the latest events."""
 
     HELP: ClassVar[str] = (
-        "Tab moves between the boxes, z expands one, and Enter opens a row. Bookies with problems come "
-        "first. Adds and reads are those of all bookies: an entry with three replicas is added three times. "
-        "`pending` counts the under-replicated ledgers, which are marked with ✗."
+        "Tab moves between the boxes, z expands one, and Enter opens a row. P opens the worst problem; its "
+        "row includes its effects. DISK is a bookie's fullest directory. An entry with three replicas counts "
+        "as three replica writes. `pending` counts the under-replicated ledgers, which are marked with ✗."
     )
     DEFAULT_CSS = """
     Overview #graphs { layout: horizontal; }
     Overview #graphs.stacked { layout: vertical; }
     Overview #writing { width: 2fr; }
     Overview.wide #writing, Overview #graphs.stacked #writing { width: 1fr; }
+    Overview #adds { width: 1.2fr; }
+    Overview.wide #adds, Overview .stacked #adds { width: 1fr; }
     Overview #read_p99_ms { display: none; }
     Overview.wide #read_p99_ms, Overview .stacked #read_p99_ms { display: block; }
     Overview RowTable { padding-right: 1; }
@@ -59,16 +63,16 @@ class Overview(View):
     def compose(self) -> ComposeResult:
         with Container(id="graphs"):
             with Horizontal(id="writing"):
-                yield GraphPanel("adds", "adds", place="bookies")
+                yield GraphPanel("replica writes", "adds", place="bookies")
                 yield GraphPanel("add p99", "add_p99_ms", place="bookies")
             with Horizontal():
                 yield GraphPanel("reads", "reads", place="bookies")
                 yield GraphPanel("read p99", "read_p99_ms", place="bookies")
         yield RowTable(
             _PROBLEM_COLUMNS,
-            lambda problem: (problem.code, problem.subject),
+            lambda incident: incident.name,
             empty="no problem is known",
-            alarm=lambda p: p.severity is Severity.ERROR or p.code == "LEDGERS_UNDERREPLICATED",
+            alarm=lambda i: i.severity is Severity.ERROR or i.cause.code == "LEDGERS_UNDERREPLICATED",
             ranked=True,
             id="problems",
         )
@@ -101,6 +105,10 @@ class Overview(View):
         return self.query_one(BookieTable)
 
     @property
+    def hints(self) -> Sequence[tuple[str, str]]:
+        return [("P", "problem")] if self.frame is not None and self.frame.snapshot.problems else []
+
+    @property
     def command(self) -> str:
         return "bkctl cluster status"
 
@@ -117,7 +125,7 @@ class Overview(View):
     def draw(self, frame: Frame) -> None:
         palette, snapshot = frame.palette, frame.snapshot
         plot_traffic(self.query(GraphPanel), frame, CLUSTER)
-        self._part("problems").show(snapshot.problems, palette)
+        self._part("problems").show(incidents_of(snapshot), palette)
         self.table.draw(frame, _worst_first(frame))
         self.query_one("#facts", Panel).show(lambda w, h, p: fact_lines(frame, w), palette)
         counts, ledgers = snapshot.counts.value, self._part("ledgers")
@@ -139,7 +147,8 @@ class Overview(View):
     def _fit_parts(self) -> None:
         """Give each part its share of the screen."""
         tables = {str(table.id): table for table in self.query(RowTable)}
-        if self.zoomed or len(tables) < len(_TITLES):  # when a screen closes, its widgets vanish first
+        # A covered screen has no size, and when a screen closes, its widgets vanish first.
+        if self.zoomed or not self.size or len(tables) < len(_TITLES):
             return
         width, height = self.size
         wide, boxed = width >= WIDE_FROM, height >= BOXED_FROM
@@ -169,20 +178,25 @@ class Overview(View):
         message.stop()
         self.post_message(self.Goto(message.place))
 
-    def target_of(self, row: Problem | Bookie | LedgerRow | Event) -> Target | None:
+    def target_of(self, row: Incident | Bookie | LedgerRow | Event) -> Target | None:
         if isinstance(row, Bookie):
             return "bookie", row.bookie_id
         if isinstance(row, LedgerRow):
             return "ledger", str(row.ledger_id)
         if isinstance(row, Event):
             return event_target(row)
-        if self.frame is not None and self.frame.snapshot.bookie(row.subject) is not None:
-            return "bookie", row.subject
-        if row.code.startswith(("LEDGERS_UNDER", "REPLICATION", "MARKS", "WORKER", "AUDITOR")):
-            return "replication", ""
-        if row.code.startswith("STREAM"):
-            return "streams", ""
-        return ("ledgers", "") if row.code.startswith("LEDGER") else None
+        return "problem", row.name
+
+    def subject_of(self, row: Incident | Bookie | LedgerRow | Event) -> Target | None:
+        if not isinstance(row, Incident):
+            return self.target_of(row)
+        subject = row.cause.subject
+        return ("bookie", subject) if self.frame is not None and self.frame.snapshot.bookie(subject) else None
+
+    def document(self, row: Incident | Bookie | LedgerRow | Event) -> Any:
+        if isinstance(row, Incident):
+            return {**to_document(row.cause), "effects": to_document(row.effects)}
+        return super().document(row)
 
     def _is_under_replicated(self, row: LedgerRow) -> bool:
         return self.frame is not None and self.frame.failures.is_under_replicated(row)
@@ -200,7 +214,7 @@ class Overview(View):
                 type=ValueType.NUMBER,
             ),
             Column(
-                "lac", "LAC", 10, lambda r: r.lac, lambda r, p, w: numbers.whole(r.lac, w), right=True,
+                "lac", "LAC", 10, lambda r: r.lac, lambda r, p, w: numbers.entry_id(r.lac, w), right=True,
                 type=ValueType.NUMBER,
             ),
             Column(
@@ -246,15 +260,23 @@ _TITLES = {
 }
 
 
-def _severity(row: Problem | Event, palette: Palette, _width: int) -> Text:
+def _severity(row: Incident | Event, palette: Palette, _width: int) -> Text:
     return Text(SEVERITY_SIGNS[row.severity], palette.of_severity(row.severity))
 
 
-_PROBLEM_COLUMNS: list[Column[Problem]] = [
-    Column("severity", "", 1, lambda p: p.severity.value, _severity),
-    Column("code", "CODE", 24, lambda p: p.code, rank=1),
-    Column("subject", "SUBJECT", 14, lambda p: p.subject, flexible=True, width_max=24, names=True),
-    Column("text", "PROBLEM", 50, lambda p: p.text, flexible=True, width_max=200),
+def _incident_text(incident: Incident) -> str:
+    """Return the cause with its effects. Those on the same bookie appear as codes, to avoid repetition."""
+    cause, effects = incident.cause, incident.effects
+    codes = dict.fromkeys(each.code for each in effects if each.subject and each.code != cause.code)
+    texts = [each.text for each in incident.problems if not each.subject or each.code == cause.code]
+    return "; ".join([*texts, *([f"causes {', '.join(codes)}"] if codes else [])])
+
+
+_PROBLEM_COLUMNS: list[Column[Incident]] = [
+    Column("severity", "", 1, lambda i: i.severity.value, _severity),
+    Column("code", "CODE", 24, lambda i: i.cause.code, rank=1),
+    Column("subject", "SUBJECT", 14, lambda i: i.cause.subject, flexible=True, width_max=24, names=True),
+    Column("text", "PROBLEM", 50, _incident_text, flexible=True, width_max=200),
 ]
 
 

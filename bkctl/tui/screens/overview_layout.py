@@ -6,8 +6,8 @@ WIDE_FROM = 130  # columns from which ledgers and events are side by side
 BOXED_FROM = 32  # lines from which the tables have borders
 FACT_LINES = 8
 
-_GRAPH_LINES_MAX = 24
-_ROWS_WANTED = 12  # more ledgers or events than this take no space from the graphs
+_GRAPH_LINES = 7  # the graphs get more only if no table needs the space
+_EVENT_ROWS_WANTED = 12
 _PROBLEM_ROWS_MAX = 8
 
 
@@ -26,11 +26,11 @@ def divide(width: int, height: int, *, problems: int, bookies: int, ledgers: int
     """Return the heights for the given numbers of rows.
 
     Every table gets one row, and then they take turns, so that none displaces the others. Problems never get
-    more lines than they need. The remainder enlarges the graphs.
+    more lines than they need. The graphs grow into the remainder, up to a quarter of the height.
     """
     wide, boxed = width >= WIDE_FROM, height >= BOXED_FROM
     frame = 3 if boxed else 1
-    ledgers, events = min(ledgers, _ROWS_WANTED), min(events, _ROWS_WANTED)
+    events = min(events, _EVENT_ROWS_WANTED)
     wanted = {"problems": min(problems, _PROBLEM_ROWS_MAX), "bookies": max(bookies, 1)}
     wanted |= (
         {"events": max(ledgers, events, 1)} if wide else {"ledgers": ledgers or 1, "events": events or 1}
@@ -38,7 +38,7 @@ def divide(width: int, height: int, *, problems: int, bookies: int, ledgers: int
     rows = {name: min(count, 1) for name, count in wanted.items()}
     if wide and boxed:
         rows["bookies"] = FACT_LINES - 1  # the facts are beside them
-    graphs = max(height // 4, 4)
+    graphs = min(max(height // 4, 4), _GRAPH_LINES)
     free = height - graphs - sum(count + frame for count in rows.values() if count)
     turns = ["bookies", "problems", "bookies", "problems", "bookies", *list(wanted)[2:]]
     while free > 0 and any(rows[name] < wanted[name] for name in rows):
@@ -46,7 +46,7 @@ def divide(width: int, height: int, *, problems: int, bookies: int, ledgers: int
             if free > 0 and rows[name] < wanted[name]:
                 rows[name] += 1
                 free -= 1
-    growth = max(min(free, min(_GRAPH_LINES_MAX, height // 2) - graphs), 0)
+    growth = max(min(free, height // 4 - graphs), 0)
     rows["events"] += max(free - growth, 0)
     lines = {name: count + frame if count else 0 for name, count in rows.items()}
     return Heights(

@@ -15,7 +15,7 @@ from bkctl.monitoring.under_replication import describe_maintenance, describe_re
 from bkctl.tui import numbers
 from bkctl.tui.frame import Frame
 from bkctl.tui.graph_panel import GraphPanel
-from bkctl.tui.palette import Palette
+from bkctl.tui.palette import Palette, styled
 from bkctl.tui.panel import Panel, pairs
 from bkctl.tui.replication_text import autorecovery_text, time_remaining_text, under_replicated_text
 from bkctl.tui.screens.view import Target, View
@@ -64,7 +64,7 @@ class ReplicationView(View):
         palette, reading = frame.palette, frame.snapshot.replication
         facts = self.query_one("#facts", Panel)
         facts.show(lambda w, h, p: _facts(frame, w, p), palette)
-        facts.border_subtitle = Text(frame.error_text(reading), palette.error)
+        facts.border_subtitle = styled(frame.error_text(reading), palette.error)
         colour = palette.error if frame.latest(CLUSTER, "under_replicated") else palette.ok
         self.query_one(GraphPanel).plot(frame, CLUSTER, colour)
         replication = reading.value

@@ -10,7 +10,7 @@ from bkctl.monitoring.snapshot import StreamRow
 from bkctl.tui import numbers
 from bkctl.tui.frame import Frame
 from bkctl.tui.palette import Palette
-from bkctl.tui.screens.view import View
+from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
 
 
@@ -18,8 +18,8 @@ class Streams(View):
     """Shows each stream's writer, its write rate and the lag of its slowest subscriber."""
 
     HELP: ClassVar[str] = (
-        "LAG counts the records that the slowest subscriber has yet to read. "
-        "The first 100 streams are shown; bkctl log list has all."
+        "Enter shows a stream's records. LAG counts the records that the slowest subscriber has yet to "
+        "read. The first 100 streams are shown; bkctl log list has all."
     )
 
     def compose(self) -> ComposeResult:
@@ -38,6 +38,9 @@ class Streams(View):
     @property
     def table(self) -> RowTable[StreamRow]:
         return self.query_one(RowTable)
+
+    def target_of(self, row: StreamRow) -> Target:
+        return "records", row.name
 
     def draw(self, frame: Frame) -> None:
         streams = frame.snapshot.streams

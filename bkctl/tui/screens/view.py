@@ -1,5 +1,6 @@
 """The base class of all screens: a widget that draws frames and may have a table to filter and sort."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, ClassVar
 
@@ -11,9 +12,13 @@ from textual.message import Message
 from textual.widget import Widget
 
 from bkctl.monitoring.serialization import to_document
+from bkctl.monitoring.snapshot import LedgerQuery
+from bkctl.tui.actions import Action, Selection
+from bkctl.tui.actions import Target as Target
 from bkctl.tui.frame import Frame
 from bkctl.tui.panel import Panel
 from bkctl.tui.table import RowTable
+from bkctl.tui.text_pane import TextPane
 
 TITLES = {
     "overview": "Overview",
@@ -25,10 +30,12 @@ TITLES = {
     "gc": "Disk & GC",
     "streams": "Streams",
     "events": "Events",
+    "problem": "Problem",
+    "entries": "Entries of ledger",
+    "records": "Records of",
 }
 
-
-Target = tuple[str, str]  # a screen name and its subject
+_SELECTABLE = {"bookie": "bookie", "ledger": "ledger", "records": "stream"}  # the kind for each screen
 
 
 class View(Vertical):
@@ -48,9 +55,20 @@ class View(Vertical):
             self.place = place
             self.subject = subject
 
+    class Run(Message):
+        """Posted when the user chooses a command."""
+
+        def __init__(self, action: Action) -> None:
+            super().__init__()
+            self.action = action
+
+    class Asked(Message):
+        """Posted when the screen needs another page of ledgers."""
+
     def __init__(self, subject: str = "") -> None:
         super().__init__()
         self.subject = subject
+        self.asked: LedgerQuery | None = None  # the page of ledgers that the screen shows
         self.frame: Frame | None = None
         self._zoomed: Widget | None = None
 
@@ -63,6 +81,27 @@ class View(Vertical):
     def command(self) -> str:
         """The bkctl command that prints the same information."""
         return "bkctl top --once -o json"
+
+    @property
+    def hints(self) -> Sequence[tuple[str, str]]:
+        """The screen's own keys, with what they do."""
+        return ()
+
+    @property
+    def reads_entries(self) -> bool:
+        """Whether the screen itself causes reads on the bookies."""
+        return False
+
+    def ask_for(self, query: LedgerQuery | None) -> None:
+        if query != self.asked:
+            self.asked = query
+            self.post_message(self.Asked())
+
+    def cover(self) -> None:
+        """Stop any work, because another screen is displayed."""
+
+    def reopen(self) -> None:
+        """React to a request for this screen while it is already displayed."""
 
     def show(self, frame: Frame) -> None:
         """Draw a new frame."""
@@ -86,18 +125,33 @@ class View(Vertical):
         """Return the screen that Enter opens for a row, or None."""
         return None
 
+    def subject_of(self, row: Any) -> Target | None:
+        """Return the screen of the object to which actions on a row apply."""
+        return self.target_of(row)
+
+    def can_mark(self, row: Any) -> bool:
+        """Return whether actions apply to a row."""
+        target = self.subject_of(row)
+        return target is not None and target[0] in _SELECTABLE
+
     @property
-    def action_target(self) -> Target | None:
-        """The bookie or ledger in the row under the cursor, to which the action menu applies."""
+    def selection(self) -> Selection | None:
+        """The marked rows, or else the row under the cursor. Only rows of the first one's kind count."""
         table = self.table_in_use
-        target = None if table is None or table.chosen is None else self.target_of(table.chosen)
-        return target if target is not None and target[0] in ("bookie", "ledger") and target[1] else None
+        if table is None or table.chosen is None:
+            return None
+        targets = map(self.subject_of, table.marked_rows or [table.chosen])
+        found = [target for target in targets if target and target[0] in _SELECTABLE and target[1]]
+        if not found:
+            return None
+        subjects = dict.fromkeys(subject for place, subject in found if place == found[0][0])
+        return Selection(_SELECTABLE[found[0][0]], tuple(subjects))
 
     @property
     def table_in_use(self) -> RowTable[Any] | None:
         """The focused table, or else the main table."""
         focused = self.screen.focused
-        return focused if isinstance(focused, RowTable) else self.table
+        return focused if isinstance(focused, RowTable) and self in focused.ancestors else self.table
 
     def document(self, row: Any) -> Any:
         """Return all data of a row as a JSON document."""
@@ -130,10 +184,10 @@ class View(Vertical):
     def zoomed(self) -> bool:
         return self._zoomed is not None
 
-    def zoom(self) -> None:
-        """Expand the focused box, or else the first one, to fill the screen."""
-        box = self.screen.focused
-        if not isinstance(box, RowTable | Panel):
+    def zoom(self, box: Widget | None = None) -> None:
+        """Expand `box`, or else the focused box or the first one, to fill the screen."""
+        box = box or self.screen.focused
+        if not isinstance(box, RowTable | Panel | TextPane):
             box = next(iter(self.query(Panel)), None)
         if box is None or self not in box.ancestors:
             return

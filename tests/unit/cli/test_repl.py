@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from bkctl.cli.commands.repl.completer import candidates
+from bkctl.cli.shared.completer import candidates
 from tests.unit.cli.conftest import Bkctl
 
 

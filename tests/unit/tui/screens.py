@@ -10,6 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from tests.unit.monitoring.generated_entries import GeneratedLogs, GeneratedReader
 from tests.unit.tui import recorded
 from tests.unit.tui.stage import Stage, play, replayed
 
@@ -24,9 +25,16 @@ SCREENS = {
     "replication": ("6",),
     "disk-and-gc": ("7",),
     "events": ("9",),
+    "problem": ("P",),
+    "entries": ("4", "e"),
 }
 
+_ENTRIES = 33_600  # as in the recording
 _FONTS = re.compile(r"\s*@font-face \{.*?\}\n", re.DOTALL)  # fetched from a foreign host
+
+
+def _order(entry_id: int) -> bytes:
+    return b'{"order":%d,"state":"paid","cents":%d}' % (entry_id, entry_id * 37 % 9_000)
 
 
 def path_of(name: str, size: tuple[int, int]) -> Path:
@@ -39,6 +47,12 @@ async def _picture(stage: Stage) -> str:
     return "".join(f"{line.rstrip()}\n" for line in svg.splitlines())
 
 
+async def _entry_shown(stage: Stage, entry_id: int) -> None:
+    await stage.until(
+        lambda: f"─ entry {entry_id}, " in stage.text and "missing" in stage.line_of("write set")
+    )
+
+
 def pictures(recording: Path, size: tuple[int, int]) -> dict[str, str]:
     """All screens at that size, as SVG."""
     made: dict[str, str] = {}
@@ -46,12 +60,15 @@ def pictures(recording: Path, size: tuple[int, int]) -> dict[str, str]:
     async def story(stage: Stage) -> None:
         for name, keys in SCREENS.items():
             await stage.press("1", *keys)
+            if name == "entries" or (name == "ledger" and size[1] > 30):
+                await _entry_shown(stage, _ENTRIES - 1)
             made[name] = await _picture(stage)
 
     async def healthy(stage: Stage) -> None:
         made["overview-healthy"] = await _picture(stage)
 
-    play(replayed(recording), story, size)
+    logs = GeneratedLogs(GeneratedReader(_ENTRIES, _order, closed=False))
+    play(replayed(recording, entry_logs=logs), story, size)
     play(replayed(recording, at=recorded.FILLS_AT - 1), healthy, size)
     return made
 

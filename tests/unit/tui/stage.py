@@ -5,7 +5,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
+from typing import Any
 
+from textual import events
 from textual.events import Callback
 from textual.message import Message
 from textual.pilot import Pilot
@@ -27,6 +29,9 @@ _KEY_NAMES = {
     "]": "right_square_bracket",
     "-": "minus",
     "/": "slash",
+    "#": "number_sign",
+    "|": "vertical_line",
+    ",": "comma",
 }
 STILL_MS = 3_600_000  # a recording that only moves when it is stepped
 
@@ -39,6 +44,7 @@ class StillFeed:
         self.asked: list[tuple[LedgerQuery | None, int | None]] = []
         self.refreshed = 0
         self.paused = False
+        self.watches_streams = False
         self.closed = False
         self.recording: Path | None = None
         self.error_text = ""
@@ -65,6 +71,9 @@ class StillFeed:
 
     def select(self, query: LedgerQuery | None, ledger_id: int | None) -> None:
         self.asked.append((query, ledger_id))
+
+    def watch_streams(self, wanted: bool) -> None:
+        self.watches_streams = wanted
 
     def refresh_soon(self) -> None:
         self.refreshed += 1
@@ -107,6 +116,12 @@ class Stage:
             await self.pilot.press(key)
             await self.handled()
 
+    async def burst(self, *keys: str) -> None:
+        """Deliver keys all at once, as a slow link does."""
+        for key in keys:
+            self.app.post_message(events.Key(_KEY_NAMES.get(key, key), key if len(key) == 1 else None))
+        await self.handled()
+
     async def handled(self) -> None:
         """Wait until every message is handled, and what followed from it, and drawn.
 
@@ -115,17 +130,22 @@ class Stage:
         quiet = 0
         while quiet < 4:
             before = self.messages
+            await self.app.keys.handled()
             await self.pilot.pause(0)  # whatever was queued when it began
             quiet = quiet + 1 if self.messages == before else 0
 
     async def type(self, text: str) -> None:
-        await self.press(*(_KEY_NAMES.get(character, character) for character in text))
+        await self.burst(*text)
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait for what takes more than one turn."""
-        async with asyncio.timeout(60):
-            while not condition():
-                await self.pilot.pause(0.01)
+        try:
+            async with asyncio.timeout(60):
+                while not condition():
+                    await self.pilot.pause(0.01)
+        except TimeoutError as error:
+            error.add_note(self.text)
+            raise
 
     async def settled(self) -> None:
         """Wait until the picture stands still, in its colours, too."""
@@ -184,11 +204,11 @@ def play(app: TopApp, story: Story, size: tuple[int, int] = (100, 30)) -> TopApp
     return app
 
 
-def replayed(recording: Path, *, at: int = -1, start: str = "overview") -> TopApp:
+def replayed(recording: Path, *, at: int = -1, start: str = "overview", **options: Any) -> TopApp:
     """The recording, played up to `at` (-1: its end) and kept there; its past is in the graphs."""
     opened = Recording(recording)
     feed = ReplayFeed(opened, STILL_MS)
-    app = TopApp(feed, "prod", start=start, ticking=False)
+    app = TopApp(feed, "prod", start=start, ticking=False, **options)
     index = at if at >= 0 else len(opened) + at
     for earlier in _snapshots(recording)[:index]:
         app.history.add(earlier)
@@ -206,9 +226,9 @@ def _snapshots(recording: Path) -> tuple[Snapshot, ...]:
         opened.close()
 
 
-def still(*snapshots: Snapshot) -> tuple[TopApp, StillFeed]:
+def still(*snapshots: Snapshot, **options: Any) -> tuple[TopApp, StillFeed]:
     feed = StillFeed(*snapshots)
-    return TopApp(feed, "prod", ticking=False), feed
+    return TopApp(feed, "prod", ticking=False, **options), feed
 
 
 def later(snapshot: Snapshot, elapsed_ms: int = 2_000) -> Snapshot:

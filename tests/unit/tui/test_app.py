@@ -105,8 +105,8 @@ def test_a_ledger_shows_its_ensembles_lac_and_missing_replicas(recording: Path) 
 
 def test_a_problem_leads_to_its_bookie_and_an_event_to_its_ledger(recording: Path) -> None:
     async def story(stage: Stage) -> None:
-        await stage.press("shift+tab", "enter")
-        assert stage.crumbs == "Overview › Bookie 10.0.0.4:3181"
+        await stage.press("shift+tab", "l")
+        assert stage.crumbs == "Overview › Ledgers 10.0.0.4:3181"
         await stage.press("9", *["down"] * 5, "enter")
         assert stage.crumbs == f"Events › Ledger {WATCHED}"
 
@@ -300,13 +300,13 @@ def test_help_reports_the_keys_and_any_key_closes_it(recording: Path) -> None:
 
 def test_the_command_palette_runs_the_actions_of_keys(recording: Path) -> None:
     async def story(stage: Stage) -> None:
-        await stage.press("colon")
+        await stage.press("ctrl+p")
         await stage.until(lambda: CommandPalette.is_open(stage.app))
         await stage.type("wide columns")
         await stage.until(lambda: stage.text.count("wide columns") >= 2 and "(key 1)" not in stage.text)
-        assert not stage.app._wide
+        assert not stage.app._preferences.wide
         await stage.press("enter")
-        await stage.until(lambda: stage.app._wide)
+        await stage.until(lambda: stage.app._preferences.wide)
 
     play(replayed(recording), story)
 
@@ -314,7 +314,7 @@ def test_the_command_palette_runs_the_actions_of_keys(recording: Path) -> None:
 def test_the_command_palette_opens_any_bookie_and_ledger(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         for opening, words, crumbs in (
-            ("colon", "bookie 10.0.0.5", "Overview › Bookie 10.0.0.5:3181"),
+            ("ctrl+p", "bookie 10.0.0.5", "Overview › Bookie 10.0.0.5:3181"),
             ("ctrl+p", "ledger 777", "Overview › Bookie 10.0.0.5:3181 › Ledger 777"),
         ):
             await stage.press(opening)
@@ -332,8 +332,9 @@ def test_the_command_palette_opens_any_bookie_and_ledger(recording: Path) -> Non
 def test_theme_and_graphs_change(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         seen = {stage.app.theme}
-        await stage.press("t")
-        seen.add(stage.app.theme)
+        for _ in PALETTES:
+            await stage.press("t")
+            seen.add(stage.app.theme)
         assert seen == {palette.name for palette in PALETTES}
         pictures = set()
         for _ in STYLES:
@@ -371,7 +372,7 @@ def test_tab_goes_round_the_boxes_and_enter_opens_one(recording: Path) -> None:
             (("tab",), "Overview › Ledger 979"),
             (("tab", "tab"), "Overview › Replication"),  # the newest event
             (("tab", "tab", "tab"), "Overview › Bookies"),  # the first graph
-            (("shift+tab",), "Overview › Bookie 10.0.0.4:3181"),  # the first problem
+            (("shift+tab",), "Overview › Problem BOOKIE_LOST 10.0.0.4:3181"),
         ):
             await stage.press(*keys, "enter")
             assert stage.crumbs == crumbs

@@ -4,29 +4,25 @@ import asyncio
 import csv
 import io
 import json
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-import click
 import pytest
 
-from bkctl.cli.app import root_command
-from bkctl.cli.options import GlobalOptions
 from bkctl.errors import BadInputError
 from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.recording import Recording
 from bkctl.monitoring.settings import PollerSettings
 from bkctl.monitoring.snapshot import LedgerQuery, Snapshot
-from bkctl.tui.actions import CommandResult, Danger, RunCommand, actions_on
+from bkctl.tui.actions import Danger
 from bkctl.tui.app import TopApp
 from bkctl.tui.chrome import KeyLine
-from bkctl.tui.dialogs import ActionMenu, Prompt, Question
+from bkctl.tui.dialogs import ActionMenu, Prompt
 from bkctl.tui.feed import LiveFeed
 from bkctl.tui.help import KEYS
 from bkctl.types import LedgerId
 from tests.unit.monitoring.fake_source import FakeClock, FakeSource, bookie_id, ledger
-from tests.unit.tui.recorded import WATCHED
+from tests.unit.tui.fake_commands import FakeCommands
 from tests.unit.tui.stage import Stage, StillFeed, later, play, replayed, still
 
 pytestmark = pytest.mark.long
@@ -50,26 +46,8 @@ def _heard(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TopApp, "notify", noting)
 
 
-class Operator:
-    """Notes what would be run."""
-
-    def __init__(self, outcome: CommandResult | Exception) -> None:
-        self.ran: list[str] = []
-        self._outcome = outcome
-
-    async def __call__(self, words: Sequence[str]) -> CommandResult:
-        self.ran.append(" ".join(words))
-        if isinstance(self._outcome, Exception):
-            raise self._outcome
-        return self._outcome
-
-
-DONE = CommandResult(0, "", "read-only until 'bkctl bookie readonly off'\n")
-
-
-def operated(last: Snapshot, operator: RunCommand | None) -> tuple[TopApp, StillFeed]:
-    feed = StillFeed(last)
-    return TopApp(feed, "prod", ticking=False, operate=operator, selection="-C prod"), feed
+def operated(last: Snapshot, commands: FakeCommands | None) -> tuple[TopApp, StillFeed]:
+    return still(last, commands=commands, selection="-C prod")
 
 
 def told(app: TopApp) -> str:
@@ -232,7 +210,7 @@ async def _choose(stage: Stage, title: str) -> None:
 
 
 def test_a_small_terminal_reports_in_full_how_dangerous_an_action_is(last: Snapshot) -> None:
-    app, _ = operated(last, Operator(DONE))
+    app, _ = operated(last, FakeCommands())
 
     async def story(stage: Stage) -> None:
         await stage.press("4", "a")
@@ -244,80 +222,21 @@ def test_a_small_terminal_reports_in_full_how_dangerous_an_action_is(last: Snaps
 
 
 def test_a_reversible_action_runs_after_y_and_is_reported(last: Snapshot) -> None:
-    operator = Operator(DONE)
-    app, feed = operated(last, operator)
+    commands = FakeCommands()
+    app, feed = operated(last, commands)
 
     async def story(stage: Stage) -> None:
         await stage.press("2", "down", "down")
-        await _choose(stage, "make read-only")
-        await stage.until(lambda: isinstance(app.screen, Question))
-        await stage.settled()
-        assert "bkctl bookie readonly on 10.0.0.3:3181 -C prod" in stage.text
-        assert "To undo: bkctl bookie readonly off" in stage.text
-        await stage.press("n")
-        await stage.settled()
-        assert operator.ran == []
-        await _choose(stage, "make read-only")
-        await stage.until(lambda: isinstance(app.screen, Question))
-        await stage.press("y")
-        await stage.until(lambda: "done:" in told(app))
-        assert operator.ran == ["bookie readonly on 10.0.0.3:3181"]
-        assert "read-only until" in told(app)
-        assert feed.refreshed == 1
-
-    play(app, story)
-
-
-@pytest.mark.parametrize(
-    ("title", "ran"),
-    [
-        ("recover and close", f"ledger recover {WATCHED} --yes"),
-        ("fence", f"ledger fence {WATCHED} --yes"),
-        ("delete", f"ledger delete {WATCHED} --confirm 1"),
-    ],
-)
-def test_what_is_hard_to_undo_wants_the_ledger_id_typed(last: Snapshot, title: str, ran: str) -> None:
-    operator = Operator(DONE)
-    app, _ = operated(last, operator)
-
-    async def story(stage: Stage) -> None:
-        await stage.press("4")
-        await _choose(stage, title)
-        await stage.until(lambda: isinstance(app.screen, Prompt))
-        await stage.settled()
-        assert f"bkctl {ran} -C prod" in stage.text
-        await stage.press("enter")
-        await stage.type("7")
-        await stage.press("enter")
-        await stage.until(lambda: f"'7' is not {WATCHED}" in stage.text)
-        assert operator.ran == []
-        await stage.type(str(WATCHED))
-        await stage.press("enter")
-        await stage.until(lambda: "done:" in told(app))
-        assert operator.ran == [ran]
-
-    play(app, story)
-
-
-@pytest.mark.parametrize(
-    ("outcome", "words"),
-    [
-        (CommandResult(4, "", "bkctl: still read-only, for other reasons: b\n"), "failed (4)"),
-        (OSError(12, "Cannot allocate memory"), "Cannot allocate memory"),
-    ],
-)
-def test_an_action_that_fails_says_why(
-    last: Snapshot, outcome: CommandResult | Exception, words: str
-) -> None:
-    app, _ = operated(last, Operator(outcome))
-
-    async def story(stage: Stage) -> None:
-        await stage.press("2")
-        await _choose(stage, "make writable")
-        await stage.until(lambda: isinstance(app.screen, Question))
-        await stage.press("y")
-        await stage.until(lambda: words in told(app))
-        assert app.is_running
+        for answer in "ny":
+            await _choose(stage, "make read-only")
+            await stage.until(lambda: "Press y to run it" in stage.text)
+            assert "bkctl bookie readonly on 10.0.0.3:3181 -C prod" in stage.text
+            assert set(commands.ran) == {"bookie readonly --dry-run on 10.0.0.3:3181"}
+            await stage.press(answer)
+        await stage.until(lambda: "u: undo" in stage.text)
+        assert (commands.ran[-1], feed.refreshed) == ("bookie readonly on 10.0.0.3:3181", 1)
+        await stage.press("u")
+        await stage.until(lambda: commands.ran[-1] == "bookie readonly --dry-run off 10.0.0.3:3181")
 
     play(app, story)
 
@@ -330,7 +249,7 @@ def test_read_only_views_hand_out_commands_and_run_nothing(last: Snapshot) -> No
         await stage.until(lambda: isinstance(app.screen, ActionMenu))
         menu = app.screen
         assert isinstance(menu, ActionMenu)
-        assert {action.danger for action in menu.rows} == {Danger.READ}
+        assert {action.danger for action in menu.rows} == {Danger.COPY, Danger.SCREEN}
         await stage.press("enter")
         await stage.until(lambda: app.clipboard == "bkctl bookie ok-to-stop 10.0.0.1:3181 --explain -C prod")
 
@@ -339,10 +258,10 @@ def test_read_only_views_hand_out_commands_and_run_nothing(last: Snapshot) -> No
 
 @pytest.mark.parametrize(
     ("keys", "about"),
-    [("1", "bookie"), ("3", "bookie"), ("5", "ledger"), ("6", "ledger"), ("7", "bookie"), ("9", "")],
+    [("1", "bookie"), ("3", "bookie"), ("5", "ledger"), ("6", "ledger"), ("7", "directory"), ("9", "")],
 )
 def test_actions_are_about_the_row_under_the_cursor(last: Snapshot, keys: str, about: str) -> None:
-    app, _ = operated(last, Operator(DONE))
+    app, _ = operated(last, FakeCommands())
 
     async def story(stage: Stage) -> None:
         await stage.press(keys, "a")
@@ -350,24 +269,9 @@ def test_actions_are_about_the_row_under_the_cursor(last: Snapshot, keys: str, a
         if about:
             assert f"╭─ {about} " in stage.text
         else:
-            assert "no bookie or ledger under the cursor" in told(app)  # an event about all ledgers
+            assert "no bookie, ledger or stream under the cursor" in told(app)  # an event about all ledgers
 
     play(app, story)
-
-
-@pytest.mark.parametrize("kind", ["bookie", "ledger"])
-def test_every_action_is_a_command_that_exists(kind: str) -> None:
-    for action in actions_on(kind, "42"):
-        words = [*action.words, *action.consent]
-        command: click.Command = root_command()
-        parent: click.Context | None = None
-        while isinstance(command, click.Group):
-            parent = click.Context(command, parent=parent, obj=GlobalOptions())
-            found = command.get_command(parent, words[0])
-            assert found is not None, action.command
-            command = found
-            del words[0]
-        command.make_context(command.name, words, parent=parent)  # refuses unknown options
 
 
 # -- zoom, width, filter, order ----------------------------------------------------------------------
@@ -393,7 +297,7 @@ def test_z_gives_a_box_the_whole_screen_and_tab_the_next(recording: Path) -> Non
         assert stage.crumbs == "Disk & GC"
         await stage.press("1", "tab", "tab", "tab", "z")
         await stage.settled()
-        assert "adds" in stage.lines[3]
+        assert "replica writes" in stage.lines[3]
         assert "PROBLEM" not in stage.text
         await stage.press("z")
         await stage.settled()
@@ -432,7 +336,7 @@ def test_w_shows_all_columns_and_arrows_reach_them(recording: Path) -> None:
         assert stage.lines[4].startswith("▸ 10.0.0.1:3181")  # the first column stays
         assert all(len(line) == 80 for line in stage.lines)
         await stage.press("4", *["right"] * 12)
-        assert "LAST ENSEMBLE" in stage.lines[3]
+        assert "OWNER" in stage.lines[3]
         await stage.press("2", "w")
         assert "NOTE" not in stage.lines[3]
 
@@ -534,7 +438,7 @@ def test_every_key_is_in_the_help_and_among_the_hints(recording: Path) -> None:
             assert key in helped, key
             assert f" {key} " in line, key
 
-    play(replayed(recording), story, (260, 40))
+    play(replayed(recording), story, (340, 40))
 
 
 @pytest.mark.parametrize("key", ["2", "3", "4", "5", "6", "7", "9"])

@@ -38,7 +38,7 @@ def test_the_overview_shows_bookies_ledgers_events_and_a_time_axis(
 ) -> None:
     async def story(stage: Stage) -> None:
         await stage.settled()
-        assert {"●", "rw", "56%", "1.7k", "5.5"} <= set(stage.line_of("10.0.0.1:3181   ").split())
+        assert {"●", "rw", "61%", "1.7k", "5.5"} <= set(stage.line_of("10.0.0.1:3181   ").split())
         busiest = stage.line_of(" 979 ")
         assert {"410", "489,833"} <= set(busiest.split())
         assert "10.0.0.1:3181 10.0.0.3:3181 10.0.0.5:3181" in busiest
@@ -54,7 +54,7 @@ def test_a_healthy_cluster_has_no_problems_box(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         assert "PROBLEM" not in stage.text
         await stage.press("shift+tab", "right_square_bracket")
-        await stage.until(lambda: "95% full" in stage.line_of("BOOKIE_READONLY"))
+        await stage.until(lambda: "is full; causes BOOKIE_READONLY" in stage.line_of("DIRECTORY_FULL"))
 
     play(replayed(recording, at=FILLS_AT - 1), story)
 

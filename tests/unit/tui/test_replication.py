@@ -29,15 +29,15 @@ def test_it_reports_how_many_are_left_and_when_they_are_fully_replicated() -> No
         for step, count in enumerate((600, 550, 500, 450), 1):
             feed.give(later(seen(count, BLOCKED, IN_WORK, worker_count=3, busy_count=1), 2_000 * step))
             await stage.until(lambda count=count: f"{count} ledgers" in stage.text)  # type: ignore[misc]
-        assert "18s at 25/s" in stage.line_of("ETA")
+        assert "17s at 25/s, 1 blocked" in stage.line_of("ETA")
         assert "on, 1 of 3 busy" in stage.line_of("repairs")
         assert "2 of 450" in stage.lines[2]
-        assert "no replacement bookie is writable" in stage.line_of("blocked")
+        assert "blocked" in stage.line_of("no replacement bookie is writable")
         assert "1.0 MiB" in stage.line_of("worker-1")
         await stage.press("/")
         await stage.type("worker=worker")
         await stage.press("enter")
-        assert "blocked" not in stage.text
+        assert "no replacement" not in stage.text
 
     app, feed = still(seen(650))
     play(app, story, (160, 30))

@@ -115,7 +115,7 @@ def _helped(options: GlobalOptions, runner: "asyncio.Runner") -> Iterator[None]:
     import platformdirs
 
     from bkctl.cli import dynamic_completion
-    from bkctl.cli.commands.repl.completer import candidates
+    from bkctl.cli.shared.completer import candidates
 
     def lookup(kind: str) -> list[str]:
         if kind in ("files", "directories"):

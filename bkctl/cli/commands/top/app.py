@@ -5,7 +5,7 @@ import os
 import shlex
 import signal
 import sys
-from functools import partial
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -24,6 +24,7 @@ from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataUnreachableError
 
 if TYPE_CHECKING:
+    from bkctl.monitoring.entries.api import EntryLogs
     from bkctl.monitoring.poller import ClusterPoller
     from bkctl.monitoring.snapshot import Snapshot
     from bkctl.tui.app import TopApp
@@ -35,11 +36,21 @@ SCREENS = ("overview", "bookies", "ledgers", "replication", "gc", "streams", "ev
 _ONCE_INTERVAL_MS = 500  # between the two snapshots that rates are computed from
 _TIMEOUT_MS = 3_000
 _HISTORY_EVERY_MS = 2_000
-_STREAMS_EVERY_MS = 5_000
 _BUSIEST_MAX = 16
 _SERVER_CHECK_S = 2.0
 _FIRST_FRAMES_S = 3.0
 _END_S = 3.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Wishes:
+    """The options of the interactive view. `is_public` means that other machines may be able to see it."""
+
+    refresh_s: float | None
+    screen: str
+    record: Path | None
+    replay: Path | None
+    is_public: bool
 
 
 @app.command()
@@ -49,14 +60,14 @@ def top(
         bool, typer.Option("--once", help="Print one snapshot and exit; this needs no terminal.")
     ] = False,
     refresh: Annotated[
-        float,
+        float | None,
         typer.Option(
             "--refresh",
             click_type=quantities.duration(0.5, 60),
             metavar="DURATION",
-            help="Time between two snapshots.",
+            help="Time between two snapshots. Default: the one last chosen with + and -, at first 2s.",
         ),
-    ] = 2.0,
+    ] = None,
     screen: Annotated[
         str, typer.Option("--screen", metavar="NAME", help=f"The first screen: {', '.join(SCREENS)}.")
     ] = "overview",
@@ -93,10 +104,13 @@ def top(
     `bkctl top --record today.jsonl`
     `bkctl top --replay today.jsonl`
 
-    `?` lists the keys, and `c` switches to another context. The action menu (`a`) runs checks, and makes
-    changes after a confirmation. --read-only disables the changes. --web runs no command at all, because the
-    page is unauthenticated. For a bookie without bkctl's admin service or an HTTP admin server, the view
-    shows only its state, disk space and LACs.
+    `?` lists the keys. `P` opens the worst problem with its remedies, `e` browses the entries of a ledger,
+    `a` lists the actions on a row, and `:` runs any command. A change shows its dry run first, and
+    --read-only disables changes.
+
+    --web runs no command at all, because the page is unauthenticated. With --allow-remote, it shows no
+    entries either. For a bookie without bkctl's admin service or an HTTP admin server, the view shows only
+    its state, disk space and LACs.
     """
     if screen not in SCREENS:
         raise BadInputError(f"no screen '{screen}'; there are {', '.join(SCREENS)}")
@@ -113,7 +127,7 @@ def top(
         _serve(host, port, allow_remote=allow_remote)
     else:
         _require_terminal()
-        code = _shown(int(refresh * 1000), screen, record, replay)
+        code = _shown(_Wishes(refresh, screen, record, replay, is_public=allow_remote))
         if code:
             raise typer.Exit(code)
 
@@ -131,12 +145,13 @@ def _last(path: Path) -> "Snapshot":
 async def _collector(refresh_ms: int, timeout_ms: int = _TIMEOUT_MS) -> "ClusterPoller":
     """Create the cluster poller. Raises MetadataStoreError if the store is unavailable."""
     from bkctl.cli.shared.snapshots import create_poller, open_store
+    from bkctl.monitoring.settings import STREAMS_EVERY_MS
 
     return create_poller(
         await open_store(),
         refresh_ms=refresh_ms,
         timeout_ms=timeout_ms,
-        streams_every_ms=_STREAMS_EVERY_MS,
+        streams_every_ms=STREAMS_EVERY_MS,
         history_every_ms=_HISTORY_EVERY_MS,
         busiest_max=_BUSIEST_MAX,
     )
@@ -225,13 +240,13 @@ def _require_terminal() -> None:
         raise BadInputError(f"this terminal (TERM={os.environ.get('TERM', '')}) cannot show top; {instead}")
 
 
-def _shown(refresh_ms: int, screen: str, record: Path | None, replay: Path | None) -> int:
+def _shown(wishes: _Wishes) -> int:
     """Show the view until the user quits, and return the exit code."""
     import asyncio
     import threading
     import time
 
-    from bkctl.cli.commands.top.processes import restart_with
+    from bkctl.cli.commands.top.context_switch import restart_with
 
     logging.basicConfig(handlers=[logging.NullHandler()])  # log lines would garble the screen
     if not _in_browser():  # in a browser, COLUMNS has the size
@@ -240,7 +255,7 @@ def _shown(refresh_ms: int, screen: str, record: Path | None, replay: Path | Non
             os.environ.pop(name, None)
     options, started = global_options(), time.monotonic()
     with store_use_of(options):
-        view = asyncio.run(_show(refresh_ms, screen, record, replay))
+        view = asyncio.run(_show(wishes))
     if view.next_context is not None:
         kept = ["--refresh", f"{view.feed.refresh_ms}ms", *(["--read-only"] if options.read_only else [])]
         if options.timeout_s is not None:
@@ -249,13 +264,13 @@ def _shown(refresh_ms: int, screen: str, record: Path | None, replay: Path | Non
     return ExitCode.FAILED if view.return_value is None else view.return_value
 
 
-async def _show(refresh_ms: int, screen: str, record: Path | None, replay: Path | None) -> "TopApp":
+async def _show(wishes: _Wishes) -> "TopApp":
     import asyncio
 
     from bkctl.tui.app import freeze_objects
 
     options = global_options()
-    view = _view(await _feed(refresh_ms, record, replay), screen)
+    view = await _view(wishes)
     loop = asyncio.get_running_loop()
     watch = None
     if _in_browser():
@@ -276,27 +291,44 @@ async def _show(refresh_ms: int, screen: str, record: Path | None, replay: Path 
     return view
 
 
-def _view(feed: "Feed", screen: str) -> "TopApp":
-    """Create the application. A browser runs no commands, because its user is not authenticated."""
-    from bkctl.cli.commands.top.processes import ContextSwitch, run_action, run_check
+async def _view(wishes: _Wishes) -> "TopApp":
+    """Create the application. A browser runs no commands and saves nothing, because it is unauthenticated."""
+    from bkctl.cli.commands.top.context_switch import ContextSwitch
+    from bkctl.cli.commands.top.subcommands import Subcommands
     from bkctl.metadata import store
     from bkctl.tui.app import TopApp
+    from bkctl.tui.preferences import preferences_path, read_preferences
 
+    preferences = read_preferences(preferences_path())
+    if _in_browser():
+        preferences.path = None
+    refresh_ms = preferences.refresh_ms if wishes.refresh_s is None else int(wishes.refresh_s * 1000)
+    feed = await _feed(refresh_ms, wishes.record, wishes.replay)
     ascii_only = not _in_browser() and sys.stderr.encoding.lower().replace("-", "") != "utf8"
     if feed.position is not None:
-        return TopApp(feed, "recording", start=screen, ascii_only=ascii_only)
+        return TopApp(feed, "recording", start=wishes.screen, preferences=preferences, ascii_only=ascii_only)
     context = resolve_context(global_options())
     in_repl = store.session_cache is not None  # a switch would replace the process of the session
     return TopApp(
         feed,
         context.name or "cluster",
-        start=screen,
-        operate=None if context.read_only or _in_browser() else partial(run_action, context.metadata_uri),
-        check=None if _in_browser() else partial(run_check, context.metadata_uri),
+        start=wishes.screen,
+        commands=None if _in_browser() else Subcommands(context.metadata_uri, read_only=context.read_only),
+        entry_logs=None if wishes.is_public and _in_browser() else _entry_logs(),
+        why_no_entries="with --allow-remote, entries are not shown, because the page is unauthenticated",
+        preferences=preferences,
         contexts=None if in_repl or _in_browser() else ContextSwitch(context.name),
         selection=shlex.join(["-C", context.name] if context.name else ["-u", context.metadata_uri]),
         ascii_only=ascii_only,
     )
+
+
+def _entry_logs() -> "EntryLogs":
+    from bkctl.cli.arguments import read_password
+    from bkctl.cli.shared.snapshots import open_store
+    from bkctl.monitoring.entries.live import LiveEntryLogs
+
+    return LiveEntryLogs(open_store, _TIMEOUT_MS, b"" if _in_browser() else read_password(None) or b"")
 
 
 async def _feed(refresh_ms: int, record: Path | None, replay: Path | None) -> "Feed":

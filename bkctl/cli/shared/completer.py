@@ -1,4 +1,4 @@
-"""Computes the Tab completions of `bkctl repl`."""
+"""Computes the Tab completions of `bkctl repl` and of the command line in `bkctl top`."""
 
 from collections.abc import Callable, Sequence
 

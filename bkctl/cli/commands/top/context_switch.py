@@ -1,0 +1,67 @@
+"""Switches `bkctl top` to another context, in a process that has nothing of the previous cluster."""
+
+import asyncio
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NoReturn
+
+from bkctl.config.contexts import read_contexts
+from bkctl.tui.contexts import ContextChoice
+
+BKCTL = (sys.executable, "-m", "bkctl")
+
+_CONNECT_TIMEOUT = "30s"
+_MESSAGE_CHARS_MAX = 400
+_CLUSTER_VARIABLES = (
+    "BKCTL_METADATA_URI", "BKCTL_CONTEXT", "BKCTL_CLIENT_CONF", "BKCTL_LEDGER_PASSWORD", "BKCTL_TYPED",
+)  # fmt: skip
+
+
+class ContextSwitch:
+    """Provides the view with the contexts of the user. `current` is the one that it shows, if any."""
+
+    def __init__(self, current: str) -> None:
+        self._current = current
+
+    def choices(self) -> list[ContextChoice]:
+        """Return all contexts. Raises CorruptDataError or OSError if their file cannot be read."""
+        return [
+            ContextChoice(name, context.metadata_uri, context.read_only, current=name == self._current)
+            for name, context in sorted(read_contexts().by_name.items())
+        ]
+
+    async def try_out(self, name: str) -> str:
+        """Connect to the metadata store of a context, with the credentials of that context."""
+        process = await asyncio.create_subprocess_exec(
+            *(*BKCTL, "--read-only", f"--context={name}", "cookie", "list"),
+            *("--timeout", _CONNECT_TIMEOUT, "--no-input"),
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.PIPE,
+            env=_neutral_environment(),
+            start_new_session=True,  # Ctrl-C must reach only the view
+        )
+        try:
+            _, errors = await process.communicate()
+        finally:
+            if process.returncode is None:
+                with suppress(ProcessLookupError):
+                    process.terminate()
+        message = errors.decode(errors="replace").strip().removeprefix("bkctl: ")[:_MESSAGE_CHARS_MAX]
+        return (message or f"exit code {process.returncode}") if process.returncode else ""
+
+
+def restart_with(name: str, options: Sequence[str]) -> NoReturn:
+    """Replace this process with `bkctl top` for the context `name`.
+
+    Credentials are process-wide, and passwords, tickets and connections are cached. Only a new program image
+    guarantees that none of them reaches the other cluster.
+    """
+    os.execve(BKCTL[0], [*BKCTL, "top", f"--context={name}", *options], _neutral_environment())
+
+
+def _neutral_environment() -> dict[str, str]:
+    """Return the environment without the variables that select a cluster or hold its credentials."""
+    return {name: value for name, value in os.environ.items() if name not in _CLUSTER_VARIABLES}
