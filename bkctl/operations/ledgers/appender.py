@@ -33,11 +33,13 @@ async def _wait_readable(descriptor: int) -> None:
     """Wait until the descriptor is readable. Raises PermissionError if it cannot be polled."""
     loop = asyncio.get_running_loop()
     event = asyncio.Event()
+    was_blocking = os.get_blocking(descriptor)
     loop.add_reader(descriptor, event.set)
     try:
         await event.wait()
     finally:
         loop.remove_reader(descriptor)
+        os.set_blocking(descriptor, was_blocking)  # uvloop clears it, for all processes that share the input
 
 
 class EntryAppender:
