@@ -52,6 +52,7 @@ nav:
       - admin/security.md
       - admin/monitoring.md
       - admin/top.md
+      - admin/repl.md
       - admin/autorecovery.md
       - admin/disks.md
       - admin/placement.md

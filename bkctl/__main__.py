@@ -29,6 +29,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if words and words[0] == dynamic_completion.COMMAND:  # completion must be fast: load no command tree
         return dynamic_completion.print_completions(words[1:])
     try:
+        if words and words[0] == dynamic_completion.FRESH_COMMAND:
+            return dynamic_completion.print_fresh_values(words[1:])
         if words and words[0] == _SCRIPT_COMMAND:
             from bkctl.cli.launcher.scripts import run_script
 

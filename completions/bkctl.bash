@@ -199,7 +199,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' context set') options='--dry-run -h --help' places='@contexts -...' ;;
     ' context show') options='--no-headers --query= -h --help' places='@contexts' ;;
     ' context rm') options='--dry-run -h --help' places='@contexts...' ;;
-    ' repl') options='-h --help' ;;
+    ' repl') options='-e= --execute= --stop-on-error --keep-going -h --help' places='@files' ;;
     ' explain') options='--no-headers --query= -h --help' places='-' ;;
     ' generate') verbs='grafana alerts image systemd compose k8s' options='-h --help' ;;
     ' generate grafana') options='--to=@directories --dry-run --no-headers --query= -h --help' ;;

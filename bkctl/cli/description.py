@@ -21,6 +21,7 @@ from typing import TextIO
 
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, colored, emit, is_for_people, use_color
+from bkctl.cli.result_ids import noting_ids
 from bkctl.runtime.text import one_line
 
 _INDENT = "  "
@@ -77,7 +78,7 @@ def emit_sentences(
         emit(kind, rows, columns, stream=stream)
         return
     stream = stream or sys.stdout
-    for row in rows:
+    for row in noting_ids(columns[0].key, rows):
         line: Line
         if row.get("error"):
             first = next(column for column in columns if row.get(column.key) is not None)
@@ -100,7 +101,7 @@ def emit_descriptions(
     if not is_described():
         emit(kind, rows, columns)
         return
-    for number, row in enumerate(rows):
+    for number, row in enumerate(noting_ids(columns[0].key, rows)):
         if describe is None:
             heading = f"{_label(columns[0])} {columns[0].plain_cell(row)}"
             description = Description(heading, fields_of(row, columns[1:]))

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
 
 COMMAND = "__values"  # bkctl __values KIND WORD...: the words are the command line so far
+FRESH_COMMAND = "__fresh-values"  # the same without the cache and the deadline, for `bkctl repl`
 
 _ANSWER_S_MAX = 0.2  # the rest of the 0.3 s is for the interpreter's exit and the shell
 _READ_S = 0.05
@@ -56,6 +57,18 @@ def print_completions(words: Sequence[str]) -> int:
     return 0
 
 
+def print_fresh_values(words: Sequence[str]) -> int:
+    """Print a cluster's values like `print_completions`, but ask the cluster and wait for it."""
+    from bkctl.cli.context import configure_client_security
+
+    kind, *line = words
+    context = _context_of(line)
+    configure_client_security(context)
+    found = _asked(kind, context.metadata_uri)
+    sys.stdout.writelines(f"{value}\t{what}\n" for value, what in found if _VALUE.fullmatch(value))
+    return 0
+
+
 def _process_start_s() -> float:
     """Return the start time of this process on the clock of `time.monotonic`."""
     try:
@@ -68,17 +81,14 @@ def _process_start_s() -> float:
 
 def _values(kind: str, line: Sequence[str], deadline_s: float) -> list[Value]:
     found = local_values(kind, line)
-    if found is None:
-        from bkctl.config.contexts import select_context
+    return _of_cluster(kind, _context_of(line), deadline_s) if found is None else found
 
-        conf = _option(line, "-c", "--conf")
-        context = select_context(
-            _option(line, "-u", "--metadata-uri"),
-            _option(line, "-C", "--context"),
-            Path(conf) if conf else None,
-        )
-        found = _of_cluster(kind, context, deadline_s)
-    return found
+
+def _context_of(line: Sequence[str]) -> "Context":
+    from bkctl.config.contexts import select_context
+
+    uri, conf = _option(line, "-u", "--metadata-uri"), _option(line, "-c", "--conf")
+    return select_context(uri, _option(line, "-C", "--context"), Path(conf) if conf else None)
 
 
 def local_values(kind: str, line: Sequence[str]) -> list[Value] | None:
@@ -97,7 +107,7 @@ def local_values(kind: str, line: Sequence[str]) -> list[Value] | None:
 def _option(line: Sequence[str], short: str, long: str) -> str | None:
     """Return the last value of an option on the command line, without quotes."""
     found = None
-    for word, following in zip(line, [*line[1:], ""], strict=True):
+    for word, following in zip(line, [*line[1:], ""], strict=False):
         if word in (short, long):
             found = following
         elif word.startswith(f"{long}="):

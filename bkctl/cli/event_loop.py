@@ -129,7 +129,9 @@ async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions) ->
             raise _InterruptionError from None
         raise typer.Exit(ExitCode.TERMINATED) from None
     finally:
-        loop.remove_signal_handler(signal.SIGINT)  # restores Ctrl-C between the commands of a REPL
+        # Between the commands of a REPL the loop does not run, so its handlers would swallow the signals.
+        for number in (signal.SIGINT,) if _shared_runner is None else numbers:
+            loop.remove_signal_handler(number)
         announcing.cancel()
         await asyncio.wait([announcing])  # it may have a session to close
 

@@ -21,6 +21,7 @@ from typing import Any, Literal, TextIO, TypeVar
 from bkctl.cli.column_names import full_title, plain_title, type_of
 from bkctl.cli.narrow_table import NarrowTable
 from bkctl.cli.options import GlobalOptions, Output, global_options
+from bkctl.cli.result_ids import noting_ids
 from bkctl.filters.conditions import Field, column_of, find_field, normal_name, parse_condition
 from bkctl.filters.values import ValueType, time_ms_of
 from bkctl.formats.long_names import natural_sort_key
@@ -193,6 +194,7 @@ class RowWriter:
         empty: str = NO_RESULTS,
     ) -> None:
         self._kind = kind
+        self._first_key = columns[0].key if columns else ""
         self._for_people = options.output is None and stream.isatty()
         self._empty = "" if options.quiet else "no row matches the filter" if options.filters else empty
         self._form = options.output or default
@@ -250,12 +252,12 @@ class RowWriter:
             return
         if self._left is not None:
             rows = self._counted(rows)
-        forward(rows)
+        forward(noting_ids(self._first_key, rows))
 
     def end(self) -> None:
         if self._sort is not None:
             rows, self._held = self._sorted(), []
-            self._forward(rows)
+            self._forward(noting_ids(self._first_key, rows))
         if self._query is not None:
             from bkctl.cli.query import query_text
 

@@ -1,6 +1,9 @@
 """Reads standard input for arguments that are given as `-`."""
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +18,22 @@ _CLAIM = "bkctl.stdin"  # the key in `click.Context.meta`, which all contexts of
 _TEXT_BYTES_MAX = 64 << 20
 _FILE_BYTES_MAX = 16 << 30
 _CHUNK_BYTES = 1 << 20
+
+_is_script = ContextVar("stdin is a script", default=False)
+
+
+@contextmanager
+def script_on_stdin(is_script: bool) -> Iterator[None]:
+    """Declare for the block whether stdin holds the following commands of `bkctl repl`."""
+    token = _is_script.set(is_script)
+    try:
+        yield
+    finally:
+        _is_script.reset(token)
+
+
+def is_script_on_stdin() -> bool:
+    return _is_script.get()
 
 
 def claim_stdin(purpose: str) -> None:

@@ -1,10 +1,13 @@
 """Declares what a command does, which determines its common options, its help and the suggestions for it."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
+
+if TYPE_CHECKING:
+    from bkctl.cli.render import Column
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -30,6 +33,7 @@ class Traits:
         one_row: It prints a single row, so that its help omits the options that select and order rows.
         endless: It prints rows until it is stopped, so that there is no complete document for --query.
         watch: --watch repeats it.
+        columns: Returns its columns, which the shell completes for --columns, --sort and --filter.
     """
 
     changes: bool = False
@@ -43,6 +47,7 @@ class Traits:
     one_row: bool = False
     endless: bool = False
     watch: bool = False
+    columns: "Callable[[], Sequence[Column]]" = tuple
 
     def __call__(self, function: Function) -> Function:
         vars(function)["traits"] = self

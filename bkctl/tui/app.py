@@ -180,7 +180,7 @@ class TopApp(TopHost):
             ascii_only: the terminal cannot show other characters.
         """
         self._own_filters = [NoControls(), AsciiOnly()] if ascii_only else [NoControls()]
-        # Unless Textual is told to use the terminal's colours, it paints shades of grey for NO_COLOR.
+        # Without `ansi_color`, Textual paints shades of grey for NO_COLOR.
         super().__init__(ansi_color=True if "NO_COLOR" in os.environ else None)
         self.commands = commands
         self.entry_logs = entry_logs

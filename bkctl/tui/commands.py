@@ -52,7 +52,7 @@ class Commands(Protocol):
     read_only: bool
 
     def inspect(self, words: Sequence[str]) -> CommandInfo:
-        """Raises BadInputError or RefusedError if the command must not run inside the view."""
+        """Classify a command. Raises BadInputError or RefusedError if it must not run inside the view."""
 
     def complete(self, words: Sequence[str], begun: str, snapshot: Snapshot | None) -> list[str]:
         """Return the completions of the partial word `begun`, which follows `words`."""

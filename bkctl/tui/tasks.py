@@ -135,7 +135,7 @@ async def run_line(top: TopHost, history: list[str]) -> None:
 async def switch_context(top: TopHost) -> None:
     """Show the context menu and leave for the chosen context, after a warning if it cannot be reached."""
     if top.contexts is None:
-        top.notify("a recording, a browser and a repl cannot switch; use: bkctl top -C NAME", timeout=6)
+        top.notify("a recording and a browser cannot switch; use: bkctl top -C NAME", timeout=6)
         return
     try:
         choices = top.contexts.choices()

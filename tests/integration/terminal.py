@@ -21,7 +21,7 @@ class Terminal:
     def __init__(self, command: list[str], width: int, height: int, environment: dict[str, str]) -> None:
         self._socket = f"bkctl-test-{uuid.uuid4().hex[:12]}"
         words = shlex.join(["env", *(f"{key}={value}" for key, value in environment.items()), *command])
-        script = f"{words}; echo ENDED $?; exec sleep 600"
+        script = f"trap : INT; {words}; echo ENDED $?; exec sleep 600"
         size = ["-x", str(width), "-y", str(height)]
         self._tmux("-f", os.devnull, "new-session", "-d", *size, "sh", "-c", script)
 

@@ -151,6 +151,13 @@ LONG: Features = {
             "test_r_begins_and_ends_a_recording_that_can_be_replayed",
         ],
     },
+    "Admin shell": {
+        "integration/test_repl.py": [
+            "test_tab_completes_ids_and_all_commands_share_one_session",
+            "test_the_life_of_a_ledger_needs_no_id_and_leaves_the_shell_working[zookeeper]",
+            "test_pipes_settings_the_pager_and_the_editor[sqlite]",
+        ],
+    },
     "Live view in a browser": {
         "integration/test_top_web.py": ["test_a_browser_shows_the_cluster_and_takes_keys"],
     },

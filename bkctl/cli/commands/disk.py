@@ -57,7 +57,7 @@ _COLUMNS = [
 
 
 @app.command("list")
-@Traits(watch=True)
+@Traits(watch=True, columns=lambda: _COLUMNS)
 def list_directories(bookies: Bookies = None) -> None:
     """List the ledger directories of running bookies: `bkctl disk list b1:3181`.
 

@@ -63,7 +63,7 @@ _COLUMNS = [
 
 
 @app.command("status")
-@Traits(watch=True)
+@Traits(watch=True, columns=lambda: _COLUMNS)
 def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     """Show the scrub status of all or some bookies.
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from bkctl.cli.confirm import note
-from bkctl.cli.standard_input import STDIN, claim_stdin
+from bkctl.cli.standard_input import STDIN, claim_stdin, is_script_on_stdin
 from bkctl.errors import BadInputError
 from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.operations.ledgers.framing import EntrySplitter, Framing, LengthPrefixSplitter, LineSplitter
@@ -74,6 +74,8 @@ class EntrySource:
         if self.files.count(STDIN) > 1:
             raise BadInputError("only one file can be -, because stdin can be read only once")
         if STDIN in self.files or not self.files:
+            if is_script_on_stdin():
+                raise BadInputError("stdin is the script itself; give the payloads with < FILE or a pipe")
             claim_stdin("the payloads")
         for path in (Path(name) for name in self.files if name != STDIN):
             try:

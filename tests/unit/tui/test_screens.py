@@ -6,8 +6,9 @@ import pytest
 
 from tests.unit.tui.screens import SIZES, path_of, pictures
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 @pytest.mark.parametrize("size", SIZES)
 def test_the_screenshots_are_not_stale(recording: Path, size: tuple[int, int]) -> None:
     made = pictures(recording, size)

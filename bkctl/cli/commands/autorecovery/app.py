@@ -147,7 +147,7 @@ def off() -> None:
 
 
 @app.command("status")
-@Traits(watch=True)
+@Traits(watch=True, columns=lambda: _STATUS_COLUMNS)
 def status() -> None:
     """Show whether autorecovery runs, and how many ledgers are under-replicated.
 

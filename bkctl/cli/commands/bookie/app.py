@@ -281,7 +281,7 @@ _LIST_COLUMNS = [
 
 
 @app.command("list")
-@Traits(watch=True)
+@Traits(watch=True, columns=lambda: _LIST_COLUMNS)
 def list_bookies(
     writable: Annotated[bool, typer.Option("--rw", help="Show only writable bookies.")] = False,
     readonly: Annotated[bool, typer.Option("--ro", help="Show only read-only bookies.")] = False,

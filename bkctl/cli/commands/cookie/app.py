@@ -66,7 +66,7 @@ _DIFF_COLUMNS = [
 
 
 @app.command("list")
-@Traits(watch=True)
+@Traits(watch=True, columns=lambda: _COLUMNS)
 def list_cookies() -> None:
     """List the cookies in the metadata store.
 

@@ -58,7 +58,7 @@ _COLUMNS = [
 _RUN_COLUMNS = [Column("bookie_id"), Column("started"), *(c for c in _COLUMNS if c.key != "bookie_id")]
 
 
-@Traits(watch=True)
+@Traits(watch=True, columns=lambda: _COLUMNS)
 def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     """Show the garbage collection status of all or some bookies.
 

@@ -70,7 +70,7 @@ _CODE_COLUMNS = [Column("code"), Column("severity"), Column("meaning"), Column("
 
 
 @app.command()
-@Traits(watch=True)
+@Traits(watch=True, columns=lambda: _COLUMNS)
 def health(
     detail: Annotated[
         bool, typer.Option("--detail", help="Print one row for each bookie or worker, not for each code.")

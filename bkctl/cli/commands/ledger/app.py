@@ -116,7 +116,7 @@ def create(
 
 
 @app.command("list")
-@Traits(watch=True)
+@Traits(watch=True, columns=lambda: LEDGER_COLUMNS)
 def list_ledgers(
     state: Annotated[
         str | None,

@@ -104,7 +104,7 @@ def create(
 
 
 @app.command("list")
-@Traits(watch=True)
+@Traits(watch=True, columns=lambda: _STREAM_COLUMNS)
 def list_streams(
     directory: Annotated[
         str, typer.Argument(metavar="[DIRECTORY]", help="Only streams below this name.")

@@ -1,1 +1,1 @@
-"""`bkctl repl`: runs commands interactively."""
+"""`bkctl repl`: the admin shell."""

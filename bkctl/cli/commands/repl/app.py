@@ -1,164 +1,114 @@
-"""`bkctl repl`: runs commands interactively, with history, completion and a persistent connection."""
+"""`bkctl repl`: runs commands from a terminal or a script, on one connection."""
 
-import contextlib
-import shlex
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Annotated
 
 import typer
 
 from bkctl.cli.app import single_command
-from bkctl.cli.command_line import run_command_line
-from bkctl.cli.context import resolve_context
 from bkctl.cli.event_loop import shared_loop
-from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import GlobalOptions, global_options
+from bkctl.cli.options import global_options
+from bkctl.cli.standard_input import script_on_stdin
 from bkctl.cli.traits import Traits
-from bkctl.errors import BkctlError, RefusedError
-from bkctl.runtime.text import one_line
-
-if TYPE_CHECKING:
-    import asyncio
+from bkctl.errors import BadInputError, RefusedError
+from bkctl.runtime.text import decode, format_bytes
 
 app = single_command()
 
-_HISTORY_LINES = 10_000
-_ENDS = ("exit", "quit")
+_SCRIPT_BYTES_MAX = 64 << 20
 
 
 @app.command()
 @Traits(read_only=True, timeout=False, rows=False)
-def repl() -> None:
-    """Run commands interactively, without the `bkctl` prefix.
+def repl(
+    file: Annotated[
+        Path | None,
+        typer.Argument(metavar="[FILE]", help="A script, with one or more commands on each line."),
+    ] = None,
+    commands: Annotated[
+        list[str] | None,
+        typer.Option("-e", "--execute", metavar="LINE", help="Run this line instead. Repeatable."),
+    ] = None,
+    stop_on_error: Annotated[
+        bool | None,
+        typer.Option(
+            "--stop-on-error/--keep-going",
+            help="Whether a script ends at its first error. Default: it does, unless it is read from stdin.",
+        ),
+    ] = None,
+) -> None:
+    """Run commands in an admin shell, without the `bkctl` prefix.
 
     `bkctl -C prod repl`
-    `bkctl repl < commands.txt`
+    `bkctl repl nightly.bk`
+    `bkctl repl -e 'ledger create; ledger write $_ < lines.txt'`
 
-    Tab completes commands, ledger ids and bookie ids, and Ctrl-R searches the history. The ZooKeeper
-    connection stays open between commands. -C, -u and --read-only apply to all commands. Ctrl-D or `exit`
-    ends the session.
+    The shell completes commands, options and ids as you type. Pipes, redirections, `;`, `&&` and `!command`
+    work as in a POSIX shell, and `help` explains the rest. The ZooKeeper connection stays open between
+    commands. Global options such as -C, -o, --yes, --timeout and --read-only apply to every command.
 
     Exit code: that of the last command.
     """
+    from bkctl.cli.commands.repl.session import Session
+    from bkctl.cli.commands.repl.shell import run_lines
     from bkctl.metadata import store
     from bkctl.metadata.session_cache import SessionCache
 
     if store.session_cache is not None:
         raise RefusedError("this is a session already; leave it with 'exit'")
-    options = global_options()
-    code = 0
-    with shared_loop() as runner:
+    if file is not None and commands:
+        raise BadInputError("give either a file or --execute")
+    reads_stdin = not commands and (file is None or str(file) == "-")
+    session = Session(
+        replace(global_options()),
+        is_interactive=reads_stdin and sys.stdin.isatty(),
+        stops_on_error=not reads_stdin if stop_on_error is None else stop_on_error,
+    )
+    with ExitStack() as stack:
+        lines: Iterable[str]
+        if session.is_interactive:
+            from bkctl.cli.commands.repl.editor import typed_lines
+
+            lines, source = stack.enter_context(closing(typed_lines(session))), "the session"
+        elif reads_stdin:
+            stack.enter_context(script_on_stdin(True))
+            lines, source = _stdin_lines(), "stdin"
+        elif file is not None:
+            lines, source = _script_lines(file), str(file)
+        else:
+            lines, source = "\n".join(commands or ()).split("\n"), "--execute"
+        runner = stack.enter_context(shared_loop())
         store.session_cache = trees = SessionCache()
         try:
-            for words in _lines(options, runner):
-                try:
-                    code = run_command_line([*_given(options), *words])
-                except SystemExit as end:
-                    code = end.code if isinstance(end.code, int) else ExitCode.FAILED
+            code = run_lines(session, lines, source)
         finally:
             store.session_cache = None
             runner.run(trees.close())
     raise typer.Exit(code)
 
 
-def _given(options: GlobalOptions) -> list[str]:
-    """Return the session's options. They precede each command's own options, which override them."""
-    words = ["-C", options.context] if options.context else []
-    words += ["-u", options.metadata_uri] if options.metadata_uri else []
-    words += ["-c", str(options.bookie_conf)] if options.bookie_conf else []
-    flags = {"--read-only": options.read_only, "--read-migrated": options.read_migrated}
-    return [*words, *(flag for flag, given in flags.items() if given)]
+def _stdin_lines() -> Iterator[str]:
+    """Yield each line as it arrives, so that another program can drive the shell."""
+    from bkctl.cli.commands.repl.syntax import LINE_CHARS_MAX
+
+    while line := sys.stdin.readline(LINE_CHARS_MAX):
+        if len(line) == LINE_CHARS_MAX and not line.endswith("\n"):
+            raise BadInputError(f"a line of the script is longer than {LINE_CHARS_MAX:,} characters")
+        yield line.removeprefix("\ufeff")
 
 
-def _lines(options: GlobalOptions, runner: "asyncio.Runner") -> Iterator[list[str]]:
-    """Yield the words of each line from a terminal or a script."""
-    is_terminal = sys.stdin.isatty()
-    with _helped(options, runner) if is_terminal else contextlib.nullcontext():
-        while True:
-            try:
-                line = input(_prompt(options)) if is_terminal else next(sys.stdin)
-            except (EOFError, StopIteration):
-                if is_terminal:
-                    print()
-                return
-            except KeyboardInterrupt:
-                print()
-                continue
-            try:
-                words = shlex.split(line, comments=True)
-            except ValueError as error:
-                sys.stderr.write(f"bkctl: {str(error).lower()} in this line\n")
-                continue
-            if words[:1] == ["bkctl"]:
-                del words[0]
-            if words and words[0] in _ENDS:
-                return
-            if words:
-                yield words
-
-
-def _prompt(options: GlobalOptions) -> str:
+def _script_lines(path: Path) -> list[str]:
     try:
-        context = resolve_context(options)
-    except BkctlError:
-        return "bkctl> "
-    return f"{one_line(context.name or context.metadata_uri)}{' ro' if context.read_only else ''}> "
-
-
-@contextlib.contextmanager
-def _helped(options: GlobalOptions, runner: "asyncio.Runner") -> Iterator[None]:
-    """Enable readline history and completion."""
-    import readline
-
-    import platformdirs
-
-    from bkctl.cli import dynamic_completion
-    from bkctl.cli.shared.completer import candidates
-
-    def lookup(kind: str) -> list[str]:
-        if kind in ("files", "directories"):
-            begun = readline.get_line_buffer()[readline.get_begidx() : readline.get_endidx()]
-            return [f"{path}/" if path.is_dir() else str(path) for path in _paths(begun)]
-        found = dynamic_completion.local_values(kind, [])
-        if found is None:
-            found = runner.run(
-                dynamic_completion.fetch_cluster_values(kind, resolve_context(options).metadata_uri)
-            )
-        return [value for value, _ in found]
-
-    offered: list[str] = []
-
-    def complete(begun: str, number: int) -> str | None:
-        nonlocal offered
-        if number == 0:
-            offered = []
-            with contextlib.suppress(Exception):  # readline would discard it silently
-                words = shlex.split(readline.get_line_buffer()[: readline.get_begidx()])
-                offered = candidates(words, begun, lookup)
-        if number >= len(offered):
-            return None
-        return offered[number] + (" " if len(offered) == 1 and not offered[0].endswith("/") else "")
-
-    history = Path(platformdirs.user_state_path("bkctl"), "history")
-    with contextlib.suppress(OSError):
-        readline.read_history_file(history)
-    readline.set_history_length(_HISTORY_LINES)
-    readline.set_completer_delims(" \t\n")
-    readline.set_completer(complete)
-    readline.parse_and_bind("tab: complete")
-    try:
-        yield
-    finally:
-        readline.set_completer(None)
-        with contextlib.suppress(OSError):
-            history.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            history.touch(mode=0o600)
-            readline.write_history_file(history)
-
-
-def _paths(begun: str) -> list[Path]:
-    directory, _, name = begun.rpartition("/")
-    place = Path(directory or ("/" if begun.startswith("/") else "."))
-    return [path for path in place.glob("*") if path.name.startswith(name)] if place.is_dir() else []
+        with path.open("rb") as file:
+            data = file.read(_SCRIPT_BYTES_MAX + 1)
+        if len(data) > _SCRIPT_BYTES_MAX:
+            raise BadInputError(f"{path} is larger than {format_bytes(_SCRIPT_BYTES_MAX)}; is it a script?")
+        return decode(data).replace("\r\n", "\n").replace("\r", "\n").split("\n")
+    except OSError as error:
+        raise BadInputError(f"cannot read {path}: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        raise BadInputError(f"{path} is not a text file: {error.reason}") from error

@@ -295,7 +295,6 @@ async def _view(wishes: _Wishes) -> "TopApp":
     """Create the application. A browser runs no commands and saves nothing, because it is unauthenticated."""
     from bkctl.cli.commands.top.context_switch import ContextSwitch
     from bkctl.cli.commands.top.subcommands import Subcommands
-    from bkctl.metadata import store
     from bkctl.tui.app import TopApp
     from bkctl.tui.preferences import preferences_path, read_preferences
 
@@ -308,7 +307,6 @@ async def _view(wishes: _Wishes) -> "TopApp":
     if feed.position is not None:
         return TopApp(feed, "recording", start=wishes.screen, preferences=preferences, ascii_only=ascii_only)
     context = resolve_context(global_options())
-    in_repl = store.session_cache is not None  # a switch would replace the process of the session
     return TopApp(
         feed,
         context.name or "cluster",
@@ -317,7 +315,7 @@ async def _view(wishes: _Wishes) -> "TopApp":
         entry_logs=None if wishes.is_public and _in_browser() else _entry_logs(),
         why_no_entries="with --allow-remote, entries are not shown, because the page is unauthenticated",
         preferences=preferences,
-        contexts=None if in_repl or _in_browser() else ContextSwitch(context.name),
+        contexts=None if _in_browser() else ContextSwitch(context.name),
         selection=shlex.join(["-C", context.name] if context.name else ["-u", context.metadata_uri]),
         ascii_only=ascii_only,
     )
