@@ -163,3 +163,19 @@ def test_a_payload_is_found_among_100_000_entries_and_in_a_stream(cluster, uri, 
         terminal.until(
             lambda text: bool(re.search(r"found 'needle' in record 1,\d+,\d+", text)), "it is found"
         )
+
+
+def test_the_view_stays_on_its_cluster_when_the_current_context_changes(cluster, uri, tmp_path):
+    run(uri, "ledger", "write", stdin=b"of the first cluster\n")
+    (tmp_path / "bkctl").mkdir()
+    contexts = {"first": {"metadata_uri": uri}, "second": {"metadata_uri": f"sqlite://{tmp_path}/none/x.db"}}
+    (tmp_path / "bkctl" / "contexts.json").write_text(json.dumps({"contexts": contexts, "current": "first"}))
+    environment = {"XDG_CONFIG_HOME": str(tmp_path), "TERM": "tmux-256color"}
+    with Terminal([*COMMAND, "top"], 120, 35, environment) as terminal:
+        terminal.shows("bkctl top first", "3 rw")
+        terminal.type(":context use second\r")
+        confirm(terminal)
+        terminal.type("q:ledger 0\re")
+        terminal.shows("of the first cluster")
+        terminal.press("v")
+        terminal.shows("● exit code 0")

@@ -60,8 +60,11 @@ def build_report(
     return HealthReport(snapshot, counting, muted, mutes)
 
 
-def stopped_bookies(snapshot: "Snapshot | None") -> "StoppedBookies | None":
-    """Return the unavailable bookies that are merely stopped on this machine, and that would start."""
+def stopped_bookies(snapshot: "Snapshot | None", uri: str = "") -> "StoppedBookies | None":
+    """Return the unavailable bookies that are merely stopped on this machine, and that would start.
+
+    `uri` is that of the snapshot's cluster, and defaults to the selected one.
+    """
     if snapshot is None:
         return None
     unavailable = {
@@ -71,7 +74,7 @@ def stopped_bookies(snapshot: "Snapshot | None") -> "StoppedBookies | None":
         return None
     from bkctl.localcluster.stopped import find_stopped
 
-    return find_stopped(metadata_uri(), unavailable)
+    return find_stopped(uri or metadata_uri(), unavailable)
 
 
 def _is_refusing(bookie: "Bookie") -> bool:

@@ -6,6 +6,7 @@ import shlex
 import signal
 import sys
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -312,7 +313,7 @@ async def _view(wishes: _Wishes) -> "TopApp":
         context.name or "cluster",
         start=wishes.screen,
         commands=None if _in_browser() else Subcommands(context.metadata_uri, read_only=context.read_only),
-        entry_logs=None if wishes.is_public and _in_browser() else _entry_logs(),
+        entry_logs=None if wishes.is_public and _in_browser() else _entry_logs(context.metadata_uri),
         why_no_entries="with --allow-remote, entries are not shown, because the page is unauthenticated",
         preferences=preferences,
         contexts=None if _in_browser() else ContextSwitch(context.name),
@@ -321,12 +322,14 @@ async def _view(wishes: _Wishes) -> "TopApp":
     )
 
 
-def _entry_logs() -> "EntryLogs":
+def _entry_logs(uri: str) -> "EntryLogs":
+    """Create the source of entries. It connects later, when the current context may be another one."""
     from bkctl.cli.arguments import read_password
-    from bkctl.cli.shared.snapshots import open_store
+    from bkctl.client.factory import open_store
     from bkctl.monitoring.entries.live import LiveEntryLogs
 
-    return LiveEntryLogs(open_store, _TIMEOUT_MS, b"" if _in_browser() else read_password(None) or b"")
+    password = None if _in_browser() else read_password(None)
+    return LiveEntryLogs(partial(open_store, uri), _TIMEOUT_MS, password or b"")
 
 
 async def _feed(refresh_ms: int, record: Path | None, replay: Path | None) -> "Feed":

@@ -81,7 +81,7 @@ class Subcommands:
         return Outcome(code, await asyncio.to_thread(_undo_of, pid, earlier) if may_change else ())
 
     def stopped(self, snapshot: Snapshot) -> StoppedBookies | None:
-        return stopped_bookies(snapshot)
+        return stopped_bookies(snapshot, self._uri)
 
 
 def _names(kind: str, snapshot: Snapshot) -> list[str]:
