@@ -255,9 +255,12 @@ class RowWriter:
         forward(noting_ids(self._first_key, rows))
 
     def end(self) -> None:
+        rows = noting_ids(
+            self._first_key, [] if self._sort is None else self._sorted()
+        )  # also an empty result
         if self._sort is not None:
-            rows, self._held = self._sorted(), []
-            self._forward(noting_ids(self._first_key, rows))
+            self._held = []
+            self._forward(rows)
         if self._query is not None:
             from bkctl.cli.query import query_text
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 Row = TypeVar("Row", bound=Mapping[str, Any])
@@ -10,24 +11,36 @@ Row = TypeVar("Row", bound=Mapping[str, Any])
 _ID_KEYS = ("ledger_id", "stream", "bookie_id")
 _IDS_MAX = 2  # enough to tell one from several
 
-_ids: ContextVar[set[str] | None] = ContextVar("result ids", default=None)
+
+@dataclass(slots=True)
+class ResultIds:
+    """The first ids of a result. `key` is their column, or "" if the result is not a list of such objects."""
+
+    key: str = ""
+    ids: set[str] = field(default_factory=set)
+
+
+_result: ContextVar[ResultIds | None] = ContextVar("result ids", default=None)
 
 
 @contextmanager
-def collected_ids() -> Iterator[set[str]]:
-    """Yield the set to which the first ids are added that the block prints."""
-    found: set[str] = set()
-    token = _ids.set(found)
+def collected_ids() -> Iterator[ResultIds]:
+    """Yield the ids of the result that the block prints."""
+    result = ResultIds()
+    token = _result.set(result)
     try:
-        yield found
+        yield result
     finally:
-        _ids.reset(token)
+        _result.reset(token)
 
 
 def noting_ids(key: str, rows: Iterable[Row]) -> Iterable[Row]:
     """Pass on rows that are about to be printed. `key` is their first column."""
-    found = _ids.get()
-    return rows if found is None or key not in _ID_KEYS else _noted(key, rows, found)
+    result = _result.get()
+    if result is None or key not in _ID_KEYS:
+        return rows
+    result.key = key
+    return _noted(key, rows, result.ids)
 
 
 def _noted(key: str, rows: Iterable[Row], found: set[str]) -> Iterator[Row]:

@@ -17,6 +17,7 @@ from bkctl.cli.shared.completer import candidates
 from bkctl.errors import BadInputError
 from tests.support.fuzzing import mutated_bytes
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.inspection.scripted_cluster import scripted_cluster
 
 
 def offered(line: str) -> list[str]:
@@ -182,3 +183,19 @@ def test_use_and_set_last_for_this_shell_alone(bkctl, uri):
     assert " ms\n" in result.err
     assert "no setting 'x'" in result.err
     assert bkctl("context", "show", "-o", "name").out == "first\n"
+
+
+@pytest.mark.parametrize(
+    ("between", "is_kept"),
+    [
+        ("bookie list", True), ("ledger list --limit 1", True), ("ledger list", False),
+        ("ledger list --state open", False), ("ledger list --filter nonsense", False),
+        ("ledger create -E 9", False),
+    ],
+)  # fmt: skip
+def test_the_last_id_does_not_outlive_a_result_that_could_be_mistaken_for_it(bkctl, uri, between, is_kept):
+    with scripted_cluster(uri, 2) as cluster:
+        for ledger_id in 1, 2:
+            cluster.ledger(ledger_id, sizes=(2, 2, 2))
+        result = bkctl("repl", "-u", uri, "--keep-going", "-e", f"ledger show 1; {between}; ledger show $_")
+    assert (result.code, "$_ has no value" in result.err) == ((0, False) if is_kept else (2, True))

@@ -168,6 +168,8 @@ def _start(session: Session, command: _Command) -> "subprocess.Popen[bytes]":
     else:
         arguments = [sys.executable, "-m", "bkctl", *session.words, *command.words]
         environment = session.own_environment()
+        if command.traits.changes and not command.stage.uses_last:
+            session.last_id = None  # its result is not known here
     session.changes += 1
     sys.stdout.flush()
     descriptors = command.descriptors
@@ -209,15 +211,15 @@ def _run_inside(session: Session, command: _Command) -> int:
             with suppress(BrokenPipeError):
                 command.builtin.run(session, command.words[1:])
             return ExitCode.DONE
-        ids = stack.enter_context(collected_ids())
+        result = stack.enter_context(collected_ids())
         code = _run_command(session, command.words)
     session.changes += traits.changes
     if command.stage.uses_last:
         return code
-    if len(ids) == 1:
-        (session.last_id,) = ids
-    elif code and traits.changes:  # the next command would act on an earlier ledger instead
-        session.last_id = None
+    if len(result.ids) == 1:
+        session.last_id, session.last_key = result.ids.pop(), result.key
+    elif result.key == session.last_key or (code and (traits.changes or traits.watch)):
+        session.last_id = None  # the next command would act on an earlier ledger instead
     return code
 
 

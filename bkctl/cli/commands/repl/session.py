@@ -21,6 +21,7 @@ class Session:
 
     Attributes:
         last_id: the ledger, stream or bookie that `$_` stands for.
+        last_key: the column that `last_id` came from.
         code: the exit code of the last pipeline.
         changes: how often the cluster or the choice of it may have changed.
     """
@@ -31,6 +32,7 @@ class Session:
     shows_timing: bool = False
     uses_pager: bool = True
     last_id: str | None = None
+    last_key: str = ""
     code: int = 0
     changes: int = 0
 
