@@ -90,6 +90,7 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
         self._get_buffer: Callable[[int], memoryview] = lambda _: _buffers.decrypted
         self._deliver: Callable[[int], None] = lambda _: None
         self._failure: Exception | None = None
+        self._is_accepted = server_side  # with TLS 1.3, a client's handshake ends before the server's verdict
         self.handshake_fault = ConnectionFault.SECURITY  # the cause, once the handshake has failed
 
     def start(self) -> None:
@@ -121,6 +122,7 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
 
     def buffer_updated(self, nbytes: int) -> None:
         if self._done is None:
+            self._is_accepted = True
             self._decrypt(0, nbytes)
             return
         # Application data may immediately follow the last handshake message.
@@ -135,6 +137,12 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._done is not None:
             self._report("it closed the connection during the handshake")
+        elif not self._is_accepted and isinstance(exc, ConnectionResetError | BrokenPipeError):
+            # A write that fails closes the socket before the server's alert has been read.
+            reason = (
+                "it reset the connection right after the handshake, and may have rejected the certificate"
+            )
+            exc = ConnectionFaultError(reason, ConnectionFault.SECURITY)
         if self._protocol is not None:
             self._protocol.connection_lost(self._failure or exc)
 
