@@ -120,7 +120,7 @@ class _Condition(Generic[R]):
         if self._wants_missing:
             return value is None or any(text in _MISSING for text in self._texts(row, value))
         if value is None:
-            return False
+            return self._text in self._texts(row, value)  # a column may show another field instead
         value_type = self._field.type or ValueType.of(value)
         if self._test_for(value_type)(value):
             return True

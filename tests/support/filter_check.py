@@ -11,8 +11,6 @@ from bkctl.errors import BadInputError
 from bkctl.filters.conditions import parse_condition
 from bkctl.filters.values import ValueType, time_ms_of
 
-_checked: set[tuple[str, str, type]] = set()
-
 
 def check_column(column: Column, row: dict) -> None:
     """Assert that the row's value selects it in each displayed form, and that nonsense is rejected."""
@@ -27,7 +25,7 @@ def check_column(column: Column, row: dict) -> None:
     found, declared = ValueType.of(value), column.value_type
     if found is ValueType.NUMBER:
         assert declared not in (ValueType.TEXT, ValueType.TIME), f"{column.key} is a number"
-    else:
+    elif found is not ValueType.TEXT or declared is not ValueType.TIME:  # some times are only a date
         assert declared in (None, found), f"{column.key} is {found.value}, not {declared.value}"
     if found is not ValueType.TEXT or column.words:
         with pytest.raises(BadInputError):
@@ -47,7 +45,7 @@ def all_columns_filterable() -> Iterator[None]:
     def sample(writer, row):
         for column in writer.checked_columns:
             key = writer._kind, column.key, type(row.get(column.key))
-            if key not in _checked and column.key in row:
+            if column.key in row:
                 samples.setdefault(key, (column, row))
         return row
 
@@ -60,6 +58,5 @@ def all_columns_filterable() -> Iterator[None]:
         patch.object(RowWriter, "write", sample_and_write),
     ):
         yield
-    for key, (column, row) in samples.items():
-        _checked.add(key)
+    for column, row in samples.values():
         check_column(column, row)
