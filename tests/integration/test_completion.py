@@ -148,7 +148,7 @@ def test_tab_knows_commands_options_and_values(prompt: Prompt) -> None:
     prompt.tab("bkctl led", "bkctl ledger")
     text = prompt.tab("bkctl ledger ", "show", "recover", "tail")
     if prompt.shell != "bash":
-        assert "Show the metadata of ledgers." in text
+        assert "Show the state, quorums, segments" in text
     prompt.tab("bkctl ledger list --cou", "list --count")
     prompt.tab("bkctl ledger list --state ", "in_recovery", "closed")
     prompt.tab("bkctl -C x --timeout 3 ledger list --st", "--state")

@@ -60,6 +60,7 @@ PAGES = list(
 _OF_THE_MACHINE = {0, 10, 11}  # what a check finds depends on the machine's disks and clock
 CODES = {  # the exit codes of commands that need not return 0
     "bkctl ledger delete 0 --no-input": {4},
+    "bkctl repl -e 'ledger show 999' -e health": {3},  # there is no such ledger
     "bkctl health": _OF_THE_MACHINE,
     "bkctl bookie config lint -c bk_server.conf": _OF_THE_MACHINE,
     "bkctl bookie config diff -c bk_server.conf --against b1:3181": {0, 10},  # the test uses other ports
@@ -109,6 +110,7 @@ NOT_RUN = {  # commands that are not run, with the reason
     "bkctl debug bundle -c bk_server.conf --to bundle.tar.gz": "runs twenty others;"
     " tests/unit/cli/test_debug_bundle.py",
     "bkctl exporter --listen 0.0.0.0:8082": "runs until SIGTERM; tests/integration/test_exporter.py",
+    "bkctl repl": "needs a terminal; tests/integration/test_repl.py gives it one",
     "bkctl top": "needs a terminal; tests/integration/test_top.py gives it one",
 }
 

@@ -65,9 +65,8 @@ def test_a_second_writer_learns_of_the_current_one_and_may_take_over(bkctl: Comm
     assert b"is written by" in refused.stderr
     taken = bkctl.run("log", "write", "fought-for", "--take-over", "--yes", stdin=b"second\n")
     assert taken.returncode == 0, taken.stderr
-    first.stdin.write(b"too late\n")
+    assert first.wait(timeout=60) == ExitCode.CONFLICT  # although its input is idle
     first.stdin.close()
-    assert first.wait(timeout=60) == ExitCode.CONFLICT
     assert bkctl.run("log", "read", "fought-for", "--raw").stdout == b"first\nsecond\n"
 
 

@@ -236,7 +236,7 @@ async def test_the_blocking_client_ends_also_where_another_loop_runs() -> None:
 def test_the_blocking_client_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = FakeCluster.__new__(FakeCluster)
 
-    async def connect(uri: str, **settings: int) -> BookKeeper:
+    async def connect(uri: str, *, context: None, **settings: int) -> BookKeeper:
         FakeCluster.__init__(cluster, 3)
         stack = cluster.client(**settings)
         client = await stack.__aenter__()

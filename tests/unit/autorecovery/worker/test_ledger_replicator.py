@@ -33,7 +33,7 @@ async def test_a_ledger_whose_metadata_keeps_changing_stays_marked_for_a_later_a
 
 
 @pytest.mark.parametrize("closed", [True, False])
-async def test_a_bookie_in_limbo_is_replaced_in_an_empty_ledger_only_if_it_is_closed(monkeypatch, closed):
+async def test_a_bookie_in_limbo_delays_an_empty_ledger_only_if_that_is_open(monkeypatch, closed):
     cluster, list_entries = FakeCluster(4), FakeChannel.list_entries
     async with cluster.client() as client:
         writer = await client.create_ledger()
@@ -51,10 +51,8 @@ async def test_a_bookie_in_limbo_is_replaced_in_an_empty_ledger_only_if_it_is_cl
         replicator = new_ledger_replicator(cluster, client)
         if closed:
             assert await replicator.replicate(ledger_id) is None
-            after = await read_metadata(client, ledger_id)
-            assert set(after.last_segment.ensemble) == cluster.bookies.keys() - {in_limbo}
         else:
             with pytest.raises(DataUnknownError, match="limbo"):
                 await replicator.replicate(ledger_id)
-            assert await read_metadata(client, ledger_id) == before
+        assert await read_metadata(client, ledger_id) == before  # a writable bookie is not replaced (I18)
         assert await is_marked(client, ledger_id) is not closed
