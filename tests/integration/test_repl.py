@@ -160,7 +160,9 @@ def test_pipes_settings_the_pager_and_the_editor(shell):
     assert "-o csv" in shell.run(
         f"context add other '{shell.uri}' --read-only; use other", "other ro>", " read-only "
     )
-    shell.run("ledger delete 4711 --confirm 1; help # password=secret", "is read-only here", "use CONTEXT")
+    shell.run("ledger delete 4711 --confirm 1", "is read-only here")
+    terminal.type("help # password=secret\r")
+    shell.finish("use CONTEXT")
     terminal.press("C-d")
     terminal.shows("ENDED 0")
     assert "secret" not in (shell.directory / "STATE/bkctl/history").read_text()
