@@ -296,7 +296,8 @@ class TopApp(TopHost):
 
     @property
     def _can_draw(self) -> bool:
-        return bool(self._views) and not self._exit and self.is_running
+        # A timer can fire while `_enter` waits for the old screen to go, before the new one is mounted.
+        return bool(self._views) and self._view.is_attached and not self._exit and self.is_running
 
     def _draw(self) -> None:
         if self.snapshot is None or not self._can_draw:

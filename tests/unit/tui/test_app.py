@@ -470,6 +470,26 @@ def test_a_snapshot_that_comes_while_the_screen_is_taken_down_is_dropped(last: S
     play(app, story)
 
 
+def test_a_redraw_between_two_screens_is_dropped(last: Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:
+    app, _ = still(last)
+
+    async def story(stage: Stage) -> None:
+        overview = app.screen.query_one("#body").children[-1]
+        remove = overview.remove
+
+        def redraw_and_remove():
+            app._draw_where()
+            app._draw()
+            return remove()
+
+        monkeypatch.setattr(overview, "remove", redraw_and_remove)
+        await stage.press("2")
+        assert stage.crumbs == "Bookies"
+        assert app.is_running
+
+    play(app, story)
+
+
 def test_a_feed_that_fails_ends_the_view_with_its_error(last: Snapshot) -> None:
     app, feed = still(last)
     error = CorruptDataError("snapshot 7: nonsense")
