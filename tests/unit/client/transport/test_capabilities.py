@@ -208,10 +208,11 @@ async def test_silence_is_awaited_once_and_lacs_are_read_from_entries() -> None:
     silent, newer = OlderBookie(4), OlderBookie(17)
     async with serving(silent, newer, read_timeout_ms=100, speculative_read_timeout_ms=20) as client:
         ledger_id = await written(client)
-        while not silent.has_responded(BatchReadRequest):
-            await read_all(client, ledger_id)  # the newer one is faster
         channel = client.pool.channel(BookieId("b0"))
-        await eventually_async(lambda: channel._capabilities.too_old_for(Release.BATCH_READS))
+        # A probe whose plain read times out decides nothing, and only a later read starts the next one.
+        while not channel._capabilities.too_old_for(Release.BATCH_READS):
+            await read_all(client, ledger_id)  # the newer one is faster
+        assert silent.has_responded(BatchReadRequest)
         silent.requests.clear()
         await asyncio.gather(*(read_all(client, ledger_id) for _ in range(4)))
         assert silent.has_responded(ReadRequest) > 0 == silent.has_responded(BatchReadRequest)
