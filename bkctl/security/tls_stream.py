@@ -141,8 +141,9 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
             # A write that fails closes the socket before the server's alert has been read.
             reason = (
                 "it reset the connection right after the handshake, and may have rejected the certificate"
+                " of this side; check tlsKeyStore and tlsClientAuthentication"
             )
-            exc = ConnectionFaultError(reason, ConnectionFault.SECURITY)
+            exc = ConnectionFaultError(reason, ConnectionFault.OWN_CERTIFICATE)
         if self._protocol is not None:
             self._protocol.connection_lost(self._failure or exc)
 

@@ -11,7 +11,7 @@ from bkctl.security.faults import fault_of
 from bkctl.security.tls_stream import TlsStream
 
 
-@pytest.mark.parametrize(("has_received", "fault"), [(False, ConnectionFault.SECURITY), (True, None)])
+@pytest.mark.parametrize(("has_received", "fault"), [(False, ConnectionFault.OWN_CERTIFICATE), (True, None)])
 def test_a_reset_counts_as_a_rejection_only_before_the_first_response(has_received, fault):
     keys, protocol = SimpleNamespace(context=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)), Mock()
     stream = TlsStream(Mock(), keys, Mock(), server_side=False, host="b1")
