@@ -23,6 +23,7 @@ from bkctl.filters.search import parse_filter
 from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import Shortener, natural_sort_key
 from bkctl.runtime.timestamps import now_ms
+from bkctl.tui.movement import MOVEMENT_BINDINGS
 from bkctl.tui.palette import PALETTES, Palette
 from bkctl.tui.preferences import TableLayout
 from bkctl.tui.strips import strip_of
@@ -92,12 +93,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
     """A sortable, filterable table. The cursor stays on its row when the rows change."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("up,k", "move(-1)", show=False),
-        Binding("down,j", "move(1)", show=False),
-        Binding("pageup", "page(-1)", show=False),
-        Binding("pagedown", "page(1)", show=False),
-        Binding("home", "edge(-1)", show=False),
-        Binding("end", "edge(1)", show=False),
+        *MOVEMENT_BINDINGS,
         Binding("enter", "choose", show=False),
         Binding("left", "sideways(-1)", show=False),
         Binding("right", "sideways(1)", show=False),

@@ -5,10 +5,11 @@ from typing import ClassVar
 
 from rich.text import Text
 from textual import events
-from textual.binding import Binding, BindingType
+from textual.binding import BindingType
 from textual.strip import Strip
 from textual.widget import Widget
 
+from bkctl.tui.movement import MOVEMENT_BINDINGS
 from bkctl.tui.palette import PALETTES, Palette
 from bkctl.tui.strips import CONSOLE, strip_of
 
@@ -20,14 +21,7 @@ Sections = Callable[[int], Sequence[Lines]]
 class TextPane(Widget, can_focus=True):
     """Shows lines of text, and a marker in the last column for the visible part."""
 
-    BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("up,k", "move(-1)", show=False),
-        Binding("down,j", "move(1)", show=False),
-        Binding("pageup", "page(-1)", show=False),
-        Binding("pagedown", "page(1)", show=False),
-        Binding("home", "edge(-1)", show=False),
-        Binding("end", "edge(1)", show=False),
-    ]
+    BINDINGS: ClassVar[list[BindingType]] = [*MOVEMENT_BINDINGS]
     DEFAULT_CSS = """
     TextPane { height: 1fr; }
     TextPane.box { border: round $panel; border-title-color: $accent; padding-left: 1; }
