@@ -94,7 +94,7 @@ class BookieView(View):
         show("journal", lambda w, p: _journal(frame, bookie, statistics, p))
         show("directories", lambda w, p: _directories(frame, bookie, statistics, w, p))
         show("gc", lambda w, p: _gc(statistics, p))
-        if not self.zoomed and self.size:  # the graphs give way to the directories
+        if not self.zoomed and self.size:  # shrink the graphs so that all directories fit
             needed = min(len(statistics.directories) + 3, self.size.height - _OTHER_LINES)
             self.query_one("#disks").styles.height = needed if needed > _DISK_LINES else None
         plot_traffic(self.query(GraphPanel), frame, self.subject)
