@@ -13,6 +13,7 @@ import re
 import resource
 import time
 from collections.abc import Callable, Sequence
+from functools import cache
 
 from bkctl.admin.metrics.exposition import MetricsText
 from bkctl.admin.metrics.summaries import Summaries
@@ -218,10 +219,16 @@ def _write_disk_figures(out: MetricsText, figures: DiskFigures, labels: dict[str
         out.gauge("bkctl_directory_corruption_incidents", figures.corruption_incidents, labels)
 
 
+@cache
+def _wall_time_of(started_s: float) -> float:
+    """Convert the start time only once, because alerts count any change of its value as a restart."""
+    return time.time() - (time.monotonic() - started_s)
+
+
 def write_process(out: MetricsText, started_s: float) -> None:
     """Add the standard process metrics. `started_s` is the start time on the monotonic clock."""
     out.counter("process_cpu_seconds_total", total_cpu_s())
-    out.gauge("process_start_time_seconds", time.time() - (time.monotonic() - started_s))
+    out.gauge("process_start_time_seconds", _wall_time_of(started_s))
     out.gauge("process_resident_memory_bytes", rss_bytes())
     out.gauge("process_max_fds", resource.getrlimit(resource.RLIMIT_NOFILE)[0])
     try:

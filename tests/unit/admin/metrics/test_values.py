@@ -2,12 +2,14 @@
 
 import re
 import threading
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from bkctl.admin.metrics.bookie import BookieMetrics
+from bkctl.admin.metrics.bookie import BookieMetrics, write_process
+from bkctl.admin.metrics.exposition import MetricsText
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.server.requests import plain_reads, reads
@@ -139,3 +141,19 @@ def test_the_manual_lists_the_metrics():
     assert {*re.findall(r"`(bkctl_(?!health_)\w+)`", MANUAL.read_text())} == matching(served, {"bkctl_*"})
     assert listed_under("Older names") | listed_under("Differences from Apache BookKeeper") <= served
     assert not matching(served, listed_under("Metrics without an equivalent"))
+
+
+def test_the_start_time_is_the_same_in_every_scrape_even_after_a_step_of_the_clock(monkeypatch):
+    started_s = time.monotonic()
+
+    def scrape(wall_s, uptime_s):
+        out = MetricsText()
+        with monkeypatch.context() as patch:
+            patch.setattr(time, "time", lambda: wall_s)
+            patch.setattr(time, "monotonic", lambda: started_s + uptime_s)
+            write_process(out, started_s)
+        return float(re.search(r"(?m)^process_start_time_seconds (\S+)$", out.text())[1])
+
+    first = scrape(5010, 10)
+    assert first == pytest.approx(5000)
+    assert scrape(5020.001, 20) == scrape(9000, 30) == first
