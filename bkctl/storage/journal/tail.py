@@ -24,6 +24,7 @@ from bkctl.formats.journal import (
     ScanEnd,
     Stop,
     SuspectRecord,
+    entry_log_header,
     is_garbage,
 )
 from bkctl.formats.journal_commit import ZERO_SECTOR, Commit, CommitHeader
@@ -36,12 +37,14 @@ DigestCheck = Callable[[JournalRecord], bool | None]
 """Returns whether an entry matches the digest in its ledger's metadata, or None if that is unknown."""
 
 _BLOCK_BYTES = 256 * 1024
+_HEADER_FILLERS = entry_log_header(VERSION_PADDED)[HEADER_BYTES:]
 _KEY_ZEROS = bytes(4)  # a master key is a hash, so it does not end in these by chance
 
 
 def complete_end(read: Read, file_bytes: int, header: CommitHeader) -> tuple[int, int]:
     """Return the offset before which the commit records rule out a torn write, and the end of the data."""
-    data_end, last = 0, Commit(HEADER_BYTES, HEADER_BYTES, 0, 0)
+    header_end = _header_end(read)
+    data_end, last = 0, Commit(header_end, header_end, 0, 0)
     for end, sector in _data_sectors_backwards(read, file_bytes):
         data_end = data_end or end
         if commit := journal_commit.parse(header.salt, sector, end):
@@ -57,6 +60,12 @@ def complete_end(read: Read, file_bytes: int, header: CommitHeader) -> tuple[int
             if commit is not None and zero_sectors <= commit.zero_sectors:
                 complete = end
     return complete, data_end
+
+
+def _header_end(read: Read) -> int:
+    """Return where the first group commit starts. The fillers of a future entry log belong to the header."""
+    has_fillers = read(len(_HEADER_FILLERS), HEADER_BYTES) == _HEADER_FILLERS
+    return HEADER_BYTES + len(_HEADER_FILLERS) if has_fillers else HEADER_BYTES
 
 
 def _data_sectors_backwards(read: Read, file_bytes: int) -> Iterator[tuple[int, bytes]]:

@@ -17,7 +17,7 @@ from bkctl.offline.check import journal as journal_check
 from bkctl.offline.digests import KnownDigests
 from bkctl.storage.fs import OsFs
 from bkctl.storage.journal.channel import JournalChannel
-from bkctl.storage.journal.files import replay
+from bkctl.storage.journal.files import replay, torn_tail_start
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
 
@@ -149,6 +149,27 @@ def test_verify_agrees_with_the_replay(tmp_path, entry_log):
     for image, state in (data, "ok"), (zeroed(data, at + SECTOR), "torn tail"), (other_id, "damaged"):
         path.write_bytes(image)
         assert journal_check.verify(path, KnownDigests(), is_last=True).state == state
+
+
+@both_layouts
+@pytest.mark.parametrize("sync_data", [True, False])
+def test_a_file_without_records_is_not_reported_as_torn(tmp_path, caplog, entry_log, sync_data):
+    data, _ = write(tmp_path, [], entry_log=entry_log, sync_data=sync_data)
+    path = tmp_path / fmt.file_name(1)
+    with caplog.at_level("INFO"):
+        assert replayed(tmp_path, data) == []
+    assert caplog.messages == []
+    assert journal_check.verify(path, KnownDigests(), is_last=True).state == "ok"
+    assert torn_tail_start(OsFs(), path) is None
+
+
+@both_layouts
+def test_a_torn_first_group_is_reported_whichever_sectors_it_lost(tmp_path, entry_log):
+    data, (start, end) = write(tmp_path, [[entry(0, b"a" * 1300)]], entry_log=entry_log)
+    path = tmp_path / fmt.file_name(1)
+    for torn in set(tears(data, start, end)) - {data, zeroed(data, *range(start, end, SECTOR))}:
+        assert replayed(tmp_path, torn) == []
+        assert journal_check.verify(path, KnownDigests(), is_last=True).state == "torn tail"
 
 
 def test_a_file_that_a_running_bookie_discards_is_not_reported_as_corrupt(tmp_path):
