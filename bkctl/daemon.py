@@ -18,7 +18,7 @@ from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, Corrup
 from bkctl.runtime.allocator import use_one_malloc_arena
 from bkctl.runtime.background_log import BackgroundLog
 from bkctl.runtime.build import build_id
-from bkctl.runtime.log_format import configured_level, log_to, message_line
+from bkctl.runtime.log_format import configured_level, log_to, message_line, print_ready
 from bkctl.runtime.python_gc import freeze_long_lived_objects
 from bkctl.runtime.tasks import cancel
 
@@ -231,7 +231,7 @@ def _announce(server: "BookieServer", queued: BackgroundLog, on_ready: Callable[
     queued.drain(_LOG_WAIT_S)
     if on_ready is not None:
         on_ready()
-    print(f"ready {server.bookie_id} at {server.address}", flush=True)
+    print_ready(f"{server.bookie_id} at {server.address}")
 
 
 def _warn_temporary_directories(settings: BookieSettings) -> None:

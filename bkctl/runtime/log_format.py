@@ -86,6 +86,15 @@ def message_line(stream: TextIO, level: int, text: str) -> str:
     return f"{text}\n"
 
 
+def print_ready(text: str) -> None:
+    """Print a service's `ready` line, with a priority if stdout is the journal and the log has them too."""
+    line = f"ready {text}"
+    in_journal = sys.stdout is not None and _is_journald(sys.stdout)
+    if in_journal and isinstance(_structured_formatter(sys.stdout), _JournaldFormatter):
+        line = f"<{_PRIORITIES[logging.INFO]}>{line}"
+    print(line, flush=True)
+
+
 def _value_of(variable: str) -> str:
     return os.environ.get(variable, "").strip().lower()
 

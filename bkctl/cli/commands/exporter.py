@@ -12,6 +12,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.shared.snapshots import Refresh, create_poller, open_store
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataStoreError
+from bkctl.runtime.log_format import print_ready
 from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ async def _serve(uri: str, host: str, port: int, refresh_s: float) -> None:
     latest = _LatestSnapshot(uri)
     server = HttpServer(latest.text, None)
     port = await server.open(host, port, "--listen")
-    print(f"ready http://{host}:{port}/metrics", flush=True)
+    print_ready(f"http://{host}:{port}/metrics")
     notify_ready()
     try:
         while True:

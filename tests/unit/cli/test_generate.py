@@ -156,6 +156,16 @@ def test_relative_directories_stay_where_they_are(
     assert "relative paths" in made.err
 
 
+def test_a_unit_continues_after_the_kernel_has_killed_an_index_process(bkctl):
+    assert unit(bkctl("generate", "systemd").out)["OOMPolicy"] == "continue"
+
+
+def test_a_unit_logs_the_stacks_of_an_aborted_process_as_errors(bkctl):
+    bookie = unit(bkctl("generate", "systemd").out)
+    assert "PYTHONFAULTHANDLER=1" in bookie["Environment"].split()
+    assert bookie["SyslogLevel"] == "err"
+
+
 def test_a_path_cannot_add_a_line_to_a_unit(bkctl: Bkctl, tmp_path: Path) -> None:
     (tmp_path / "conf").write_text("journalDirectories=/j\\nUser=root\n")
     refused = bkctl("generate", "systemd", "-c", str(tmp_path / "conf"))

@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from bkctl.runtime.log_format import log_to
+from bkctl.runtime.log_format import log_to, print_ready
 
 
 def test_untrusted_text_cannot_add_log_lines(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,3 +78,22 @@ def test_invalid_variables_are_reported_and_ignored(tmp_path):
         "TIME BKCTL_LOG_LEVEL=loud is ignored; choose from debug, info, warning, error",
         r"TIME level 20\n<0>\udcff",
     ]
+
+
+@pytest.mark.parametrize(
+    ("variables", "line"),
+    [
+        ({"JOURNAL_STREAM": "{stdout}"}, "<6>ready b1"),
+        ({"JOURNAL_STREAM": "{stdout}", "BKCTL_LOG_FORMAT": "json"}, "ready b1"),
+        ({"JOURNAL_STREAM": "8:1", "BKCTL_LOG_FORMAT": "journald"}, "ready b1"),
+        ({}, "ready b1"),
+    ],
+)
+def test_the_ready_line_has_a_priority_only_in_the_journal(tmp_path, monkeypatch, variables, line):
+    with (tmp_path / "out").open("w") as out, monkeypatch.context() as patch:
+        status = os.fstat(out.fileno())
+        for name, text in variables.items():
+            patch.setenv(name, text.format(stdout=f"{status.st_dev}:{status.st_ino}"))
+        patch.setattr(sys, "stdout", out)
+        print_ready("b1")
+        assert (tmp_path / "out").read_text() == f"{line}\n"

@@ -24,7 +24,7 @@ from bkctl.cli.shared.status_rows import status_row
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
 from bkctl.operations.metadata import autorecovery as control
-from bkctl.runtime.log_format import configured_level
+from bkctl.runtime.log_format import configured_level, print_ready
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
@@ -109,7 +109,7 @@ async def _start(settings: "BookieSettings") -> None:
     monitoring = AutorecoveryHttpService(settings, name)
 
     async def tell(store: "MetadataStore") -> None:
-        print(f"ready {name}", flush=True)
+        print_ready(name)
         notify_ready()
         async with reporting(store, monitoring.metrics.worker, name) as events:
             await monitoring.serve(store, events)
