@@ -14,10 +14,8 @@ Invariants:
 Source: upstream PerChannelBookieClient.
 """
 
-import re
 from collections.abc import Callable, Sequence
-from itertools import chain, repeat
-from struct import Struct
+from itertools import repeat
 
 from bkctl.errors import BookKeeperError, ReadError, WriteError
 from bkctl.formats.frame import FRAME_BYTES_MAX, LENGTH_BYTES, V3_FIRST_BYTE, FrameDecoder
@@ -41,21 +39,6 @@ from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, Event, Par
 
 _GOOD_ADD = b"\x00\x00\x00\x18\x02\x01\x00\x00\x00\x00\x00\x00"  # prefix of a successful add response
 _GOOD_READ = RESPONSE.pack(0, READ_HEADER, 0, 0, 0)[LENGTH_BYTES:12]  # the same for a read, after the length
-# Matches successful add responses of one ledger, 28 bytes each. They share the length, the header, rc 0, the
-# ledger id and the upper six bytes of the entry id. The regex engine takes 0.03 µs per response.
-_ADD_RUN = re.compile(rb"(?s:(\x00\x00\x00\x18\x02\x01\x00\x00\x00\x00\x00\x00.{14}).{2}(?:\1.{2})*+)")
-# The same for interleaved ledgers: each response is followed by one of another ledger, or by none.
-_INTERLEAVED_ADDS = re.compile(
-    rb"(?s:(?:\x00\x00\x00\x18\x02\x01\x00\x00\x00\x00\x00\x00(.{8}).{8}(?!.{12}\1))+)"
-)
-_ADD_ENTRY_ID = Struct(">20xq")
-_ADD_IDS = Struct(">12xqq")
-_ADD_BYTES = RESPONSE.size
-assert _ADD_ENTRY_ID.size == _ADD_BYTES
-# The lower two bytes of the ids 0, 1, 2 ...
-_LAST_BYTES = bytes(range(256)) * 256
-_LAST_BUT_ONE_BYTES = b"".join(bytes([n]) * 256 for n in range(256))
-
 _V3 = bytes([V3_FIRST_BYTE])
 _READ_REQUEST_LENGTH = READ_REQUEST.size - LENGTH_BYTES
 
@@ -318,32 +301,11 @@ def stored_runs(buffer: bytes, start: int) -> tuple[list[tuple[int, int, int]], 
     Returns runs of consecutive entries as (ledger id, first entry, last entry), and the offset after them.
     """
     runs: list[tuple[int, int, int]] = []
-    while match := _INTERLEAVED_ADDS.match(buffer, start) or _ADD_RUN.match(buffer, start):
-        end = match.end()
-        if match.re is _INTERLEAVED_ADDS:
-            ids = _ADD_IDS.iter_unpack(buffer[start:end])
-            runs += [(ledger_id, entry_id, entry_id) for ledger_id, entry_id in ids]
+    while len(buffer) - start >= RESPONSE.size and buffer.startswith(_GOOD_ADD, start):
+        _, _, _, ledger_id, entry_id = RESPONSE.unpack_from(buffer, start)
+        if runs and runs[-1][0] == ledger_id and runs[-1][2] == entry_id - 1:
+            runs[-1] = ledger_id, runs[-1][1], entry_id
         else:
-            _append_runs(runs, buffer, start, end)
-        start = end
+            runs.append((ledger_id, entry_id, entry_id))
+        start += RESPONSE.size
     return runs, start
-
-
-def _append_runs(runs: list[tuple[int, int, int]], buffer: bytes, start: int, end: int) -> None:
-    """Append the responses that _ADD_RUN matched in buffer[start:end], as runs of consecutive ids."""
-    ledger_id, first = _ADD_IDS.unpack_from(buffer, start)
-    low, count = first & 0xFFFF, (end - start) // _ADD_BYTES
-    if (
-        buffer[start + 27 : end : _ADD_BYTES] == _LAST_BYTES[low : low + count]
-        and buffer[start + 26 : end : _ADD_BYTES] == _LAST_BUT_ONE_BYTES[low : low + count]
-    ):
-        runs.append((ledger_id, first, first + count - 1))
-        return
-    ids = list(chain.from_iterable(_ADD_ENTRY_ID.iter_unpack(buffer[start:end])))
-    last = first
-    for entry_id in ids[1:]:
-        if entry_id != last + 1:
-            runs.append((ledger_id, first, last))
-            first = entry_id
-        last = entry_id
-    runs.append((ledger_id, first, last))

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.formats.entry import Digester
-from bkctl.formats.request_v2 import unpack_records
+from bkctl.formats.request_v2 import AddResponse, unpack_records
 from bkctl.native.ledger_state import LedgerState
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.entry_log_writer import EntryLogWriter
@@ -32,7 +32,7 @@ from bkctl.storage.index.database import new_block_cache
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
 from bkctl.storage.write_cache import WriteCache
 from bkctl.types import DigestType
-from bkctl.wire.add_run import add_responses, take_add_run
+from bkctl.wire.add_run import take_add_run
 from bkctl.wire.client_connection import ClientConnectionV2
 from tests.measurements.usage import Usage
 from tests.support.bookie_process import bookies
@@ -120,8 +120,8 @@ def stages(home: Path) -> Iterator[tuple[str, float]]:
         _alone(lambda: b"".join(digester.pack_adds(7, 0, -1, 0, [PAYLOAD] * RUN)[0]), RUN),
     )
     yield "bookie: frames cut, checked, copied to the write cache, answers made", _cut(frames)
-    keys = [struct.pack(">qq", 7, n) for n in range(RUN)]
-    answers, connection = add_responses(0x02010000, keys), ClientConnectionV2("bookie")
+    answers = b"".join(AddResponse(0, 7, n).encode() for n in range(RUN))
+    connection = ClientConnectionV2("bookie")
     yield "client: answers of one bookie taken", _alone(lambda: connection.receive(answers), RUN)
     yield from _flush(home / "flush")
     yield from _reads(home / "reads", digester)

@@ -16,7 +16,7 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.native.ledger_state import LedgerState
 from bkctl.runtime.sharded_dict import ShardedDict
-from bkctl.wire.add_run import add_responses, end_of_same, rejected_responses
+from bkctl.wire.add_run import end_of_same, rejected_responses
 
 KEY = bytes(range(20))
 HEADER = 0x02010000
@@ -243,7 +243,7 @@ def test_answers_echo_the_ids_and_the_version_of_the_request(loops: Any, header:
     run = take(loops, b"".join(frame(7, n, 0, b"", header=header) for n in range(3)))
     version = header & 0xFF000000
     expected = b"".join(struct.pack(">IIIqq", 24, version | 0x00010000, 0, 7, n) for n in range(3))
-    assert run.answers == add_responses(header, run.keys) == expected
+    assert run.answers == expected
 
 
 def v3_frame(

@@ -93,8 +93,15 @@ def test_any_ids_are_seen_in_their_order(loops: Any, runs: list[tuple[int, int]]
     assert len(events) <= 1
     found, end = loops.stored_runs(_stored(7, *ids), 0)
     assert end == 28 * len(ids)
-    assert len(found) <= 2 * len(runs)
+    assert len(found) <= len(runs)
     assert _seen([AddRunsStored(found)]) == _seen(events)
+
+
+@pytest.mark.parametrize("rest", [b"", _stored(8, 7)[:-1], AddResponse(104, 8, 7).encode()])
+def test_a_run_ends_at_another_ledger_a_gap_or_another_response(loops: Any, rest: bytes) -> None:
+    stored = _stored(7, 65_535, 65_536) + _stored(8, 65_537, 4, 4, 5, 6)
+    runs = [(7, 65_535, 65_536), (8, 65_537, 65_537), (8, 4, 4), (8, 4, 6)]
+    assert loops.stored_runs(b"junk" + stored + rest, 4) == (runs, 4 + len(stored))
 
 
 def test_an_entry_id_that_looks_like_the_start_of_an_answer_does_not_shift_the_run() -> None:
