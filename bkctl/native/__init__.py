@@ -2,7 +2,8 @@
 
 A function decorated with `loop` has a C counterpart in this directory, with the same name, arguments and
 results. If bkctl was installed without a compiler, the Python function runs instead. Both pass the same
-tests. `BKCTL_NATIVE=0` selects the Python implementations.
+tests. `BKCTL_NATIVE=0` selects the Python implementations. `extension` has the compiled names that have no
+Python form.
 
 `hatch_build.py` compiles this directory when bkctl is built or installed.
 """
@@ -11,7 +12,6 @@ import importlib
 import os
 import zlib
 from collections.abc import Callable
-from types import ModuleType
 from typing import Any, TypeVar
 
 _Loop = TypeVar("_Loop", bound=Callable[..., Any])
@@ -32,8 +32,11 @@ def checksum() -> str:
     return f"{total:08x}"
 
 
-def _load() -> tuple[ModuleType | None, str]:
-    """Return the extension and an empty string, or None and the reason why it is not used."""
+def _load() -> tuple[object | None, str]:
+    """Return the extension and an empty string, or None and the reason why it is not used.
+
+    The type is not `ModuleType`, because mypy treats every attribute of that as `Any`.
+    """
     if os.environ.get("BKCTL_NATIVE") == "0":
         return None, DISABLED
     try:

@@ -20,10 +20,10 @@ from functools import partial
 from itertools import pairwise
 from typing import Any
 
-from bkctl import native
+from bkctl.native import extension
 from bkctl.server.bookie import Bookie, Token
 
-_send_whole = getattr(native.compiled, "send_whole", None)  # Linux only
+_send_whole = extension.send_whole
 # Callback tokens per event loop iteration; each takes 10 to 50 us. Adds are not counted, because they are
 # cheap, and no per-connection limit would bound how many of them queue up here.
 _CALLS_AT_ONCE = 16

@@ -31,11 +31,11 @@ from typing import Protocol, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from bkctl import native
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as entry_log_format
 from bkctl.formats import index as fmt
 from bkctl.formats.journal import RECORD_BYTES_MAX
+from bkctl.native import extension
 from bkctl.storage.corruption_reports import CorruptionReports
 from bkctl.storage.disk_executor import CompiledJob, DiskExecutor
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
@@ -51,7 +51,7 @@ from bkctl.storage.read_ahead import ReadAhead, consecutive_locations
 from bkctl.storage.read_cache import ReadCache
 from bkctl.storage.write_cache import WriteCache
 
-_prepare_fetch = getattr(native.compiled, "prepare_fetch", None)  # Linux only
+_prepare_fetch = extension.prepare_fetch
 UNBOUNDED = 1 << 62
 _COMPACTED_SLICES = 64  # the locations index is compacted in this many key ranges
 _RESUME_FREE_MIN = 0.01  # fraction of the write cache that must be free before paused adds resume
@@ -273,9 +273,9 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         It takes at least one read, and as many as fit in about `bytes_max`. It declines a read whose entry is
         missing, unreadable or too large. Raises OSError or CorruptDataError if none can be served.
         """
-        assert native.compiled is not None
+        assert extension.fetch_reads is not None
         return self._report_suspects(
-            *native.compiled.fetch_reads(
+            *extension.fetch_reads(
                 reads,
                 bytes_max,
                 self._read_ahead.count,
@@ -295,9 +295,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         if _prepare_fetch is None or self._open_logs is None:
             return None
         unchecked, ahead = self.corruption.unchecked_ledgers, self._read_ahead.count
-        fetch: LocatedFetch | None
-        fetch = _prepare_fetch(reads, bytes_max, ahead, self.read_cache, unchecked, self._open_logs)
-        return fetch
+        return _prepare_fetch(reads, bytes_max, ahead, self.read_cache, unchecked, self._open_logs)
 
     def finish_fetch(self, fetch: LocatedFetch) -> Fetched:
         """Return the result of a compiled job that has run, and cache its entries (event loop)."""

@@ -7,12 +7,16 @@ from concurrent.futures import Executor, Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
-from bkctl import native
+from bkctl.native import extension
+
+if TYPE_CHECKING:
+    from bkctl.native._loops import JobQueue
 
 _Result = TypeVar("_Result")
-_JobQueue: Callable[[], Any] = getattr(native.compiled, "JobQueue", SimpleQueue)  # compiled on Linux only
+# Without the compiled queue, there are no compiled jobs either, and only `put` and `get` are called.
+_JobQueue = cast("type[JobQueue[Outcome]]", extension.JobQueue or SimpleQueue)
 
 
 class Outcome(Protocol):
@@ -79,8 +83,7 @@ class DiskExecutor(Executor):
 
         This must be called before the first compiled job is queued.
         """
-        fd: int = self._queue.fileno()
-        return fd
+        return self._queue.fileno()
 
     def take_compiled(self) -> list[tuple[Any, CompiledJob]]:
         """Return the compiled jobs that have finished since the last call, each after its future."""

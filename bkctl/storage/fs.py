@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
-from bkctl import native
+from bkctl.native import extension
 
 log = logging.getLogger(__name__)
 
@@ -34,8 +34,8 @@ DIRECT_ALIGNMENT = 4096  # of the buffer, offset and size of an uncached read
 _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 _NOT_SUPPORTED = frozenset((errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOTTY, errno.EINVAL))
 
-_read_parts = getattr(native.compiled, "read_parts", None)  # Linux only, like the next
-_write_synced = getattr(native.compiled, "write_synced", None)
+_read_parts = extension.read_parts
+_write_synced = extension.write_synced
 
 _ZEROS = bytes(1 << 20)
 _BUFFERS_PER_CALL = min(os.sysconf("SC_IOV_MAX"), 1024)
@@ -329,7 +329,7 @@ class NativeFs(OsFs):
         written_ns, failure = _write_synced(fd, buffers, offset)
         if failure:
             raise SyncFailedError(OSError(failure, os.strerror(failure)))
-        return int(written_ns)
+        return written_ns
 
 
 def _bypass_cache(fd: int, wanted: bool) -> None:

@@ -55,6 +55,7 @@ def test_without_a_compiler_the_wheel_is_for_every_platform(
     assert line.endswith(f"works without its compiled part, but more slowly: {reason}")
     names = zipfile.ZipFile(built).namelist()
     assert not [name for name in names if name.endswith(".so")]
+    assert "bkctl/native/_loops.pyi" in names
     shared = {name.partition(".data/data/share/")[2] for name in names if ".data/data/share/" in name}
     assert shared == {
         "bash-completion/completions/bkctl",
@@ -80,6 +81,7 @@ def test_what_cannot_be_loaded_is_passed_over(tmp_path: Path) -> None:
         return answer == "True"
 
     assert compiled()
+    assert (folder / "_loops.pyi").exists()
     assert not compiled(BKCTL_NATIVE="0")
     with (folder / "loops.h").open("a") as source:
         source.write("/* changed since */")

@@ -15,9 +15,9 @@ Both steps only return entries. They *decline* any other request, and the genera
 from collections.abc import Callable
 from functools import partial
 
-from bkctl import native
 from bkctl.errors import CorruptDataError
 from bkctl.formats.frame import LENGTH, LENGTH_BYTES
+from bkctl.native import extension
 from bkctl.server.bookie import Bookie
 from bkctl.server.requests.reads import (
     DISK_BATCH_BYTES_MAX,
@@ -28,7 +28,7 @@ from bkctl.server.requests.reads import (
 )
 from bkctl.storage.directory_storage import DirectoryStorage, Fetched, LocatedFetch
 
-_serve_reads = getattr(native.compiled, "serve_reads", None)
+_serve_reads = extension.serve_reads
 _FETCH_COUNT_MAX = 256  # REQUESTS_MAX in native/reads.h
 _UNCHARGED_COUNT = 32  # the memory of a queue's fetch or task covers this many reads
 _DIRECT_BYTES_MAX = 16 << 10  # SENT_MAX in native/send_whole.c

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TypeVar
 
 from bkctl.formats import journal as journal_format
 from bkctl.formats import journal_commit
@@ -41,13 +41,17 @@ _ZEROS = memoryview(bytes(64 << 10))
 # fewer gains nothing: passing 512 buffers of 1 KiB costs 36 us, and joining them 33 us.
 _PARTS_MAX = 1024
 
+_Append = TypeVar("_Append")
 
-WrittenGroup = tuple[list[Any], int, int, int, int, int, int, int]
+WrittenGroup = tuple[list[_Append], int, int, int, int, int, int, int]
 """The result of `write_next`.
 
 In order: the appends; their total size; the start and end of the group in the file, including padding; the
 `time.monotonic_ns()` before the write, after the write and after the sync; and the sync's errno, or 0.
 """
+
+WriteGroup = Callable[[int, int, int, int, int, bytes, int, bytes, int], WrittenGroup[_Append] | None]
+"""The compiled `GroupQueue.write_group`."""
 
 
 class JournalChannel:
@@ -87,14 +91,16 @@ class JournalChannel:
                 fs.unlink(path)
             raise
 
-    def write_next(self, write_group: Callable[..., Any], group_bytes_max: int) -> WrittenGroup | None:
+    def write_next(
+        self, write_group: WriteGroup[_Append], group_bytes_max: int
+    ) -> WrittenGroup[_Append] | None:
         """Wait for the next group, then write and sync it in C. Return None if it needs the Python path.
 
         That is the case for a special append, or if the file must first grow or roll. See `Journal`.
         """
         settings, reserved = self._settings, self._reserved
         end = reserved if reserved < settings.size_bytes_max else settings.size_bytes_max
-        group: WrittenGroup | None = write_group(
+        group = write_group(
             self._fd, self.position, end, group_bytes_max, settings.alignment_bytes, *self._filler,
             self._commit_prefix, self._salt,
         )  # fmt: skip

@@ -29,16 +29,19 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
-from bkctl import native
 from bkctl.formats import journal as journal_format
 from bkctl.formats.small_files import ZERO_MARK, LogMark
+from bkctl.native import extension
 from bkctl.storage.fs import NO_SPACE, Buffer, Fs, NativeFs, SyncFailedError, suppress_no_space
-from bkctl.storage.journal.channel import JournalChannel
+from bkctl.storage.journal.channel import JournalChannel, WriteGroup
 from bkctl.storage.journal.files import journal_ids
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.journal.statistics import JournalStatistics
+
+if TYPE_CHECKING:
+    from bkctl.native._loops import GroupQueue
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +49,7 @@ Token = Any  # the caller's object, returned unchanged
 PlacementCallback = Callable[[int, int], None]  # called with the journal id and the offset in that file
 
 _NO_SPACE_RETRY_S = 0.1
-_GroupQueue = getattr(native.compiled, "GroupQueue", None)  # Linux only
+_GroupQueue = extension.GroupQueue
 
 
 class _Append(NamedTuple):
@@ -63,8 +66,10 @@ class _Append(NamedTuple):
 _Queued = tuple[Sequence[Buffer], int, Token | None, bool, PlacementCallback | None]
 """An `_Append` in the queue, where a plain tuple is cheaper. The C queue reads its first four fields."""
 
+_Queue: TypeAlias = "queue.SimpleQueue[_Queued | None] | GroupQueue[_Queued]"
 
-def _get_within(appends: "queue.SimpleQueue[_Queued | None]", timeout_s: float | None) -> _Queued | None:
+
+def _get_within(appends: _Queue, timeout_s: float | None) -> _Queued | None:
     """Return the next item, or raise `queue.Empty` after the timeout. Only one thread may take items.
 
     In Python 3.11, `SimpleQueue.get` waits forever if its deadline passes while it consumes a stale wake-up.
@@ -110,12 +115,13 @@ class Journal:
         self._stalled = stalled
         self._resumed = resumed
         self._held: list[_Append] = []  # dequeued while the disk was full; forms the next group
-        self._queue: queue.SimpleQueue[_Queued | None] = queue.SimpleQueue()
+        self._queue: _Queue = queue.SimpleQueue()
         self._withheld: list[_Queued] | None = None  # see `hold_appends`
         self._put_all: Callable[[list[_Queued]], None] = self._put_each
-        self._write_group: Callable[..., Any] | None = None
+        self._write_group: WriteGroup[_Queued] | None = None
         if _GroupQueue is not None and isinstance(fs, NativeFs) and settings.sync_data:
-            self._queue = group_queue = _GroupQueue()
+            group_queue: GroupQueue[_Queued] = _GroupQueue()
+            self._queue = group_queue
             self._put_all, self._write_group = group_queue.put_all, group_queue.write_group
         self._thread: threading.Thread | None = None
         self._file: JournalChannel | None = None

@@ -1,0 +1,27 @@
+"""The compiled names that have no Python form, with the types and contracts of `_loops.pyi`.
+
+A function or class is None if the extension is not used, or lacks it on this platform.
+"""
+
+import sys
+from typing import TYPE_CHECKING
+
+from bkctl.native import compiled
+
+if TYPE_CHECKING:
+    from bkctl.native import _loops
+else:
+    _loops = compiled
+
+_LOADED = compiled is not None
+_ON_LINUX = _LOADED and sys.platform == "linux"
+
+serve_reads = _loops.serve_reads if _LOADED else None
+fetch_reads = _loops.fetch_reads if _LOADED else None
+
+prepare_fetch = _loops.prepare_fetch if _ON_LINUX else None
+read_parts = _loops.read_parts if _ON_LINUX else None
+send_whole = _loops.send_whole if _ON_LINUX else None
+write_synced = _loops.write_synced if _ON_LINUX else None
+GroupQueue = _loops.GroupQueue if _ON_LINUX else None
+JobQueue = _loops.JobQueue if _ON_LINUX else None
