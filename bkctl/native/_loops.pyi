@@ -18,6 +18,12 @@ from bkctl.storage.write_cache import RecordIndex
 CHECKSUM: str
 """The `checksum` of the sources from which the extension was compiled."""
 
+NEIGHBOURS: int
+"""How many consecutive ledger ids share a shard of a `ShardedDict`. The loops access the shards directly."""
+
+REQUESTS_MAX: int
+"""The most reads that one call of `serve_reads`, or one fetch, takes."""
+
 def run_callbacks(outcomes: list[object], /) -> None:
     """Run the callbacks of completed outcomes. Only outcome.c refers to this, to pass it to `call_soon`."""
 
@@ -233,6 +239,11 @@ def write_synced(fd: int, buffers: list[_Buffer], offset: int, /) -> tuple[int, 
         OSError: The write failed.
         ValueError: There are more than 1,024 buffers.
     """
+
+# Responses
+
+SENT_MAX: int
+"""`send_whole` sends nothing if the response and the bytes in flight together exceed this size."""
 
 def send_whole(fileno: Callable[[], int], unsent_bytes: Callable[[], int], response: bytes, /) -> bool:
     """Send a response on a transport's socket completely or not at all, and return whether it was sent.

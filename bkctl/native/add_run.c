@@ -15,7 +15,6 @@ enum {
     V3_FIRST_BYTE = 0x0A,
     LARGE_ENTRY_BYTES = 8 << 10,
     LARGE_COPIES_MAX = 128, /* a socket read has no more large entries than this */
-    NEIGHBOURS = 66, /* consecutive ledger ids per shard, as in runtime/sharded_dict.py */
 };
 
 /* An add in the receive buffer. */

@@ -1,6 +1,7 @@
 """The compiled names that have no Python form, with the types and contracts of `_loops.pyi`.
 
-A function or class is None if the extension is not used, or lacks it on this platform.
+A function or class is None if the extension is not used, or lacks it on this platform. A constant that limits
+such a function is then 0.
 """
 
 import sys
@@ -15,6 +16,10 @@ else:
 
 _LOADED = compiled is not None
 _ON_LINUX = _LOADED and sys.platform == "linux"
+
+NEIGHBOURS = _loops.NEIGHBOURS if _LOADED else 66  # the Python forms work with any number
+REQUESTS_MAX = _loops.REQUESTS_MAX if _LOADED else 0
+SENT_MAX = _loops.SENT_MAX if _ON_LINUX else 0
 
 serve_reads = _loops.serve_reads if _LOADED else None
 fetch_reads = _loops.fetch_reads if _LOADED else None

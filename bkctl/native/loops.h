@@ -17,6 +17,8 @@
 #include <unistd.h>
 #endif
 
+enum { NEIGHBOURS = 66 }; /* consecutive ledger ids in one shard of a ShardedDict */
+
 /* Attributes that the loops use, as interned strings. */
 #define FOR_EACH_NAME(DO) \
     DO(_cancel_message) DO(_make_cancelled_error) DO(add_done_callback) DO(call_soon) DO(cancel) DO(cancelled) \
@@ -231,6 +233,9 @@ PyObject *user_records(PyObject *module, PyObject *arguments);
 PyObject *without_crc(PyObject *module, PyObject *entries);
 #ifdef __linux__
 extern PyType_Spec group_queue_spec, job_queue_spec, located_fetch_spec;
+
+/* With at most this many bytes in flight, the kernel has buffer space for the whole response of `send_whole`. */
+enum { SENT_MAX = 16384 };
 
 /* The head of an object that a JobQueue runs without the GIL. `state` and `withdrawn` are accessed atomically. */
 enum { JOB_NEW, JOB_QUEUED, JOB_RUNNING, JOB_DONE };

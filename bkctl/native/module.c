@@ -1,6 +1,7 @@
-/* The extension module _loops, which has a counterpart for each Python function decorated with `loop`. */
+/* The extension module _loops, which has a counterpart for each Python function decorated with `loop`.
+ * _loops.pyi declares its other names. */
 
-#include "loops.h"
+#include "reads.h"
 
 static PyMethodDef methods[] = {
     {"add_few", add_few, METH_VARARGS, NULL},
@@ -77,9 +78,13 @@ static int initialize(PyObject *module)
         return -1;
 #ifdef __linux__
     if (add_type(module, &group_queue_spec, NULL) < 0 || add_type(module, &job_queue_spec, NULL) < 0
-        || add_type(module, &located_fetch_spec, &names->located_fetch_type) < 0)
+        || add_type(module, &located_fetch_spec, &names->located_fetch_type) < 0
+        || PyModule_AddIntConstant(module, "SENT_MAX", SENT_MAX) < 0)
         return -1;
 #endif
+    if (PyModule_AddIntConstant(module, "NEIGHBOURS", NEIGHBOURS) < 0
+        || PyModule_AddIntConstant(module, "REQUESTS_MAX", REQUESTS_MAX) < 0)
+        return -1;
     return PyModule_AddStringConstant(module, "CHECKSUM", BKCTL_CHECKSUM);
 }
 

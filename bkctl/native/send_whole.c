@@ -10,9 +10,6 @@
 
 #define SIOCOUTQ TIOCOUTQ /* as in linux/sockios.h, which musl does not include */
 
-/* With at most this many bytes in flight, the kernel has buffer space for the whole response. */
-enum { SENT_MAX = 16384 };
-
 /* Call `method` and return its integer result, or -1 on error. */
 static long call_for_long(PyObject *method)
 {

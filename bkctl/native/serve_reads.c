@@ -5,7 +5,6 @@
 
 #include "reads.h"
 
-enum { NEIGHBOURS = 66 }; /* must match runtime/sharded_dict.py */
 enum { RESPONSE_BYTES_ENOUGH = 256 << 10, BATCH_BYTES_MAX = 1 << 20 };
 enum { PREFETCHED = 32 };
 typedef enum { SERVED, MISSED, DECLINED } Verdict;

@@ -8,7 +8,8 @@ distributed round-robin, all shards would become full at the same moment.
 from collections.abc import Iterator, MutableMapping
 from typing import Any, TypeVar, overload
 
-NEIGHBOURS = 66  # must match native/add_run.c and native/serve_reads.c
+from bkctl.native.extension import NEIGHBOURS
+
 _PARTS = 1021  # a prime, so that keys with a common stride still reach every shard
 _ONE_DICT_MAX = 100_000  # copying this many keys takes 5 ms
 

@@ -21,8 +21,8 @@ from bkctl.formats.index import entry_key
 from bkctl.formats.request_v2 import MASTER_KEY_BYTES
 from bkctl.formats.result_code import ResultCode
 from bkctl.native import loop
+from bkctl.native.extension import NEIGHBOURS
 from bkctl.native.ledger_state import LedgerState
-from bkctl.runtime.sharded_dict import NEIGHBOURS
 from bkctl.wire.plain_v3 import plain_add
 
 _FRAME = struct.Struct(">II20sqqq")  # length, packet header, master key, ledger id, entry id and LAC

@@ -29,9 +29,7 @@ from bkctl.server.requests.reads import (
 from bkctl.storage.directory_storage import DirectoryStorage, Fetched, LocatedFetch
 
 _serve_reads = extension.serve_reads
-_FETCH_COUNT_MAX = 256  # REQUESTS_MAX in native/reads.h
 _UNCHARGED_COUNT = 32  # the memory of a queue's fetch or task covers this many reads
-_DIRECT_BYTES_MAX = 16 << 10  # SENT_MAX in native/send_whole.c
 
 
 class _Queue:
@@ -48,7 +46,7 @@ class _Queue:
 
     def fetch(self) -> Fetched:
         """Fetch the leading reads, including those that arrived while the job was waiting (read thread)."""
-        return self.directory.fetch(self.reads[:_FETCH_COUNT_MAX], DISK_BATCH_BYTES_MAX)
+        return self.directory.fetch(self.reads[: extension.REQUESTS_MAX], DISK_BATCH_BYTES_MAX)
 
 
 class PlainReads:
@@ -159,7 +157,7 @@ class PlainReads:
     ) -> None:
         peer = queue.peer
         if fetched is None:
-            reads = queue.reads[:_FETCH_COUNT_MAX]
+            reads = queue.reads[: extension.REQUESTS_MAX]
             fetched = len(reads), b"", 0, 0, reads
         if error is not None and not isinstance(error, OSError | CorruptDataError):
             drop_after_error(peer, error)
@@ -201,7 +199,7 @@ async def _until_ready(peer: ReadPeer) -> None:
 
 
 def _send(peer: ReadPeer, responses: bytes) -> None:
-    if len(responses) <= _DIRECT_BYTES_MAX and peer.send_whole(responses):
+    if len(responses) <= extension.SENT_MAX and peer.send_whole(responses):
         peer.account.sent(len(responses))
     else:
         peer.send(responses)
