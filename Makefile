@@ -4,6 +4,8 @@ VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 NATIVE := bkctl/native/_loops.abi3.so # absent if there is no compiler
+NATIVE_SOURCES := $(wildcard bkctl/native/*.[ch]) bkctl/native/__init__.py hatch_build.py
+SANITIZED := build/sanitizers/_loops.abi3.so
 
 WORKERS ?= 4 # twice the cores, because tests spend half of their time waiting for disks and processes
 INTEROP_WORKERS ?= 2 # fewer, because each one runs several JVMs
@@ -44,7 +46,7 @@ test-upgrade: $(READY) native zookeeper ## rolling upgrades from the previous re
 	$(BIN)/python -m pytest -q tests/upgrade
 
 test-all: ## run every check and suite, one after the other, and continue after a failure
-	$(MAKE) --keep-going --jobs=1 lint docs test test-long lowest interop sim-mutants
+	$(MAKE) --keep-going --jobs=1 lint docs test test-sanitizers test-long lowest interop sim-mutants
 
 core: $(READY) native ## the tests of formats, wire protocol and quorum logic, in half a minute
 	$(PYTEST) 2 $(CORE)
@@ -74,19 +76,19 @@ pulsar: $(READY) ## run Pulsar brokers on bkctl bookies with injected faults, ab
 pulsar-migration: $(READY) ## migrate a loaded Pulsar 5.0 cluster from ZooKeeper to a test double of Oxia
 	$(BIN)/python -m tests.pulsar.migration
 
-sim: $(READY) ## simulate the replication protocol with injected faults: SEEDS=first:end MODE=a|b|c
+sim: $(READY) native ## simulate the replication protocol with injected faults: SEEDS=first:end MODE=a|b|c
 	$(BIN)/python -m tests.sim --mode $(or $(MODE),a) --seeds $(or $(SEEDS),0:100000)
 
-sim-operator: $(READY) ## simulate random sequences of deletion, undo, restore, moves and garbage collection: SEEDS=first:end
+sim-operator: $(READY) native ## simulate random sequences of deletion, undo, restore, moves and garbage collection: SEEDS=first:end
 	$(BIN)/python -m tests.sim.operator --seeds $(or $(SEEDS),0:50000)
 
-sim-disks: $(READY) ## simulate bit rot, bad sectors, torn pages, and failing, swapped or rolled-back volumes: SEEDS=first:end
+sim-disks: $(READY) native ## simulate bit rot, bad sectors, torn pages, and failing, swapped or rolled-back volumes: SEEDS=first:end
 	$(BIN)/python -m tests.sim.disks --seeds $(or $(SEEDS),0:50000)
 
 sim-all: $(READY) native ## run all simulators with fresh seeds, and print how to replay each failure: MINUTES=10 JOBS=2
 	$(BIN)/python -m tests.sim.campaign --minutes $(or $(MINUTES),10) --jobs $(or $(JOBS),2)
 
-sim-mutants: $(READY) ## reintroduce known defects, and check that the simulators find each of them
+sim-mutants: $(READY) native ## reintroduce known defects, and check that the simulators find each of them
 	$(BIN)/python -m tests.sim --mutants
 	$(BIN)/python -m tests.sim.operator --mutants
 	$(BIN)/python -m tests.sim.disks --mutants
@@ -94,8 +96,29 @@ sim-mutants: $(READY) ## reintroduce known defects, and check that the simulator
 
 native: $(NATIVE) ## compile bkctl/native with warnings as errors; does nothing without a compiler
 
-$(NATIVE): $(wildcard bkctl/native/*.[ch]) bkctl/native/__init__.py hatch_build.py | $(READY)
+$(NATIVE): $(NATIVE_SOURCES) | $(READY)
 	@CFLAGS="-Wall -Wextra -Wconversion -Werror" $(BIN)/python hatch_build.py
+
+# With the strongest address randomization, the ASan of GCC 12 crashes at random as it starts.
+FIXED_ADDRESSES = $(shell setarch -R true 2>/dev/null && echo setarch -R)
+
+.PHONY: test-sanitizers compiler
+test-sanitizers: $(READY) compiler native $(SANITIZED) ## the tests of the C extension under ASan and UBSan; see tests/tools/sanitizers.py
+	$(FIXED_ADDRESSES) env LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" \
+	  ASAN_OPTIONS=detect_leaks=0:abort_on_error=1 UBSAN_OPTIONS=print_stacktrace=1:abort_on_error=1 \
+	  PYTHONMALLOC=malloc BKCTL_SANITIZED=$(SANITIZED) \
+	  $(BIN)/python -m pytest -q --capture=sys -p tests.tools.sanitizers -m "not long" $(or $(TESTS),tests/unit)
+
+$(SANITIZED): $(NATIVE_SOURCES) Makefile | $(READY) compiler
+	@mkdir -p $(@D)
+	CC=gcc CFLAGS="-O1 -g -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=all" \
+	  $(BIN)/python hatch_build.py $@
+
+compiler: $(READY) # Debian's gcc includes the libraries of the sanitizers
+	@command -v gcc >/dev/null || missing="gcc libc6-dev"; \
+	  test -e "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" \
+	    || missing="$$missing python3-dev"; \
+	  test -z "$$missing" || tests/install-debian.sh $$missing
 
 lint: $(READY) native ## check formatting, lint rules, types and import contracts
 	$(BIN)/ruff format --check .

@@ -1,6 +1,7 @@
 """Compiles bkctl/native when bkctl is built or installed. Without a compiler it is installed in Python only.
 
     python hatch_build.py    # compile it in this checkout, as `make` does; fails if the compiler refuses it
+    python hatch_build.py FILE    # write the library to this path in the checkout instead
 
 CC names the compiler, CFLAGS are added. BKCTL_NATIVE=0 builds the wheel for every platform.
 """
@@ -47,7 +48,7 @@ class NativeBuildHook(BuildHookInterface):  # type: ignore[type-arg]
             build_data["tag"] = f"{_PYTHON}-{next(platform_tags())}"
 
 
-def compile_native(root: Path) -> None:
+def compile_native(root: Path, target: str = _TARGET) -> None:
     """Raises NoCompilerError, CalledProcessError."""
     compiler = shlex.split(os.environ.get("CC", "cc"))
     include = Path(sysconfig.get_path("include"))
@@ -57,7 +58,7 @@ def compile_native(root: Path) -> None:
         raise NoCompilerError(f"there is no Python.h in {include}")
     checksum = runpy.run_path(str(root / _FOLDER / "__init__.py"))["checksum"]()
     mac = ["-undefined", "dynamic_lookup"] if sys.platform == "darwin" else []
-    new = root / f"{_TARGET}.{os.getpid()}"  # a running bookie may have the old file in memory
+    new = root / f"{target}.{os.getpid()}"  # a running bookie may have the old file in memory
     command = [
         *compiler, "-std=c11", "-O2", "-fPIC", "-shared", "-fvisibility=hidden", *mac, f"-I{include}",
         f'-DBKCTL_CHECKSUM="{checksum}"', *shlex.split(os.environ.get("CFLAGS", "")),
@@ -65,14 +66,14 @@ def compile_native(root: Path) -> None:
     ]  # fmt: skip
     try:
         subprocess.run(command, check=True)
-        new.replace(root / _TARGET)
+        new.replace(root / target)
     finally:
         new.unlink(missing_ok=True)
 
 
 if __name__ == "__main__":
     try:
-        compile_native(Path(__file__).parent)
+        compile_native(Path(__file__).parent, *sys.argv[1:])
     except NoCompilerError as error:
         print(f"bkctl runs in Python only: {error}", file=sys.stderr)
     except subprocess.CalledProcessError as error:
