@@ -148,6 +148,7 @@ async def _serve(
     from bkctl.server.lifecycle import BookieServer, stop_timeout_s
     from bkctl.server.sd_notify import notify_ready, notify_service_manager
     from bkctl.storage.fs import NativeFs
+    from bkctl.storage.pools import Cancel, run_alone
 
     stopping = _stop_on_signals()
     if not settings.metadata_uri:
@@ -173,7 +174,9 @@ async def _serve(
             exits.now(BookieExitCode.INTERRUPTED)  # a replay cannot be cancelled
         reporting = _report_events(starting, server, reporter, events, recovery)
         freeze_long_lived_objects()
-        announcing = asyncio.ensure_future(asyncio.to_thread(_announce, server, exits.log, on_ready))
+        announcing = asyncio.ensure_future(
+            run_alone("announce", _announce, server, exits.log, on_ready, on_cancel=Cancel.ABANDON)
+        )
         waited: set[asyncio.Future[Any]] = {server.failed, stopping}
         await asyncio.wait(waited | {announcing}, return_when=asyncio.FIRST_COMPLETED)
         if announcing.done():

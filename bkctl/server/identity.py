@@ -12,7 +12,9 @@ import logging
 import os
 import socket
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Executor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings, configured_cookie
@@ -27,6 +29,7 @@ from bkctl.runtime.connection_errors import reason
 from bkctl.server.advertised_address import UnresolvedHostError, detect_host, ip_of, listening_ip
 from bkctl.server.mounts import require_mounted
 from bkctl.storage.fs import Fs, write_file
+from bkctl.storage.pools import Cancel, run_alone, run_in
 from bkctl.storage.storage_class import CHANGING_NAME
 from bkctl.storage.unchecked import UNCHECKED
 from bkctl.types import Address, BookieId
@@ -66,7 +69,10 @@ async def wait_for_own_host(settings: BookieSettings) -> str:
     deadline_s, has_failed = loop.time() + settings.address_wait_s, False
     while True:
         try:
-            return (await asyncio.to_thread(bookie_address, settings, settings.port)).host
+            address = await run_alone(
+                "own-address", bookie_address, settings, settings.port, on_cancel=Cancel.ABANDON
+            )
+            return address.host
         except UnresolvedHostError as error:
             if (left_s := deadline_s - loop.time()) <= 0:
                 raise
@@ -246,7 +252,11 @@ class CookieValidation:
 
 
 async def check_cookies(
-    settings: BookieSettings, usable: BookieSettings, bookie_id: BookieId, store: MetadataStore
+    settings: BookieSettings,
+    usable: BookieSettings,
+    bookie_id: BookieId,
+    store: MetadataStore,
+    pool: Executor,
 ) -> CookieValidation:
     """Refuse to start on directories that belong to another bookie, or that have lost their content.
 
@@ -262,9 +272,8 @@ async def check_cookies(
     stored = await store.cookies.read(bookie_id)
     if stored is not None:
         _verify(master, stored.value, f"the cookie of {bookie_id} in the metadata store")
-    return await asyncio.to_thread(
-        _check_directories, settings, usable, bookie_id, master, known=stored is not None
-    )
+    check = partial(_check_directories, settings, usable, bookie_id, master, known=stored is not None)
+    return await run_in(pool, check, on_cancel=Cancel.ABANDON)
 
 
 def _check_directories(
@@ -335,7 +344,7 @@ def _check_empty(current: Path, settings: BookieSettings, bookie_id: BookieId, *
 
 
 async def stamp_cookies(
-    validation: CookieValidation, bookie_id: BookieId, store: MetadataStore, fs: Fs
+    validation: CookieValidation, bookie_id: BookieId, store: MetadataStore, fs: Fs, pool: Executor
 ) -> None:
     """Write the cookie to the empty directories, which makes the bookie responsible for their content.
 
@@ -343,7 +352,7 @@ async def stamp_cookies(
     """
     if not validation.known:
         await store.cookies.create(bookie_id, validation.cookie)
-    await asyncio.to_thread(_stamp_directories, validation, fs)
+    await run_in(pool, _stamp_directories, validation, fs, on_cancel=Cancel.ABANDON)
 
 
 def _stamp_directories(validation: CookieValidation, fs: Fs) -> None:

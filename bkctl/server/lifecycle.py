@@ -96,11 +96,13 @@ from bkctl.server.storage_settings import journal_settings, storage_settings
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.checkpoint import Checkpointer, wait_for_disks
 from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.fs import NO_SPACE, Fs
 from bkctl.storage.index import LOCATIONS_NAME, open_log_metadata
 from bkctl.storage.journal.files import read_last_marks
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage
+from bkctl.storage.pools import Cancel, run_in, start_in
 from bkctl.storage.store_history import StoreHistory
 from bkctl.storage.unchecked import mark_unchecked
 from bkctl.types import Address, BookieId
@@ -153,7 +155,7 @@ class BookieServer:
         self.usable_settings = settings  # without the directories that are offline
         self.store = store
         self._fs = fs
-        self.threads = DirectoryThreads(settings, fs)
+        self.threads = DirectoryThreads(settings, fs, DiskExecutor)
         self._component = component
         self._peers = peers
         self.statistics = BookieStatistics()
@@ -221,6 +223,7 @@ class BookieServer:
             await self._start()
         except BaseException:
             await self._exits.aclose()
+            self.threads.control.shutdown(wait=False)
             raise
 
     async def _start(self) -> None:
@@ -234,7 +237,9 @@ class BookieServer:
         self.bookie_id = bookie_id_of(settings, self.address)
         integrity, stale_ledgers = await self._open_directories()
         loop = asyncio.get_running_loop()
-        journals = await loop.run_in_executor(None, self._replay_journals, loop, integrity)
+        journals = await run_in(
+            self.threads.control, self._replay_journals, loop, integrity, on_cancel=Cancel.ABANDON
+        )
         await integrity.finish_replay()
         await self.directories.record_replayed_fences()
         self._serve(journals)
@@ -281,28 +286,48 @@ class BookieServer:
         settings = self.settings
         generations = Generations(self.store.tree, self.store.root, self.store.layout.manager)
         published = await generations.published_labels(self.bookie_id)
-        loop = asyncio.get_running_loop()
         self._close_in_thread(self.threads.close)
         plan = await plan_start_with_timeout(settings, self.threads, published)
         record, stale = plan.record, plan.verdict.stale
         usable = self.usable_settings = without_offline(settings, record)
         locked = contextlib.ExitStack()
         self._close_in_thread(locked.close)
-        locks = await asyncio.to_thread(lambda: locked.enter_context(lock_directories(usable)))
+        locks = await run_in(
+            self.threads.control,
+            lambda: locked.enter_context(lock_directories(usable)),
+            on_cancel=Cancel.ABANDON,
+        )
         self.store.warn_if_experimental()
         self.store.migration.join(f"bookie {self.bookie_id}")
         await self.store.migration.wait_until_writable(f"bookie {self.bookie_id}")
-        validation = await check_cookies(settings, usable, self.bookie_id, self.store)
+        validation = await check_cookies(settings, usable, self.bookie_id, self.store, self.threads.control)
         self.instance_id = validation.cookie.instance_id or None
         offline = offline_paths(settings, record)
-        self._monitor = await asyncio.to_thread(DiskMonitor, settings, self._fs, offline, self.threads)
-        await asyncio.to_thread(confirm_plan, settings, self._fs, plan, validation)
-        await asyncio.to_thread(mark_unchecked, self._fs, validation.empty)
+        self._monitor = await run_in(
+            self.threads.control,
+            DiskMonitor,
+            settings,
+            self._fs,
+            offline,
+            self.threads,
+            on_cancel=Cancel.ABANDON,
+        )
+        await run_in(
+            self.threads.control, confirm_plan, settings, self._fs, plan, validation, on_cancel=Cancel.ABANDON
+        )
+        await run_in(
+            self.threads.control, mark_unchecked, self._fs, validation.empty, on_cancel=Cancel.ABANDON
+        )
         await self._open_component()
         # Use threads, because replaying a large journal takes seconds and the metadata session must stay
         # alive.
-        record = await loop.run_in_executor(
-            None, self._open_storage, record, locks, [*validation.empty, *stale]
+        record = await run_in(
+            self.threads.control,
+            self._open_storage,
+            record,
+            locks,
+            [*validation.empty, *stale],
+            on_cancel=Cancel.ABANDON,
         )
         self.directories = DirectoryManager(
             self,
@@ -317,7 +342,7 @@ class BookieServer:
             spawn=self._spawn,
         )
         await self.directories.open(validation.empty if validation.known else ())
-        history = await loop.run_in_executor(None, self._load_history, plan)
+        history = await run_in(self.threads.control, self._load_history, plan, on_cancel=Cancel.ABANDON)
         self.guard = StoreGuard(
             self.store,
             self.bookie_id,
@@ -337,14 +362,16 @@ class BookieServer:
             self.directories.recorded_offline_paths,
         )
         await self.labels.open(validation.empty)
-        stale_ledgers = await loop.run_in_executor(None, StaleLedgers, plan, self.storage)
+        stale_ledgers = await run_in(
+            self.threads.control, StaleLedgers, plan, self.storage, on_cancel=Cancel.ABANDON
+        )
         integrity = PreBootCheck(settings, self.bookie_id, self.storage, self.store, stale)
         await integrity.admit(validation, self._fs)
         return integrity, stale_ledgers
 
     def _close_in_thread(self, close: Callable[[], object]) -> None:
         """Register a step of the shutdown that blocks."""
-        self._exits.push_async_callback(asyncio.to_thread, close)
+        self._exits.push_async_callback(lambda: run_in(self.threads.control, close, on_cancel=Cancel.ABANDON))
 
     async def _open_component(self) -> None:
         address = self.address
@@ -447,11 +474,11 @@ class BookieServer:
 
     async def _mark_dirty(self) -> None:
         try:
-            await asyncio.to_thread(
-                mark_dirty,
-                self.storage.online_directories,
-                self.threads.fs,
-                synced=self.settings.journal_sync,
+            currents, synced = self.storage.online_directories, self.settings.journal_sync
+            await run_in(
+                self.threads.control,
+                partial(mark_dirty, currents, self.threads.fs, synced=synced),
+                on_cancel=Cancel.ABANDON,
             )
             self._dirty_marked = True
             self._disks.set_reason("dirty", None)
@@ -626,7 +653,6 @@ class BookieServer:
             log.error("checkpoint failed and will be retried: %s", error)
 
     async def _watch_disks(self) -> None:
-        loop = asyncio.get_running_loop()
         while True:
             await self._publish_mode()
             self.collector.update_disk_usage(self._disks.usage)
@@ -635,7 +661,7 @@ class BookieServer:
                     await self._disk_check_wanted.wait()
             self._disk_check_wanted.clear()
             # Use a thread, so that a hanging disk does not delay reads from other disks.
-            check = loop.run_in_executor(None, self._monitor.check)
+            check = start_in(self.threads.control, self._monitor.check)
             while not (check.done() or self._disk_check_wanted.is_set()):
                 await wait_for_disks([check], _SLOW_CHECK_S)
                 if not check.done() or any(each.state is DirectoryState.FAILED for each in check.result()):
@@ -644,7 +670,7 @@ class BookieServer:
                 continue  # the directories have changed, so the reports are out of date
             self._apply_disk_reports(check.result())
             if self._disks.full_journals:
-                await loop.run_in_executor(self.storage.mark_thread, self._drop_journal_backups)
+                await run_in(self.storage.mark_thread, self._drop_journal_backups, on_cancel=Cancel.ABANDON)
             if not self._dirty_marked:
                 await self._mark_dirty()
 
@@ -780,7 +806,13 @@ class BookieServer:
         if not self.abandoned:
             await self._exits.aclose()
         if clean:
-            await asyncio.to_thread(clear_dirty, self.storage.online_directories, self._fs)
+            await run_in(
+                self.threads.control,
+                clear_dirty,
+                self.storage.online_directories,
+                self._fs,
+                on_cancel=Cancel.ABANDON,
+            )
 
     async def _last_checkpoint(self) -> bool:
         """Take the final checkpoint and return whether it succeeded. It is abandoned if a journal fails."""

@@ -24,9 +24,7 @@ from array import array
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import numpy as np
 
@@ -57,6 +55,7 @@ from bkctl.server.integrity.preboot_check import (
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.storage.store_history import LedgerIdArray, StoreHistory
 from bkctl.types import BookieId, LedgerMetadata
 
@@ -71,8 +70,6 @@ _NEAR_COUNTER = 50_000  # an id that is further above the store's counter was ch
 _ID_MARGIN = 1_000  # ids that the store may have generated since the bookie last read its counter
 _LEDGERS_AT_ONCE = 256  # before yielding to the event loop
 
-_Result = TypeVar("_Result")
-
 
 class OlderStoreError(BookieStartError):
     """The metadata store is older than the bookie's data."""
@@ -85,7 +82,8 @@ class StoreGuard:
     """Detects a rollback of the metadata store, and reconciles the bookie with a restored store.
 
     Call `open` before the bookie first uses ledger metadata, `resume` before it serves, and then `run`. Every
-    coroutine may raise MetadataStoreError, CorruptDataError, OSError or OlderStoreError.
+    coroutine may raise MetadataStoreError, CorruptDataError, OSError or OlderStoreError. A cancelled one
+    waits for its thread, so that two writes of the same file never overlap.
     """
 
     def __init__(
@@ -108,6 +106,7 @@ class StoreGuard:
         self.unindexed: set[int] = set()
         self.on_raised: Callable[[], None] = lambda: None
         self._storage = storage
+        self._pool = storage.shared_pool
         self.generations = Generations(store.tree, store.root, store.layout.manager)
         self._lock = asyncio.Lock()
         self._wake = asyncio.Event()
@@ -142,14 +141,14 @@ class StoreGuard:
         if empty:
             self._missed_a_restore = await self._is_restored()
             self._record = replace(record, began_empty=True, incarnation=time.time_ns())
-            await self._in_thread(self.history.save_record, self._record)
+            await run_in(self._pool, self.history.save_record, self._record, on_cancel=Cancel.WAIT)
 
     async def resume(self, bookie: Bookie, flush: Callable[[], Awaitable[None]]) -> None:
         """Reconcile the replayed storage with the store. `flush` makes the storage's changes durable."""
         self._bookie, self._flush = bookie, flush
         bookie.was_handed_off, bookie.on_new_ledger = self.history.was_handed_off, self._note_new_ledger
         self.store.tree.on_session(self._session_changed)
-        local = await self._in_thread(self._storage.ledger_ids)
+        local = await run_in(self._pool, self._storage.ledger_ids, on_cancel=Cancel.WAIT)
         near = max(self._record.next_ledger_id, await self.generations.next_ledger_id()) + _NEAR_COUNTER
         self._newest_ledger_id = int(local[local < near].max(initial=-1))
         if self._restored:
@@ -206,7 +205,7 @@ class StoreGuard:
                 in_limbo += 1
         log.warning("the metadata store was restored; %d unclosed ledgers are in limbo here", in_limbo)
         if in_limbo:
-            await self._in_thread(self._storage.set_needs_integrity_check, True)
+            await run_in(self._pool, self._storage.set_needs_integrity_check, True, on_cancel=Cancel.WAIT)
             await self._flush()
         if record.generation and not retained_before:
             self._record = replace(record, retained_since_ms=known_ms)
@@ -222,7 +221,7 @@ class StoreGuard:
         first, next_id = self._record.newest_ledger_id + 1, await self.generations.next_ledger_id()
         if self._bookie.fence_check is None or not self._record.generation or first > self._newest_ledger_id:
             return
-        local = await self._in_thread(self._storage.ledger_ids)
+        local = await run_in(self._pool, self._storage.ledger_ids, on_cancel=Cancel.WAIT)
         lost = await self.generations.lost_ids()  # another process may have advanced the counter already
         recent = local[(local >= first) & (local <= self._newest_ledger_id)].tolist()
         unknown = [
@@ -246,7 +245,7 @@ class StoreGuard:
         offline = [self._storage.directory_for(ledger_id).offline for ledger_id in before.tolist()]
         ledger_ids = ascending_ids(ledger_ids, before[np.array(offline, np.bool_)])
         if not np.array_equal(ledger_ids, self.history.retained):
-            await self._in_thread(self.history.save_retained, ledger_ids)
+            await run_in(self._pool, self.history.save_retained, ledger_ids, on_cancel=Cancel.WAIT)
         if not ledger_ids.size:
             return
         cached = False
@@ -410,7 +409,7 @@ class StoreGuard:
             restore_ids=restore_ids,
         )
         try:
-            await self._in_thread(self.history.save_record, self._record)
+            await run_in(self._pool, self.history.save_record, self._record, on_cancel=Cancel.WAIT)
         except OSError as error:  # a bookie with a full disk must still start and serve reads
             log.warning("cannot record the generation of the metadata store: %s", error)
 
@@ -428,13 +427,13 @@ class StoreGuard:
         async with self._lock:
             self._record = replace(self._record, began_empty=True, incarnation=time.time_ns())
             await self._advance()
-            await self._in_thread(history.save_record, self._record)
+            await run_in(self._pool, history.save_record, self._record, on_cancel=Cancel.WAIT)
             await self._publish_incarnation()
             if gone.size:
-                await self._in_thread(history.add_handed_off, gone)
+                await run_in(self._pool, history.add_handed_off, gone, on_cancel=Cancel.WAIT)
             elsewhere = history.retained[history.retained % len(self._storage.directories) != number]
             if not np.array_equal(retained := ascending_ids(elsewhere, unknown), history.retained):
-                await self._in_thread(history.save_retained, retained)
+                await run_in(self._pool, history.save_retained, retained, on_cancel=Cancel.WAIT)
         for ledger_id in unknown.tolist():
             directory.retain_ledger(ledger_id)
 
@@ -448,12 +447,12 @@ class StoreGuard:
         async with self._lock:
             if self.history.record != self._record:
                 with suppress(OSError):  # the next generation retries
-                    await self._in_thread(self.history.save_record, self._record)
+                    await run_in(self._pool, self.history.save_record, self._record, on_cancel=Cancel.WAIT)
 
     async def copy_history(self, current: Path) -> None:
         """Write the store history to a directory that is about to come online."""
         async with self._lock:
-            await self._in_thread(self.history.copy_to, current)
+            await run_in(self._pool, self.history.copy_to, current, on_cancel=Cancel.WAIT)
 
     # -- deletions ---------------------------------------------------------------------------------
 
@@ -478,7 +477,7 @@ class StoreGuard:
     async def forget_handed_off(self, ledger_ids: LedgerIdArray) -> None:
         """Drop the record of ledgers that were recorded as deleted, or that are complete here again."""
         async with self._lock:
-            await self._in_thread(self.history.remove_handed_off, ledger_ids)
+            await run_in(self._pool, self.history.remove_handed_off, ledger_ids, on_cancel=Cancel.WAIT)
 
     async def _record_removal(
         self, save: Callable[..., None], ledger_ids: LedgerIdArray, *more: object
@@ -492,9 +491,9 @@ class StoreGuard:
         async with self._lock:
             await self._advance()
             if self.history.record != self._record:
-                await self._in_thread(self.history.save_record, self._record)
+                await run_in(self._pool, self.history.save_record, self._record, on_cancel=Cancel.WAIT)
             if ledger_ids.size:
-                await self._in_thread(save, ledger_ids, *more)
+                await run_in(self._pool, save, ledger_ids, *more, on_cancel=Cancel.WAIT)
 
     async def _without_empty(self, ledger_ids: LedgerIdArray) -> LedgerIdArray:
         """Leave out the ledgers that never had an entry here, so that an empty ledger stays recoverable."""
@@ -512,7 +511,7 @@ class StoreGuard:
             return found
 
         empty = array("q")
-        for position, descriptor in enumerate(await self._in_thread(unindexed), 1):
+        for position, descriptor in enumerate(await run_in(self._pool, unindexed, on_cancel=Cancel.WAIT), 1):
             ledger_id = descriptor.ledger_id
             if descriptor.directory.cached_last_entry(ledger_id) < 0 and not self.history.was_handed_off(
                 ledger_id
@@ -536,7 +535,9 @@ class StoreGuard:
                 f"{self.bookie_id} now retains {count_of(len(releasable), 'ledger')}, not {count:,}"
             )
         if (unindexed := np.setdiff1d(releasable, ledger_ids, assume_unique=True)).size:
-            await self.record_deleted(unindexed, await self._in_thread(self._storage.ledger_ids))
+            await self.record_deleted(
+                unindexed, await run_in(self._pool, self._storage.ledger_ids, on_cancel=Cancel.WAIT)
+            )
             self.unindexed.difference_update(unindexed.tolist())
         await self.record_handed_off(ledger_ids.tolist())  # the garbage collector finds out which exist
         for position, ledger_id in enumerate(ledger_ids.tolist(), 1):
@@ -547,18 +548,8 @@ class StoreGuard:
         await self._flush()
         async with self._lock:
             remaining = np.setdiff1d(self.history.retained, ledger_ids, assume_unique=True)
-            await self._in_thread(self.history.save_retained, remaining)
+            await run_in(self._pool, self.history.save_retained, remaining, on_cancel=Cancel.WAIT)
         log.warning("an operator released %d retained ledgers, and they were deleted", count)
-
-    async def _in_thread(self, call: Callable[..., _Result], *arguments: object) -> _Result:
-        """Run `call` in a thread. A cancellation waits for it, so that writes of one file never overlap."""
-        loop = asyncio.get_running_loop()
-        future = loop.run_in_executor(self._storage.shared_pool, partial(call, *arguments))
-        try:
-            return await asyncio.shield(future)
-        except asyncio.CancelledError:
-            await asyncio.gather(future, return_exceptions=True)
-            raise
 
 
 def _without_indexed(descriptors: Sequence[LedgerDescriptor]) -> list[LedgerDescriptor]:

@@ -31,6 +31,7 @@ from bkctl.storage.fs import Fs
 from bkctl.storage.journal.files import read_last_marks, write_last_mark
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.offline_directory import OfflineDirectory
+from bkctl.storage.pools import Cancel, run_in, start_in
 
 _JOURNAL_POLL_SECONDS = 0.001
 
@@ -128,7 +129,7 @@ class Checkpointer:
         if len(self._storage.directories) > 1:
             await self._retain_unflushed()
             await self._write_marks(marks)
-        await asyncio.get_running_loop().run_in_executor(self._storage.mark_thread, self._persist, marks)
+        await run_in(self._storage.mark_thread, self._persist, marks, on_cancel=Cancel.ABANDON)
         self._persisted = marks
 
     async def _keep_flushing(
@@ -160,7 +161,7 @@ class Checkpointer:
                 flush.cancel()  # the next `_flush` completes it
 
     async def _check(self) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._storage.mark_thread, self.check_directories)
+        await run_in(self._storage.mark_thread, self.check_directories, on_cancel=Cancel.ABANDON)
 
     async def _retain_unflushed(self) -> None:
         """Retain the journal records of the directories that have gone offline."""
@@ -208,10 +209,9 @@ class Checkpointer:
             raise error
 
     def _start_flushes(self) -> dict[DirectoryStorage, asyncio.Future[None]]:
-        loop = asyncio.get_running_loop()
         return {
-            directory: loop.run_in_executor(thread, directory.flush)
-            for directory, thread in zip(self._storage.directories, self._storage.threads, strict=True)
+            directory: start_in(directory.thread, directory.flush)
+            for directory in self._storage.directories
             if directory.flushing is not None
         }
 
@@ -288,18 +288,17 @@ class Checkpointer:
             directory.rotate()
         resume_writers()
         await self._await_journals()
-        for directory, thread in zip(self._storage.directories, self._storage.threads, strict=True):
+        for directory in self._storage.directories:
             if directory in again:
-                flushes[directory] = asyncio.get_running_loop().run_in_executor(thread, directory.flush)
+                flushes[directory] = start_in(directory.thread, directory.flush)
         return again
 
     async def _write_marks(self, marks: Sequence[LogMark]) -> None:
         """Write lastMark on each directory's own thread, so that a hung disk blocks no other directory."""
         await self._check()
-        loop = asyncio.get_running_loop()
         writes = {
-            directory: loop.run_in_executor(thread, self._write_marks_of, directory, marks)
-            for directory, thread in zip(self._storage.directories, self._storage.threads, strict=True)
+            directory: start_in(directory.thread, self._write_marks_of, directory, marks)
+            for directory in self._storage.directories
             if not directory.offline
         }
         waited_s = 0.0

@@ -1,7 +1,7 @@
 """Storage for one ledger directory and its indexes: caches, flushes, reads and ledger state.
 
 Each method's summary ends with the thread that may call it, in parentheses. `cached_*` use only the
-process's memory. `fetch` and `load_*` read from disk and run on `read_pool`.
+process's memory. `fetch` and `load_*` read from disk and run on `read_pool`. The storage thread is `thread`.
 
 Invariants:
 
@@ -36,8 +36,9 @@ from bkctl.formats import entry_log as entry_log_format
 from bkctl.formats import index as fmt
 from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.native import extension
+from bkctl.runtime.histogram import Histogram
 from bkctl.storage.corruption_reports import CorruptionReports
-from bkctl.storage.disk_executor import CompiledJob, DiskExecutor
+from bkctl.storage.disk_executor import CompiledJob, NewPool
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.flush_throttle import FlushThrottle
@@ -69,6 +70,36 @@ class DirectorySettings:
     journal_directory: Path | None = None  # set if this `current` directory's journals become entry logs here
     piece_bytes_min: int = 0  # see storage.journal.entry_logs
     read_threads: int = 4
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryFiles:
+    """The indexes and entry logs of one ledger directory."""
+
+    fs: Fs
+    ledgers: LedgersIndex
+    locations: LocationsIndex
+    writer: EntryLogWriter
+    reader: EntryLogReader
+    journal_logs: JournalLogs | None
+
+    @classmethod
+    def open(
+        cls, settings: DirectorySettings, fs: Fs, ledgers: LedgersIndex, locations: LocationsIndex
+    ) -> "DirectoryFiles":
+        """Add the entry logs to the open indexes. Blocks. Raises OSError."""
+        writer = EntryLogWriter(settings.ledger_dir, fs, log_bytes_max=settings.entry_log_bytes_max)
+        journal_logs = None
+        if settings.journal_directory is not None:
+            journal_logs = JournalLogs(
+                settings.ledger_dir,
+                settings.journal_directory,
+                fs,
+                allocate_log_id=writer.allocate_id,
+                page_cache=writer.page_cache,
+                piece_bytes_min=settings.piece_bytes_min,
+            )
+        return cls(fs, ledgers, locations, writer, EntryLogReader(settings.ledger_dir, fs), journal_logs)
 
 
 @dataclass(slots=True)
@@ -110,36 +141,25 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
     draining = False  # an operator is taking it offline
     offline = False  # see `LedgerStorage.retire`
 
-    def __init__(
-        self, settings: DirectorySettings, fs: Fs, *, ledgers: LedgersIndex, locations: LocationsIndex
-    ) -> None:
+    def __init__(self, settings: DirectorySettings, files: DirectoryFiles, new_pool: NewPool) -> None:
         """Load the ledger states. The caller remains responsible for closing both indexes.
 
         Raises OSError or CorruptDataError if an index cannot be read.
         """
-        super().__init__(ledgers)
-        self._ledgers = ledgers
-        self._locations = locations
+        super().__init__(files.ledgers)
+        self._fs = files.fs
+        self._ledgers = files.ledgers
+        self._locations = files.locations
+        self._writer = files.writer
+        self._reader = files.reader
+        self.journal_logs = files.journal_logs
         self.directory = settings.ledger_dir
         # Its jobs may access only this directory, and fail with OSError once the directory is offline.
-        self.read_pool = DiskExecutor(settings.read_threads, "read")
-        self._fs = fs
-        self._writer = EntryLogWriter(settings.ledger_dir, fs, log_bytes_max=settings.entry_log_bytes_max)
-        self.log_syncs = self._writer.syncs
-        self._reader = EntryLogReader(settings.ledger_dir, fs)
+        self.read_pool = new_pool(settings.read_threads, "read")
+        self.thread = new_pool(1, "storage")
         # A compiled job bypasses `fs`, which only the real file system allows.
-        self._open_logs = self._reader.open_logs if isinstance(fs, NativeFs) else None
-        self.journal_logs: JournalLogs | None = None
-        if settings.journal_directory is not None:
-            self.journal_logs = JournalLogs(
-                settings.ledger_dir,
-                settings.journal_directory,
-                fs,
-                allocate_log_id=self._writer.allocate_id,
-                page_cache=self._writer.page_cache,
-                piece_bytes_min=settings.piece_bytes_min,
-            )
-        self._read_ahead = ReadAhead(locations, settings.read_ahead_count)
+        self._open_logs = files.reader.open_logs if isinstance(files.fs, NativeFs) else None
+        self._read_ahead = ReadAhead(files.locations, settings.read_ahead_count)
         self.read_cache = ReadCache(settings.read_cache_bytes)
         arena_bytes = settings.write_cache_bytes // 2
         self.active = WriteCache(arena_bytes)
@@ -174,6 +194,11 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self._ledgers.set_flags(flags | (fmt.FLAG_NEEDS_INTEGRITY_CHECK if needed else 0))
 
     # Statistics
+
+    @property
+    def log_syncs(self) -> Histogram:
+        """Return the durations of the syncs of entry logs (any thread)."""
+        return self._writer.syncs
 
     @property
     def estimated_entries(self) -> int:
@@ -575,7 +600,8 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self.corruption.forget_log(log_id)
 
     def close(self) -> None:
-        """Close the entry logs without flushing. Unflushed entries are still in the journal."""
+        """Wait for the threads, and close the entry logs. Unflushed entries are still in the journal."""
+        self.thread.shutdown()
         self.read_pool.shutdown(cancel_futures=True)
         self._writer.close()
         self._reader.close()

@@ -1,4 +1,4 @@
-"""A thread pool for the blocking calls of one directory, whose callers are released if its disk hangs."""
+"""A thread pool that measures the age of its jobs, and can release their callers if a disk hangs."""
 
 import errno
 import threading
@@ -157,6 +157,10 @@ class DiskExecutor(Executor):
         with suppress(InvalidStateError):  # it was abandoned
             settle()
         del future, settle  # an error's traceback refers to this frame
+
+
+NewPool = Callable[[int, str], DiskExecutor]
+"""Creates a pool from its maximum number of threads and its name. The simulators supply their own."""
 
 
 def offline_error() -> OSError:

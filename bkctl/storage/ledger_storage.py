@@ -9,7 +9,6 @@ Source: upstream DbLedgerStorage, BookieImpl.
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -23,7 +22,13 @@ from bkctl.formats.entry import LEDGER_LENGTH
 from bkctl.formats.journal import SECTOR_BYTES, JournalRecord, RecordKind, SuspectRecord
 from bkctl.formats.journal_commit import count_zero_sectors
 from bkctl.formats.record_scan import has_crc
-from bkctl.storage.directory_storage import DirectorySettings, DirectoryStorage, LedgerDescriptor
+from bkctl.storage.directory_storage import (
+    DirectoryFiles,
+    DirectorySettings,
+    DirectoryStorage,
+    LedgerDescriptor,
+)
+from bkctl.storage.disk_executor import DiskExecutor, NewPool
 from bkctl.storage.entry_log import SIZE_BYTES_MAX
 from bkctl.storage.fs import NO_SPACE, Fs, suppress_no_space
 from bkctl.storage.index import LEDGERS_NAME, OpenIndexes, open_indexes
@@ -67,27 +72,31 @@ class StorageSettings:
 class LedgerStorage:
     """The storage of one bookie. Call `open` first. Methods run on the event loop unless stated otherwise.
 
-    `directories`, `threads` and `shared_pool` are valid between `open` and `close`. Each directory is flushed
-    by the thread at the same position. `shared_pool` runs work that spans directories, and must leave each
-    disk access to a thread of that directory. `open_indexes` opens the indexes of one directory. RocksDB does
-    not use the file system interface `fs`, so tests that simulate disks replace both.
+    `directories` and `shared_pool` are valid between `open` and `close`. `directories` changes when one goes
+    offline or online, so callers must not keep it. `shared_pool` runs work that spans directories, and must
+    leave each disk access to a thread of that directory.
 
-    The first two attributes change when a directory goes offline or online, so callers must not keep them.
+    `open_indexes` opens the indexes of one directory. RocksDB does not use the file system interface `fs`, so
+    tests that simulate disks replace both.
     """
 
     def __init__(
-        self, settings: StorageSettings, fs: Fs, *, open_indexes: OpenIndexes = open_indexes
+        self,
+        settings: StorageSettings,
+        fs: Fs,
+        *,
+        open_indexes: OpenIndexes = open_indexes,
+        new_pool: NewPool = DiskExecutor,
     ) -> None:
+        self.new_pool = new_pool
         self._settings = settings
         self._fs = fs
         self._open_indexes = open_indexes
         self._block_cache = new_block_cache(settings.index_cache_bytes, len(settings.index_directories))
         self._open: dict[DirectoryStorage, ExitStack] = {}  # how to close each
-        self._retired: dict[DirectoryStorage, ThreadPoolExecutor] = {}
         self.directories: tuple[DirectoryStorage, ...] = ()
-        self.threads: tuple[ThreadPoolExecutor, ...] = ()
-        self.shared_pool = ThreadPoolExecutor(_SHARED_THREADS, "shared")
-        self._mark_thread = ThreadPoolExecutor(1, "log-marks")
+        self.shared_pool = new_pool(_SHARED_THREADS, "shared")
+        self._mark_thread = new_pool(1, "log-marks")
         # The number of records per ledger that the replay skipped because the master key is unknown.
         self._keyless: Counter[int] = Counter()
 
@@ -101,9 +110,9 @@ class LedgerStorage:
         return [directory.directory for directory in self.directories if not directory.offline]
 
     @property
-    def mark_thread(self) -> ThreadPoolExecutor:
+    def mark_thread(self) -> DiskExecutor:
         """The thread that completes checkpoints. It belongs to no directory that can go offline."""
-        return self.threads[0] if len(self.threads) == 1 else self._mark_thread
+        return self.directories[0].thread if len(self.directories) == 1 else self._mark_thread
 
     def open(self, offline: Collection[int] = (), optional: Collection[int] = ()) -> dict[int, str]:
         """Open or create the directories, except at the positions `offline`, and load their ledgers. Blocks.
@@ -131,10 +140,9 @@ class LedgerStorage:
             self._close_directories()
             raise
         self.directories = tuple(
-            opened[number] if number in opened else OfflineDirectory(current)
+            opened[number] if number in opened else OfflineDirectory(current, self.new_pool)
             for number, current in enumerate(self.current_directories)
         )
-        self.threads = tuple(map(_storage_thread, range(len(self.directories))))
         return errors
 
     def open_directory(self, number: int) -> DirectoryStorage:
@@ -160,51 +168,47 @@ class LedgerStorage:
                 read_threads=settings.read_threads,
             )
             with advising_rebuild(index_current / LEDGERS_NAME):
-                directory = DirectoryStorage(
-                    directory_settings, self._fs, ledgers=ledgers, locations=locations
-                )
+                files = DirectoryFiles.open(directory_settings, self._fs, ledgers, locations)
+                directory = DirectoryStorage(directory_settings, files, self.new_pool)
             exits.callback(directory.close)
             self._open[directory] = exits.pop_all()
         return directory
 
     def retire(self, number: int) -> DirectoryStorage:
-        """Replace a directory by an `OfflineDirectory`, and return it for `close_retired`.
+        """Replace a directory by an `OfflineDirectory`, and return it for `close_directory`.
 
-        It keeps its content, so that reads in flight deny nothing. Its reads from disk fail, and its storage
-        thread is replaced, because they may be blocked on its disk.
+        It keeps its content, so that reads in flight deny nothing. Its reads from disk fail, because they may
+        be blocked on its disk.
         """
         directory = self.directories[number]
         directory.offline = True
         directory.accepts_adds = directory.accepts_recovery_adds = False
-        self._retired[directory] = self.threads[number]
-        self.threads = (*self.threads[:number], _storage_thread(number), *self.threads[number + 1 :])
         directory.read_pool.abandon()
-        self.install(number, OfflineDirectory(directory.directory))
+        self.install(number, OfflineDirectory(directory.directory, self.new_pool))
         return directory
 
     def install(self, number: int, directory: DirectoryStorage) -> None:
         """Put a directory at this position."""
-        dropped = self.directories[number].tombstones.forgotten_to
+        former = self.directories[number]
+        if isinstance(former, OfflineDirectory):
+            former.thread.shutdown(wait=False)
+        dropped = former.tombstones.forgotten_to
         directory.tombstones.forgotten_to = max(directory.tombstones.forgotten_to, dropped)
         self.directories = (*self.directories[:number], directory, *self.directories[number + 1 :])
 
-    def close_retired(self, directory: DirectoryStorage) -> None:
-        """Wait for the threads that may use a retired directory, and close its files. Blocks."""
-        self._retired[directory].shutdown()
-        directory.read_pool.shutdown()
-        self.close_directory(directory)
-        del self._retired[directory]
-
     def close_directory(self, directory: DirectoryStorage) -> None:
         """Close a directory that is not in service, ignoring the errors of its disk. Blocks."""
+        directory.thread.shutdown()  # first, so that `close` can still wait for a directory that hangs
+        directory.read_pool.shutdown()
         with suppress(OSError):
             self._open.pop(directory, ExitStack()).close()
 
     def close(self) -> None:
         """Stop the threads and close all files without flushing. Unflushed data is still in the journal."""
         self.shared_pool.shutdown(cancel_futures=True)
-        for executor in (self._mark_thread, *self.threads, *self._retired.values()):
-            executor.shutdown()
+        self._mark_thread.shutdown()
+        for directory in (*self.directories, *self._open):
+            directory.thread.shutdown()
         self._close_directories()
 
     def _close_directories(self) -> None:
@@ -373,10 +377,6 @@ def _has_better_version(directory: DirectoryStorage, record: JournalRecord) -> b
     alignment = b"\1" * ((record.end - len(stored)) % SECTOR_BYTES)
     has_more_zeros = count_zero_sectors(alignment + record.body) > count_zero_sectors(alignment + stored)
     return isinstance(record, SuspectRecord) and has_more_zeros
-
-
-def _storage_thread(number: int) -> ThreadPoolExecutor:
-    return ThreadPoolExecutor(1, f"storage-{number}")
 
 
 def flush_now(directory: DirectoryStorage) -> None:

@@ -7,12 +7,8 @@ from pathlib import Path
 from typing import Any, NoReturn, cast
 
 from bkctl.formats import index as fmt
-from bkctl.storage.corruption_reports import CorruptionReports
-from bkctl.storage.directory_storage import DirectoryStorage
-from bkctl.storage.disk_executor import DiskExecutor
-from bkctl.storage.ledger_states import LedgerStates
-from bkctl.storage.read_cache import ReadCache
-from bkctl.storage.write_cache import WriteCache
+from bkctl.storage.directory_storage import DirectoryFiles, DirectorySettings, DirectoryStorage
+from bkctl.storage.disk_executor import NewPool
 
 
 class _NoFiles:
@@ -36,26 +32,27 @@ class OfflineDirectory(DirectoryStorage):
 
     A ledger that is absent here may still have been stored, so callers must check `offline` before they deny
     anything. `replayed_fences` holds the ledgers whose fences a journal replay could not apply.
-    `records_retained` is set once a log mark may pass its journal records; see `retained_journals`.
+    `records_retained` is set once a log mark may pass its journal records; see `retained_journals`. Its
+    storage thread closes the directory that it has replaced, and prepares the next one.
     """
 
     offline = True
 
-    def __init__(self, current: Path) -> None:
-        no_files = cast(Any, _NoFiles(current))
-        LedgerStates.__init__(self, no_files)
-        self._ledgers = self._locations = self._writer = self._reader = self._fs = no_files
-        self.directory = current
-        self.read_pool = DiskExecutor(0, "read")
+    def __init__(self, current: Path, new_pool: NewPool) -> None:
+        settings = DirectorySettings(
+            current,
+            write_cache_bytes=2 * mmap.PAGESIZE,
+            read_cache_bytes=0,
+            read_ahead_count=0,
+            entry_log_bytes_max=0,
+        )
+        absent = cast(Any, _NoFiles(current))
+        files = DirectoryFiles(
+            fs=absent, ledgers=absent, locations=absent, writer=absent, reader=absent, journal_logs=None
+        )
+        super().__init__(settings, files, new_pool)
         self.read_pool.abandon()
-        self.journal_logs = self.flushing = self._frozen = self._open_logs = None
-        self.corruption = CorruptionReports()
-        self.read_cache = ReadCache(0)
-        self.active = WriteCache(mmap.PAGESIZE)
-        self.flush_errors = []
         self.accepts_adds = self.accepts_recovery_adds = False
-        self.write_cache_hits = 0
-        self.fill_limit = 1.0
         self.replayed_fences: set[int] = set()
         self.records_retained = False
 
@@ -63,4 +60,4 @@ class OfflineDirectory(DirectoryStorage):
         raise OSError(errno.ENODEV, "the directory is offline", str(self.directory))
 
     def close(self) -> None:
-        pass
+        self.thread.shutdown()

@@ -132,11 +132,10 @@ class DiskBookieNode(BookieNode):
             ),
             fs,
             open_indexes=self._open_indexes,  # type: ignore[arg-type]  # of the simulation
+            new_pool=InlineExecutor,
         )
         fs.mkdir(_JOURNAL_DIRECTORY)
         storage.open()
-        storage.threads = (InlineExecutor(),)  # type: ignore[assignment]
-        storage.directories[0].read_pool = InlineExecutor()  # type: ignore[assignment]
         for records in replay(_JOURNAL_DIRECTORY, fs, read_last_marks(fs, storage.current_directories, 0, 1)):
             storage.replay(records)
         if self.trace is not self._noted:
@@ -325,7 +324,6 @@ class DiskBookieNode(BookieNode):
             current,
             fs,
             directory,
-            self.storage.threads[0],
             open_metadata=lambda: SimEntryLogMetadataIndex(self.disk, current / "metadata-cache"),  # type: ignore[arg-type,return-value]
             is_cleared=lambda _: True,  # this index is always the directory's own
             limiter=CompactionRateLimiter(0, by_bytes=False, stopped=threading.Event()),

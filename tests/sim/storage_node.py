@@ -36,7 +36,12 @@ KEY = bytes(range(20))
 
 
 class InlineExecutor(Executor):
-    """An executor that runs each job immediately in the caller's thread."""
+    """A `DiskExecutor` that runs each job immediately in the caller's thread, so that none ages."""
+
+    busy, oldest_ticks = False, 0
+
+    def __init__(self, _threads_max: int = 1, _name: str = "") -> None:
+        self.tick = self.abandon = lambda: None
 
     def submit(self, fn: Callable[..., Any], /, *arguments: Any, **named: Any) -> "Future[Any]":
         future: Future[Any] = Future()
@@ -126,6 +131,7 @@ class StorageNode:
             ),
             self.fs,
             open_indexes=self._open_indexes,  # type: ignore[arg-type]  # of the simulation
+            new_pool=InlineExecutor,
         )
 
     def _open_indexes(self, index_current: Path, _block_cache: object) -> tuple[Any, Any]:
@@ -137,7 +143,6 @@ class StorageNode:
         for directory in self._journal_dirs:
             self.fs.mkdir(directory)
         self.storage.open()
-        self.storage.threads = tuple(InlineExecutor() for _ in self._ledger_dirs)  # type: ignore[assignment]
         current = self.storage.current_directories
         count = len(self._journal_dirs)
         for number, directory in enumerate(self._journal_dirs):
@@ -237,7 +242,6 @@ class StorageNode:
                 current,
                 self.fs,
                 directory,
-                self.storage.threads[number],
                 open_metadata=lambda current=current: SimEntryLogMetadataIndex(  # type: ignore[misc]
                     self.disk, current / "metadata-cache"
                 ),

@@ -1,7 +1,6 @@
 """A small ledger directory with its garbage collector."""
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from bkctl.formats import entry_log as fmt
@@ -37,12 +36,10 @@ class Disk:
         self.storage.open()
         self.directory: DirectoryStorage = self.storage.directories[0]
         self.stopped = threading.Event()
-        self.thread = ThreadPoolExecutor(1, "storage-test")
         self.collector = DirectoryCollector(
             self.current,
             self.fs,
             self.directory,
-            self.thread,
             open_metadata=lambda: EntryLogMetadataIndex.open(self.current / "metadata-cache"),
             is_cleared=lambda _: True,  # this index is always the directory's own
             limiter=CompactionRateLimiter(0, by_bytes=False, stopped=self.stopped),
@@ -98,5 +95,4 @@ class Disk:
 
     def close(self) -> None:
         self.collector.close()
-        self.thread.shutdown()
         self.storage.close()

@@ -4,7 +4,6 @@ Source: upstream ConfigurationService, GetLastLogMarkService, ListDiskFilesServi
 TriggerLocationCompactService.
 """
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -20,6 +19,7 @@ from bkctl.errors import BadInputError
 from bkctl.server.directories.threads import DirectoryThreads
 from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.journal.files import read_last_marks
+from bkctl.storage.pools import Cancel, run_in
 
 _FILES = {"journal": "*.txn", "entrylog": "*.log", "index": "*/*/*.idx"}
 _SETTINGS_ARE_FIXED = (
@@ -59,7 +59,7 @@ class DiskRoutes:
     async def _last_mark(self, request: web.Request) -> web.Response:
         if request.method != "GET":
             return wrong_method("Not found method. Should be GET method")
-        return json_response(await asyncio.get_running_loop().run_in_executor(self._thread, self._log_marks))
+        return json_response(await run_in(self._thread, self._log_marks, on_cancel=Cancel.ABANDON))
 
     def _log_marks(self) -> dict[str, str]:
         settings = self._server.usable_settings
@@ -82,10 +82,14 @@ class DiskRoutes:
             "index": settings.index_directories or settings.ledger_directories,
         }
         wanted = [kind] if kind in directories else list(directories)
-        loop = asyncio.get_running_loop()
         found = {
-            f"{each} files": await loop.run_in_executor(
-                self._thread, _names, self._server.threads, directories[each], _FILES[each]
+            f"{each} files": await run_in(
+                self._thread,
+                _names,
+                self._server.threads,
+                directories[each],
+                _FILES[each],
+                on_cancel=Cancel.ABANDON,
             )
             for each in wanted
         }

@@ -19,6 +19,7 @@ from bkctl.runtime import resolver
 from bkctl.runtime.connection_errors import NameLookupError
 from bkctl.runtime.tasks import cancel
 from bkctl.server.fd_limit import open_files_max, with_fd_reserve
+from bkctl.storage.pools import Cancel, run_alone
 
 if TYPE_CHECKING:
     from bkctl.admin.rpc.server import AdminServer
@@ -99,7 +100,9 @@ class LazyListener:
         async with self._starting:
             if self._server is None:
                 # Import in a thread, so that the event loop continues to serve adds.
-                module = await asyncio.to_thread(import_module, "bkctl.admin.rpc.server")
+                module = await run_alone(
+                    "import", import_module, "bkctl.admin.rpc.server", on_cancel=Cancel.ABANDON
+                )
                 server: AdminServer = module.AdminServer(self._service, self._authorizer, self._callers)
                 await server.open()
                 self._server = server

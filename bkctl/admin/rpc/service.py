@@ -36,6 +36,7 @@ from bkctl.server.lifecycle import BookieServer
 from bkctl.server.requests.reads import LAST_ENTRY
 from bkctl.server.scrub.service import Scrubber
 from bkctl.storage.directory_storage import LedgerDescriptor
+from bkctl.storage.pools import Cancel, run_in
 
 _STREAMS_MAX = 16
 _INTERVAL_MS_MIN, _INTERVAL_MS_MAX = 200, 60_000
@@ -118,8 +119,11 @@ class AdminService:
                 f"the page size must be 1 to {_PAGE_COUNT_MAX} ledgers, and the limit must not be negative"
             )
         page_count = request.page_count or _PAGE_COUNT_MAX
-        loop = asyncio.get_running_loop()
-        ids = await loop.run_in_executor(None, lambda: _within(server.storage.ledger_ids(), request.filter))
+        ids = await run_in(
+            server.threads.control,
+            lambda: _within(server.storage.ledger_ids(), request.filter),
+            on_cancel=Cancel.ABANDON,
+        )
         left = request.limit or len(ids)
         page: list[pb.Ledger] = []
         for position, ledger_id in enumerate(map(int, ids), 1):

@@ -37,6 +37,7 @@ from bkctl.storage.directory_record import read_copy
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.ledger_ids import ascending_ids
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.storage.unchecked import UNCHECKED
 from bkctl.types import LedgerId, LedgerMetadata, MetadataState
 
@@ -129,13 +130,18 @@ async def reconcile(
     Raises:
         MetadataStoreError, CorruptDataError, OSError: The metadata store or the directory is unusable.
     """
-    loop = asyncio.get_running_loop()
-    keys = await loop.run_in_executor(thread, retention.master_keys, number)
-    kept = await loop.run_in_executor(thread, _kept_ledgers, directory, entry, keys if keep_data else {})
+    keys = await run_in(thread, retention.master_keys, number, on_cancel=Cancel.ABANDON)
+    kept = await run_in(
+        thread, _kept_ledgers, directory, entry, keys if keep_data else {}, on_cancel=Cancel.ABANDON
+    )
     clock, retained = await StoreClock.measure(guard), set(guard.history.retained.tolist())
     known, journaled = array("q"), dict[int, LedgerMetadata]()
-    in_service_ms = await loop.run_in_executor(thread, last_in_service_ms, fs, directory.directory)
-    left_ms = await loop.run_in_executor(thread, retention.offline_since_ms, number, directory.directory)
+    in_service_ms = await run_in(
+        thread, last_in_service_ms, fs, directory.directory, on_cancel=Cancel.ABANDON
+    )
+    left_ms = await run_in(
+        thread, retention.offline_since_ms, number, directory.directory, on_cancel=Cancel.ABANDON
+    )
 
     def is_younger(metadata: LedgerMetadata, offline_ms: int) -> bool:
         if keep_data and offline_ms >= left_ms and (metadata.created_ms or 0) <= in_service_ms:
@@ -152,7 +158,7 @@ async def reconcile(
         if not (stays_retained or is_younger(metadata, left_ms if keep_data else entry.since_ms)):
             return False
         # An interrupted attempt leaves the states of new ledgers, without entries.
-        return await loop.run_in_executor(thread, directory.load_last_entry_id, ledger_id) >= 0
+        return await run_in(thread, directory.load_last_entry_id, ledger_id, on_cancel=Cancel.ABANDON) >= 0
 
     async for ledger_id, metadata in read_all_ledgers(guard.store.ledgers):
         if ledger_id % count != number:
@@ -181,7 +187,7 @@ async def reconcile(
         gone = np.setdiff1d(entry.stored, directory.ledger_ids(), assume_unique=True)
         return gone, np.setdiff1d(kept, ascending_ids(known), assume_unique=True)
 
-    return await loop.run_in_executor(thread, complete)
+    return await run_in(thread, complete, on_cancel=Cancel.ABANDON)
 
 
 def _kept_ledgers(

@@ -58,6 +58,7 @@ from bkctl.storage.journal.files import read_last_marks, write_last_mark
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage, flush_now
 from bkctl.storage.offline_directory import OfflineDirectory
+from bkctl.storage.pools import Cancel, run_in, start_in
 from bkctl.storage.unchecked import UNCHECKED
 
 log = logging.getLogger(__name__)
@@ -127,7 +128,9 @@ class DirectoryManager:
         """`record` is the result of `plan_start`, and `spawn` runs a task until the bookie stops."""
         self.record = record
         self.failures = 0
-        self.retention = JournalRetention(fs, settings.journal_directories, lambda: self.record)
+        self.retention = JournalRetention(
+            fs, threads.control, settings.journal_directories, lambda: self.record
+        )
         self._host = host
         self._settings = settings
         self._fs = fs
@@ -195,14 +198,23 @@ class DirectoryManager:
             if entry.state is ServiceState.OFFLINE:
                 log.error("%s is offline: %s", self._settings.ledger_directories[number], entry.reason)
             else:
-                self._mounts[number] = await self._in_thread(self._find_mounts, number)
+                self._mounts[number] = await run_in(
+                    self._threads.control, self._find_mounts, number, on_cancel=Cancel.ABANDON
+                )
                 if any(current in replaced for current in self._currents(number)):
                     self.record = self.record.with_joined(number, entry, now_ms())
         if self.record.epoch:
             await self._save()
-        if self._has_several and await self._in_thread(self._storage.needs_integrity_check):
+        if self._has_several and await run_in(
+            self._threads.control, self._storage.needs_integrity_check, on_cancel=Cancel.ABANDON
+        ):
             with suppress_no_space():  # other versions set it in the first directory only
-                await self._in_thread(self._storage.set_needs_integrity_check, True)
+                await run_in(
+                    self._threads.control,
+                    self._storage.set_needs_integrity_check,
+                    True,
+                    on_cancel=Cancel.ABANDON,
+                )
 
     async def record_replayed_fences(self) -> None:
         """Add the fences that the replay could not apply to the record. Raises OSError."""
@@ -440,15 +452,15 @@ class DirectoryManager:
     async def _close(self, number: int, directory: DirectoryStorage) -> None:
         await self._host.release_directory(number)
         # The position's new storage thread is idle, and a thread of a shared pool might never return.
-        thread = self._storage.threads[number]
-        await asyncio.get_running_loop().run_in_executor(thread, self._close_files, number, directory)
+        thread = self._storage.directories[number].thread
+        await run_in(thread, self._close_files, number, directory, on_cancel=Cancel.ABANDON)
         directory.forget_ledgers()
         self._unclosed.discard(number)
         self._timed_out.discard(number)
 
     def _close_files(self, number: int, directory: DirectoryStorage) -> None:
         self._threads.release(number)
-        self._storage.close_retired(directory)
+        self._storage.close_directory(directory)
         self._locks.release(self._currents(number)[0])
 
     async def _await_closing(self, number: int) -> None:
@@ -460,7 +472,9 @@ class DirectoryManager:
     async def _save(self) -> None:
         """Make `record` durable. The caller holds the lock, except during startup. Raises OSError."""
         for number, (directory, complete) in list(self._unlisted.items()):
-            stored, fenced = await self._in_thread(directory.stored_and_fenced)
+            stored, fenced = await run_in(
+                self._threads.control, directory.stored_and_fenced, on_cancel=Cancel.ABANDON
+            )
             entry = replace(self.record.entries[number], stored=stored, fenced=fenced, complete=complete)
             self.record = self.record.with_entry(number, entry)
             del self._unlisted[number]
@@ -473,11 +487,10 @@ class DirectoryManager:
             self._spawn(self._host.guard.save_pending())
 
     async def _write(self, record: DirectoryRecord) -> None:
-        loop = asyncio.get_running_loop()
         writes = [
-            loop.run_in_executor(thread, self._write_copies, number, record)
-            for number, thread in enumerate(self._storage.threads)
-            if not self._storage.directories[number].offline
+            start_in(directory.thread, self._write_copies, number, record)
+            for number, directory in enumerate(self._storage.directories)
+            if not directory.offline
         ]
         await wait_for_disks(writes, self._settings.directory_timeout_s)
         errors = [write.exception() if write.done() else TimeoutError("timed out") for write in writes]
@@ -486,7 +499,9 @@ class DirectoryManager:
                 getattr(errors[0], "errno", errno.EIO), f"no ledger directory is writable: {errors[0]}"
             )
         journals = [Path(path, "current") for path in self._settings.journal_directories]
-        await self._in_thread(write_to_journals, self._fs, journals, record)
+        await run_in(
+            self._threads.control, write_to_journals, self._fs, journals, record, on_cancel=Cancel.ABANDON
+        )
 
     def _write_copies(self, number: int, record: DirectoryRecord) -> None:
         for path in paths_of(self._settings, number):
@@ -521,7 +536,7 @@ class DirectoryManager:
             entry = self.record.entries[number]
             check = partial(join.check_replacement, keep_data=keep_data, any_mount=force)
             try:
-                await self._in_thread(self._threads.reset, number)
+                await run_in(self._threads.control, self._threads.reset, number, on_cancel=Cancel.ABANDON)
                 await self._on_disk(number, check, self._settings, number, entry, self._cookie)
                 await self._on_disk(number, check_position, self._settings, self._fs, number)
                 if keep_data and not force:
@@ -532,12 +547,12 @@ class DirectoryManager:
                 raise RefusedError(f"{path} stays offline: {error}") from error
 
     async def _join(self, number: int, entry: DirectoryEntry, keep_data: bool) -> None:
-        guard, loop = self._host.guard, asyncio.get_running_loop()
+        guard = self._host.guard
         await self._host.flush()  # retains the records from before the failure, and no replay applies them
-        thread, directory = self._storage.threads[number], None
+        thread, directory = self._storage.directories[number].thread, None
         try:
             await self._on_disk(number, self._prepare_files, number, keep_data)
-            directory = await loop.run_in_executor(thread, self._storage.open_directory, number)
+            directory = await run_in(thread, self._storage.open_directory, number, on_cancel=Cancel.ABANDON)
             gone, unknown = await join.reconcile(
                 directory,
                 number,
@@ -549,15 +564,15 @@ class DirectoryManager:
                 thread=thread,
                 keep_data=keep_data,
             )
-            await loop.run_in_executor(thread, self._complete_files, number, directory)
+            await run_in(thread, self._complete_files, number, directory, on_cancel=Cancel.ABANDON)
             await self._host.prepare_directory(directory)
             await guard.adopt_directory(directory, number, gone, unknown)
             async with self._lock:
                 await self._commit(number, directory, entry)
         except (BkctlError, OSError):
             if directory is not None:
-                await loop.run_in_executor(thread, self._storage.close_directory, directory)
-            await loop.run_in_executor(thread, self._locks.release, self._currents(number)[0])
+                await run_in(thread, self._storage.close_directory, directory, on_cancel=Cancel.ABANDON)
+            await run_in(thread, self._locks.release, self._currents(number)[0], on_cancel=Cancel.ABANDON)
             raise
         log.warning("%s is online again, and its entries are being restored", directory.directory.parent)
 
@@ -618,7 +633,12 @@ class DirectoryManager:
             try:
                 restoring = self.record.numbers(ServiceState.RESTORING)
                 if restoring:
-                    await self._in_thread(self._storage.set_needs_integrity_check, True)
+                    await run_in(
+                        self._threads.control,
+                        self._storage.set_needs_integrity_check,
+                        True,
+                        on_cancel=Cancel.ABANDON,
+                    )
                 await self._host.check_integrity()
                 if not restoring or await self._end_restoration(restoring):
                     return
@@ -629,9 +649,11 @@ class DirectoryManager:
 
     async def _end_restoration(self, numbers: Sequence[int]) -> bool:
         # The flag is not sufficient, because a cancelled check may have cleared it late.
-        if await self._in_thread(self._storage.needs_integrity_check):
+        if await run_in(self._threads.control, self._storage.needs_integrity_check, on_cancel=Cancel.ABANDON):
             return False
-        if (await self._in_thread(self._storage.ledgers_in_limbo)).size:
+        if (
+            await run_in(self._threads.control, self._storage.ledgers_in_limbo, on_cancel=Cancel.ABANDON)
+        ).size:
             return False
         async with self._lock:
             record = self.record
@@ -679,7 +701,3 @@ class DirectoryManager:
         self, number: int, call: Callable[..., _Result], *arguments: object
     ) -> asyncio.Future[_Result]:
         return self._threads.start(self._settings.ledger_directories[number], call, *arguments)
-
-    @staticmethod
-    async def _in_thread(call: Callable[..., _Result], *arguments: object) -> _Result:
-        return await asyncio.get_running_loop().run_in_executor(None, call, *arguments)

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Executor
 from contextlib import suppress
 from pathlib import Path
 
@@ -29,6 +30,7 @@ from bkctl.storage.directory_record import read_copy
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.fs import Fs
 from bkctl.storage.ledger_storage import flush_now
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.storage.retained_journals import (
     RetainedJournal,
     list_retained,
@@ -47,7 +49,10 @@ _LAC = slice(8, 16)  # in an explicit LAC packet
 class JournalRetention:
     """Manages one bookie's retained journal files. `record` returns the current states of its directories."""
 
-    def __init__(self, fs: Fs, journals: Sequence[str], record: Callable[[], DirectoryRecord]) -> None:
+    def __init__(
+        self, fs: Fs, pool: Executor, journals: Sequence[str], record: Callable[[], DirectoryRecord]
+    ) -> None:
+        self._pool = pool
         self._fs = fs
         self._journals = [Path(path, "current") for path in journals]
         self._record = record
@@ -58,9 +63,18 @@ class JournalRetention:
 
     async def retain(self, number: int, marks: Sequence[LogMark]) -> None:
         """Durably retain an offline directory's records after these log marks. Raises OSError."""
-        loop, offline_ms = asyncio.get_running_loop(), self._record().entries[number].since_ms
+        offline_ms = self._record().entries[number].since_ms
         for journal, mark in zip(self._journals, marks, strict=True):
-            await loop.run_in_executor(None, retain_files, self._fs, journal, mark, number, offline_ms)
+            await run_in(
+                self._pool,
+                retain_files,
+                self._fs,
+                journal,
+                mark,
+                number,
+                offline_ms,
+                on_cancel=Cancel.ABANDON,
+            )
         self.request_release()
 
     # -- applying ----------------------------------------------------------------------------------
@@ -138,15 +152,15 @@ class JournalRetention:
 
     async def release(self, guard: StoreGuard) -> bool:
         """Delete the files that are not needed, and return whether any remain. Raises BkctlError, OSError."""
-        loop, remaining = asyncio.get_running_loop(), False
-        files = await loop.run_in_executor(None, list_retained, self._fs, self._journals)
+        remaining = False
+        files = await run_in(self._pool, list_retained, self._fs, self._journals, on_cancel=Cancel.ABANDON)
         self.file_counts = counts = Counter(file.number for file in files)
         for file in files:
             if await self._is_needed(file, guard):
                 remaining = True
             else:
                 with suppress(FileNotFoundError):
-                    await loop.run_in_executor(None, self._fs.discard, file.path)
+                    await run_in(self._pool, self._fs.discard, file.path, on_cancel=Cancel.ABANDON)
                 self._ledgers.pop(file, None)
                 counts[file.number] -= 1
         return remaining
@@ -156,7 +170,7 @@ class JournalRetention:
             return False
         if (ledger_ids := self._ledgers.get(file)) is None:
             try:
-                ledger_ids = await asyncio.get_running_loop().run_in_executor(None, self._ledger_ids, file)
+                ledger_ids = await run_in(self._pool, self._ledger_ids, file, on_cancel=Cancel.ABANDON)
             except (OSError, CorruptDataError) as error:
                 log.debug("%s is kept, because it cannot be read: %s", file.path, error)
                 return True

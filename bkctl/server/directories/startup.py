@@ -29,6 +29,7 @@ from bkctl.server.mounts import describe_unmounted
 from bkctl.storage.directory_label import read_label
 from bkctl.storage.directory_record import load_record, read_copy
 from bkctl.storage.fs import Fs
+from bkctl.storage.pools import start_in
 from bkctl.storage.unchecked import UNCHECKED
 
 _Stat = Callable[[str], os.stat_result]
@@ -68,9 +69,13 @@ async def plan_start_with_timeout(
         BookieStartError: Such a directory cannot go offline.
         CorruptDataError: The directory record is unusable.
     """
-    loop = asyncio.get_running_loop()
-    planning = loop.run_in_executor(
-        None, plan_start, settings, threads.fs, published, lambda path: threads.run(path, os.stat, path)
+    planning = start_in(
+        threads.control,
+        plan_start,
+        settings,
+        threads.fs,
+        published,
+        lambda path: threads.run(path, os.stat, path),
     )
     hung: list[int] = []
     while not planning.done():

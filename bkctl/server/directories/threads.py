@@ -15,11 +15,13 @@ from typing import Any, TypeVar, cast
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.server.directories.probe import is_separable, paths_of
-from bkctl.storage.disk_executor import DiskExecutor
+from bkctl.storage.disk_executor import DiskExecutor, NewPool
 from bkctl.storage.fs import Fs
+from bkctl.storage.pools import start_in
 
 TICK_S = 1.0
 _THREADS_MAX = 4  # per directory
+_CONTROL_THREADS_MAX = 8
 
 _Result = TypeVar("_Result")
 
@@ -28,7 +30,7 @@ _Result = TypeVar("_Result")
 class _Disk:
     """The threads of a ledger directory and its index directory, and the files that they have opened."""
 
-    executor: DiskExecutor = field(default_factory=lambda: DiskExecutor(_THREADS_MAX, "directory"))
+    executor: DiskExecutor
     fds: set[int] = field(default_factory=set)
     abandoned: bool = False
 
@@ -38,11 +40,16 @@ class DirectoryThreads:
 
     A path must be a configured directory, its `current` directory or a file in that. `fs` passes every call
     to `run`. A call that already runs on these threads must use neither.
+
+    `control` is the pool for the steps of a start or a shutdown, and for the small files of all other
+    directories. Its owner shuts it down after `close`, which runs on it.
     """
 
-    def __init__(self, settings: BookieSettings, fs: Fs) -> None:
+    def __init__(self, settings: BookieSettings, fs: Fs, new_pool: NewPool) -> None:
+        self.control = new_pool(_CONTROL_THREADS_MAX, "control")
+        self._new_pool = new_pool
         numbers = [n for n in range(len(settings.ledger_directories)) if is_separable(settings, n)]
-        self._disks = {number: _Disk() for number in numbers}
+        self._disks = {number: self._new_disk() for number in numbers}
         self._roots = {Path(path): number for number in numbers for path in paths_of(settings, number)}
         self._currents = {path / "current": number for path, number in self._roots.items()}
         self._timeout_s = settings.directory_timeout_s
@@ -56,7 +63,7 @@ class DirectoryThreads:
     def start(self, path: str, call: Callable[..., _Result], *arguments: object) -> asyncio.Future[_Result]:
         """Start such a call from the event loop. The caller need not wait for it."""
         disk = self._find(Path(path))
-        future = asyncio.get_running_loop().run_in_executor(disk.executor if disk else None, call, *arguments)
+        future = start_in(disk.executor if disk else self.control, call, *arguments)
         future.add_done_callback(lambda done: done.cancelled() or done.exception())
         return future
 
@@ -96,12 +103,15 @@ class DirectoryThreads:
         """Accept calls again for a directory that is about to come online. Blocks."""
         if number in self._disks and self._disks[number].abandoned:
             self.release(number)
-            self._disks[number] = _Disk()
+            self._disks[number] = self._new_disk()
 
     def close(self) -> None:
         """Stop the threads, without waiting for abandoned calls. Blocks."""
         for disk in self._disks.values():
             disk.executor.shutdown(wait=not disk.abandoned)
+
+    def _new_disk(self) -> _Disk:
+        return _Disk(self._new_pool(_THREADS_MAX, "directory"))
 
     def _find(self, path: Path) -> _Disk | None:
         number = self._roots.get(path, self._currents.get(path, self._currents.get(path.parent)))

@@ -14,7 +14,6 @@ Clearances are not stored, because a ledger id can be reused, and the next start
 Source: none. Upstream trusts the index.
 """
 
-import asyncio
 from array import array
 from bisect import bisect_left
 
@@ -27,6 +26,7 @@ from bkctl.server.gc.replica_check import ReplicaCheck
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import LedgerId
 
 _REMEMBERED_MAX = 1 << 20  # 8 MiB; a forgotten ledger is only looked up again
@@ -95,7 +95,7 @@ class ClearanceCheck:
         """Record the deletions that the store history lacks, and return the cleared ledgers."""
         if self._unrecorded:
             storage = self._storage
-            local = await asyncio.get_running_loop().run_in_executor(storage.shared_pool, storage.ledger_ids)
+            local = await run_in(storage.shared_pool, storage.ledger_ids, on_cancel=Cancel.ABANDON)
             await self._guard.record_deleted(np.array(self._unrecorded, np.int64), local)
         return np.array(self._cleared, np.int64)
 

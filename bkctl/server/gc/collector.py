@@ -19,12 +19,12 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import Executor, ThreadPoolExecutor
+from concurrent.futures import Executor
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import ParamSpec, TypeVar
+from typing import TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -49,6 +49,7 @@ from bkctl.storage.gc.directory import (
 )
 from bkctl.storage.gc.log_usage import EntryLogMetadataStore, LogUsage
 from bkctl.storage.gc.reserve import ReserveFiles
+from bkctl.storage.pools import Cancel, run_in, start_in
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +61,6 @@ _AFTER_CACHE_S = 0.005
 _RETRY_S = 5.0  # first retry delay after a metadata store failure or a full disk; doubles each time
 _INDEX_RESERVE_BYTES = 8 * MIB
 
-_Given = ParamSpec("_Given")
 _Result = TypeVar("_Result")
 
 
@@ -197,6 +197,7 @@ class GarbageCollector:
         """
         self._settings = settings
         self._bookie = bookie
+        self._shared_pool = bookie.storage.shared_pool
         self._garbage = garbage
         self._checkpointer = checkpointer
         self._workers: dict[DirectoryCollector, _Worker] = {}
@@ -239,7 +240,6 @@ class GarbageCollector:
             current,
             self._fs,
             storage.directories[number],
-            storage.threads[number],
             open_metadata=partial(self._open_metadata, current, index_current),
             is_cleared=cleared.__contains__,
             limiter=CompactionRateLimiter(per_second, by_bytes=by_bytes, stopped=stop),
@@ -250,7 +250,7 @@ class GarbageCollector:
             usable_bytes_min_when_full=settings.entry_log_usable_bytes_min,
         )
         offline = asyncio.get_running_loop().create_future()
-        self._workers[collector] = _Worker(ThreadPoolExecutor(1, f"gc-{number}"), stop, offline)
+        self._workers[collector] = _Worker(storage.new_pool(1, f"gc-{number}"), stop, offline)
         return collector
 
     @property
@@ -278,7 +278,7 @@ class GarbageCollector:
 
     async def _close(self, collector: DirectoryCollector) -> None:
         thread = self._workers[collector].thread
-        await asyncio.get_running_loop().run_in_executor(thread, collector.close)
+        await run_in(thread, collector.close, on_cancel=Cancel.ABANDON)
         if collector not in self._directories:
             del self._workers[collector]
         thread.shutdown(wait=False)
@@ -288,7 +288,7 @@ class GarbageCollector:
     async def run(self) -> None:
         """Collect every `gcWaitTime` ms, and sooner after a retriable failure, until cancelled."""
         wait_s = self._settings.gc_wait_ms / 1000
-        await self._in_thread(self._replenish_reserve)
+        await run_in(self._shared_pool, self._replenish_reserve, on_cancel=Cancel.ABANDON)
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
@@ -398,7 +398,7 @@ class GarbageCollector:
                 self._may_use_reserve = force or self._counters.deleted_ledgers > deleted_before
                 await self._collect_directories(force=force)
                 if self._error is None:
-                    await self._in_thread(self._replenish_reserve)
+                    await run_in(self._shared_pool, self._replenish_reserve, on_cancel=Cancel.ABANDON)
             finally:
                 self._phase, self._compaction = GcPhase.IDLE, None
             self._counters.runs += 1
@@ -459,7 +459,9 @@ class GarbageCollector:
             await work()
         except (BkctlError, OSError) as error:
             wanted = self._may_use_reserve and _is_disk_full(error)
-            if not wanted or not await self._in_thread(self._reserve.release):
+            if not (
+                wanted and await run_in(self._shared_pool, self._reserve.release, on_cancel=Cancel.ABANDON)
+            ):
                 raise
             await work()
 
@@ -501,7 +503,7 @@ class GarbageCollector:
             self._last_over_replicated = self._now()
 
     async def _local_ledgers(self) -> NDArray[np.int64]:
-        return await self._in_thread(self._bookie.storage.ledger_ids)
+        return await run_in(self._shared_pool, self._bookie.storage.ledger_ids, on_cancel=Cancel.ABANDON)
 
     async def _delete(self, ledger_id: int, *, handed_off: bool = False) -> None:
         if ledger_id not in self._bookie.pending_deletion or self._bookie.storage.ledger(ledger_id) is None:
@@ -521,18 +523,18 @@ class GarbageCollector:
         self, collector: DirectoryCollector, threshold: CompactionThreshold | None, *, force: bool
     ) -> None:
         self._phase = GcPhase.READING_LOGS
-        await self._in_thread(self._checkpointer.check_directories)
+        await run_in(self._shared_pool, self._checkpointer.check_directories, on_cancel=Cancel.ABANDON)
         # A full directory receives no new entries, so its current log would never be closed and collected.
         end_newest = force or not collector.storage.accepts_adds
         journal_logs = collector.storage.journal_logs
         if end_newest and journal_logs is not None:
             lacks_any = partial(journal_logs.has_deleted_ledgers, collector.storage.ledgers)
-            if await self._in_directory(collector, lacks_any, collector.storage_thread):
+            if await self._in_directory(collector, lacks_any, collector.storage.thread):
                 await self._checkpointer.end_journal_logs(self._bookie.resume_writers)
         closed = await self._in_directory(
             collector,
             partial(collector.storage.closed_log_ids, end_newest=end_newest),
-            collector.storage_thread,
+            collector.storage.thread,
         )
         if closed is None:
             self._note_skipped(f"{collector.directory} cannot be flushed; see 'bkctl bookie why-readonly'")
@@ -575,7 +577,11 @@ class GarbageCollector:
             await step()
             while unindexed.kept and not collector.storage.offline:
                 waiting = await self._in_directory(collector, unindexed.ledger_ids)
-                new = await self._in_thread(np.setdiff1d, waiting, examined, assume_unique=True)
+                new = await run_in(
+                    self._shared_pool,
+                    partial(np.setdiff1d, waiting, examined, assume_unique=True),
+                    on_cancel=Cancel.ABANDON,
+                )
                 if not new.size:
                     break
                 examined = np.append(examined, new)
@@ -596,12 +602,6 @@ class GarbageCollector:
             self._note_skipped(message)
             await self._in_directory(collector, partial(collector.usage.drop_records, unindexed.kept))
 
-    async def _in_thread(
-        self, call: Callable[_Given, _Result], *given: _Given.args, **named: _Given.kwargs
-    ) -> _Result:
-        loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(self._bookie.storage.shared_pool, partial(call, *given, **named))
-
     async def _in_directory(
         self, collector: DirectoryCollector, call: Callable[[], _Result], thread: Executor | None = None
     ) -> _Result:
@@ -612,7 +612,7 @@ class GarbageCollector:
         if collector.storage.offline or self._closing:
             raise CompactionStoppedError
         worker = self._workers[collector]
-        job = asyncio.get_running_loop().run_in_executor(thread or worker.thread, call)
+        job = start_in(thread or worker.thread, call)
         try:
             await asyncio.wait((job, worker.offline), return_when=asyncio.FIRST_COMPLETED)
             if not job.done():

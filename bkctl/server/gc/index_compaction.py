@@ -12,11 +12,13 @@ import random
 import threading
 import time
 from collections.abc import Collection, Sequence
+from functools import partial
 from pathlib import Path
 
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.ledger_storage import LedgerStorage
+from bkctl.storage.pools import Cancel, run_in
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +59,6 @@ class IndexCompaction:
         await self._compact(paths)
 
     async def _compact(self, paths: Sequence[Path]) -> None:
-        loop = asyncio.get_running_loop()
         self.in_progress.update(paths)
         for path in paths:
             started_s = time.monotonic()
@@ -65,9 +66,9 @@ class IndexCompaction:
             if directory.offline:
                 self.in_progress.discard(path)
                 continue
-            thread = self._threads.setdefault(directory, DiskExecutor(1, "index-compaction"))
+            thread = self._threads.setdefault(directory, self._storage.new_pool(1, "index-compaction"))
             try:
-                await loop.run_in_executor(thread, directory.compact_locations, self._stop)
+                await run_in(thread, directory.compact_locations, self._stop, on_cancel=Cancel.ABANDON)
             except OSError as error:  # the old files stay in place
                 log.error("the index %s was not compacted: %s", path, error)
             else:
@@ -87,4 +88,5 @@ class IndexCompaction:
             self._requested.cancel()
         self._stop.set()
         for thread in [*self._threads.values()]:
-            await asyncio.to_thread(thread.shutdown, cancel_futures=True)
+            stop = partial(thread.shutdown, cancel_futures=True)
+            await run_in(self._storage.shared_pool, stop, on_cancel=Cancel.ABANDON)

@@ -33,6 +33,7 @@ from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.integrity.check import Peers
 from bkctl.storage.directory_storage import NotLoadedError
 from bkctl.storage.ledger_storage import LedgerStorage
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
 
 _BATCH_ENTRIES = 1_000
@@ -122,11 +123,15 @@ class ReplicaCheck:
         self, ledger_id: LedgerId, metadata: LedgerMetadata, entry_ids: list[EntryId]
     ) -> None:
         """Read entries through the index. Raises BkctlError or OSError unless all are flushed and intact."""
-        loop, directory = asyncio.get_running_loop(), self._storage.directory_for(ledger_id)
+        directory = self._storage.directory_for(ledger_id)
         digester, wanted = Digester.of(metadata), [(ledger_id, entry_id) for entry_id in entry_ids]
         while wanted:
-            loaded = await loop.run_in_executor(
-                directory.read_pool, directory.load_entries, wanted, _LOADED_BYTES_MAX
+            loaded = await run_in(
+                directory.read_pool,
+                directory.load_entries,
+                wanted,
+                _LOADED_BYTES_MAX,
+                on_cancel=Cancel.ABANDON,
             )
             results, wanted = zip(wanted, loaded, strict=True), []
             for ids, entry in results:
@@ -188,8 +193,10 @@ class ReplicaCheck:
         directory = self._storage.directory_for(ledger_id)
         entry: bytes | Exception | None = directory.cached_entry(ledger_id, entry_id)
         if entry is None:
-            loop, wanted = asyncio.get_running_loop(), [(ledger_id, entry_id)]
-            (entry,) = await loop.run_in_executor(directory.read_pool, directory.load_entries, wanted)
+            wanted = [(ledger_id, entry_id)]
+            (entry,) = await run_in(
+                directory.read_pool, directory.load_entries, wanted, on_cancel=Cancel.ABANDON
+            )
         if isinstance(entry, CorruptDataError):
             return False
         if not isinstance(entry, bytes):
@@ -203,8 +210,8 @@ class ReplicaCheck:
 
 async def held_entries(storage: LedgerStorage, ledger_id: LedgerId) -> NDArray[np.int64]:
     """Return the ids of the ledger's entries on this bookie, ascending. Raises OSError, CorruptDataError."""
-    loop, directory = asyncio.get_running_loop(), storage.directory_for(ledger_id)
-    return await loop.run_in_executor(directory.read_pool, directory.load_entry_ids, ledger_id)
+    directory = storage.directory_for(ledger_id)
+    return await run_in(directory.read_pool, directory.load_entry_ids, ledger_id, on_cancel=Cancel.ABANDON)
 
 
 def _fragments(

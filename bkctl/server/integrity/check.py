@@ -21,7 +21,8 @@ import time
 from array import array
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from functools import partial
+from typing import Protocol
 
 import numpy as np
 from numpy.typing import NDArray
@@ -44,6 +45,7 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.preboot_check import master_key_of, read_all_ledgers
 from bkctl.storage.directory_storage import DirectoryStorage, NotLoadedError
 from bkctl.storage.ledger_ids import ascending_ids
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import (
     BookieId,
     BookieIndex,
@@ -62,8 +64,6 @@ _WINDOW_ENTRIES = 2048  # entries per index lookup
 _RETRY_S_MIN, _RETRY_S_MAX = 3.0, 300.0
 _PROGRESS_S = 10.0
 _READ_BYTES_MAX = 8 << 20
-
-_Result = TypeVar("_Result")
 
 
 class Peers(Protocol):
@@ -166,7 +166,9 @@ class IntegrityCheck:
             log.info("the data integrity check has finished: %d entries, %d bytes were copied", *copied)
 
     async def _is_needed(self) -> bool:
-        return await self._in_thread(self._storage.needs_integrity_check)
+        return await run_in(
+            self._storage.shared_pool, self._storage.needs_integrity_check, on_cancel=Cancel.ABANDON
+        )
 
     async def _pass(self) -> bool:
         """Check every ledger that is not yet repaired, and return whether all of them now are."""
@@ -174,27 +176,41 @@ class IntegrityCheck:
         status.ledgers_done = status.ledgers_failed = status.ledgers_total = 0
         status.error, status.failed_ledger = "", None
         failed, self._failed = self._failed, array("q")
-        todo = await self._in_thread(lambda: ascending_ids(self._storage.ledgers_in_limbo(), failed))
+        todo = await run_in(
+            self._storage.shared_pool,
+            lambda: ascending_ids(self._storage.ledgers_in_limbo(), failed),
+            on_cancel=Cancel.ABANDON,
+        )
         await self._check_all(todo)
         if not self._scanned_all:
             # Upstream takes closed ledgers out of limbo even if they still lack entries.
             placed = array("q")
             async for ledger_id in self._placed_here():
                 placed.append(ledger_id)
-            await self._check_all(
-                await self._in_thread(lambda: np.setdiff1d(placed, todo, assume_unique=True))
+            others = await run_in(
+                self._storage.shared_pool,
+                partial(np.setdiff1d, placed, todo, assume_unique=True),
+                on_cancel=Cancel.ABANDON,
             )
+            await self._check_all(others)
             self._scanned_all = True
         await self._flush()
-        if self._failed or (await self._in_thread(self._storage.ledgers_in_limbo)).size:
+        if self._failed or await self._has_ledgers_in_limbo():
             log.warning("data integrity: %s", status)
             return False
-        await self._in_thread(lambda: self._storage.set_needs_integrity_check(False))
+        await run_in(
+            self._storage.shared_pool,
+            self._storage.set_needs_integrity_check,
+            False,
+            on_cancel=Cancel.ABANDON,
+        )
         return True
 
-    async def _in_thread(self, call: Callable[[], _Result]) -> _Result:
-        """Run a call that blocks, or that iterates over up to a million ledgers, on the shared pool."""
-        return await asyncio.get_running_loop().run_in_executor(self._storage.shared_pool, call)
+    async def _has_ledgers_in_limbo(self) -> bool:
+        in_limbo = await run_in(
+            self._storage.shared_pool, self._storage.ledgers_in_limbo, on_cancel=Cancel.ABANDON
+        )
+        return bool(in_limbo.size)
 
     async def _placed_here(self) -> AsyncIterator[LedgerId]:
         async for ledger_id, metadata in read_all_ledgers(self._ledgers):
@@ -306,11 +322,12 @@ class IntegrityCheck:
         directory = self._storage.directory_for(ledger_id)
         unknown = [entry_id for entry_id in entry_ids if directory.cached_entry(ledger_id, entry_id) is None]
         descriptor = self._storage.ledger(ledger_id)
-        loop = asyncio.get_running_loop()
         if self._separate_indexes and descriptor is not None and descriptor.limbo:
-            return await loop.run_in_executor(directory.read_pool, _unreadable, directory, ledger_id, unknown)
+            return await run_in(
+                directory.read_pool, _unreadable, directory, ledger_id, unknown, on_cancel=Cancel.ABANDON
+            )
         keys = [index_format.entry_key(ledger_id, entry_id) for entry_id in unknown]
-        found = await loop.run_in_executor(directory.read_pool, directory.locations, keys)
+        found = await run_in(directory.read_pool, directory.locations, keys, on_cancel=Cancel.ABANDON)
         return [entry_id for entry_id, location in zip(unknown, found, strict=True) if location is None]
 
     async def _store_entry(

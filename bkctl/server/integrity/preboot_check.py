@@ -17,7 +17,6 @@ copied, and for entries that an unfinished recovery wrote to this bookie. It che
 and the VERSION files are gone.
 """
 
-import asyncio
 import enum
 import logging
 import time
@@ -38,6 +37,7 @@ from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.journal.files import delete_last_marks, first_replayable, read_last_marks
 from bkctl.storage.ledger_storage import LedgerStorage
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 log = logging.getLogger(__name__)
@@ -175,6 +175,7 @@ class PreBootCheck:
         self._settings = settings
         self._bookie_id = bookie_id
         self._storage = storage
+        self._pool = storage.shared_pool
         self._store = store
         self._loss = LostDirectories.of(settings, ())
         self._skipped: set[int] = set()  # numbers of the journals with skipped records
@@ -186,19 +187,29 @@ class PreBootCheck:
         """
         currents = self._storage.online_directories
         lost = loss = LostDirectories.of(self._settings, validation.empty)
-        if await asyncio.to_thread(may_have_lost_unsynced, self._settings, currents):
+        if await run_in(
+            self._pool, may_have_lost_unsynced, self._settings, currents, on_cancel=Cancel.ABANDON
+        ):
             log.warning("the last shutdown was unclean: acknowledged entries may not be on disk")
             loss |= LostDirectories.of_journals(self._settings, range(loss.journal_count))
         for reason in self._stale.values():
             log.warning("%s: its ledgers are in limbo until other bookies have restored them", reason)
         self._loss = loss | LostDirectories.of(self._settings, self._stale)
         if self._loss:
-            await asyncio.get_running_loop().run_in_executor(None, self._distrust_stored_ledgers)
+            await run_in(self._pool, self._distrust_stored_ledgers, on_cancel=Cancel.ABANDON)
             await self.run(self._loss)
         for number in lost.journals:
-            await asyncio.to_thread(delete_last_marks, fs, currents, number, lost.journal_count)
+            await run_in(
+                self._pool,
+                delete_last_marks,
+                fs,
+                currents,
+                number,
+                lost.journal_count,
+                on_cancel=Cancel.ABANDON,
+            )
         if validation.empty:
-            await stamp_cookies(validation, self._bookie_id, self._store, fs)
+            await stamp_cookies(validation, self._bookie_id, self._store, fs, self._pool)
 
     def _distrust_stored_ledgers(self) -> None:
         """Put the affected local ledgers in limbo, because an undo may restore those that were deleted."""
@@ -245,7 +256,7 @@ class PreBootCheck:
             self._loss |= skipped
             await self.run(skipped)
         if self._loss:
-            await asyncio.get_running_loop().run_in_executor(None, self._distrust_stored_ledgers)
+            await run_in(self._pool, self._distrust_stored_ledgers, on_cancel=Cancel.ABANDON)
 
     async def run(self, loss: LostDirectories) -> int:
         """Check every ledger that `loss` affects, and return how many may have been stored here."""
@@ -265,7 +276,7 @@ class PreBootCheck:
                 log.info(
                     "pre-boot check: scanned %d ledgers so far, %d may have been stored here", read, noted
                 )
-        await asyncio.get_running_loop().run_in_executor(None, _make_durable, self._storage, noted > 0)
+        await run_in(self._pool, _make_durable, self._storage, noted > 0, on_cancel=Cancel.ABANDON)
         took_s = time.monotonic() - started_s
         found = (
             f"{noted} may have been stored here; they are in limbo until their entries are restored"

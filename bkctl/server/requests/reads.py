@@ -38,6 +38,7 @@ from bkctl.server.requests.missing_entry import check_not_limbo, missing_entry_e
 from bkctl.server.requests.read_throttle import ReadThrottle, ThrottleState
 from bkctl.storage.directory_storage import UNBOUNDED, DirectoryStorage, LedgerDescriptor, NotLoadedError
 from bkctl.storage.gc.source_check import detect_digest
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import LedgerId
 
 log = logging.getLogger(__name__)
@@ -448,11 +449,10 @@ class ReadProcessor:
         descriptor = self._bookie.ledger(ledger_id)
         check_not_limbo(descriptor)
         self._bookie.pending_deletion.discard(ledger_id)
-        loop = asyncio.get_running_loop()
         async with self.of(descriptor.directory).listing:
             try:  # not through `run`, because a long list takes seconds on a healthy disk
-                found = await loop.run_in_executor(
-                    descriptor.directory.read_pool, _load_availability, descriptor
+                found = await run_in(
+                    descriptor.directory.read_pool, _load_availability, descriptor, on_cancel=Cancel.ABANDON
                 )
             except (OSError, CorruptDataError) as error:
                 if descriptor.directory.corruption.report_index(error, ledger_id):

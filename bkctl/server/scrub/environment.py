@@ -17,6 +17,7 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.check import Peers
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import BookieId
 
 _OVERDUE_PERIODS = 2
@@ -73,4 +74,4 @@ class ScrubEnvironment:
     ) -> _Result:
         """Run a blocking call on a directory's read pool. Raises OSError if the directory goes offline."""
         async with self._threads[storage.directory]:
-            return await asyncio.get_running_loop().run_in_executor(storage.read_pool, call, *given)
+            return await run_in(storage.read_pool, call, *given, on_cancel=Cancel.ABANDON)

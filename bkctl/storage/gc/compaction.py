@@ -35,7 +35,6 @@ import os
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache, partial
@@ -110,7 +109,6 @@ class Compactor:
         directory: Path,
         fs: Fs,
         storage: DirectoryStorage,
-        storage_thread: Executor,
         usage: EntryLogUsage,
         throttle: CompactionThrottle,
         unindexed: UnindexedRecords,
@@ -119,7 +117,6 @@ class Compactor:
         self._directory = directory
         self._fs = fs
         self._storage = storage
-        self._storage_thread = storage_thread
         self._usage = usage
         self._throttle = throttle
 
@@ -358,7 +355,7 @@ class Compactor:
     def _on_storage_thread(
         self, call: Callable[_Given, _Result], *given: _Given.args, **named: _Given.kwargs
     ) -> _Result:
-        return self._storage_thread.submit(call, *given, **named).result()
+        return self._storage.thread.submit(call, *given, **named).result()
 
 
 class _OutputLog:

@@ -11,7 +11,6 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
-from concurrent.futures import Executor
 from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path
@@ -92,7 +91,6 @@ class DirectoryCollector:
         directory: Path,
         fs: Fs,
         storage: DirectoryStorage,
-        storage_thread: Executor,
         *,
         open_metadata: Callable[[], EntryLogMetadataStore],
         is_cleared: Callable[[int], bool],
@@ -108,7 +106,6 @@ class DirectoryCollector:
         """
         self.directory = directory
         self.storage = storage
-        self.storage_thread = storage_thread
         self.usage: EntryLogUsage | None = None
         self.current_log: int | None = None
         self.too_large: set[int] = set()
@@ -120,21 +117,20 @@ class DirectoryCollector:
         self._log_bytes_max = log_bytes_max
         self._reserve_bytes = reserve_bytes
         self._usable_bytes_min_when_full = usable_bytes_min_when_full
-        self._compactor: Compactor
+        self._compactor: Compactor | None = None  # like `usage`, from the first `refresh` on
 
     def refresh(self, closed_ids: Collection[int]) -> None:
         """Recover interrupted compactions, and update the usage of the closed logs.
 
         Raises OSError, CorruptDataError, CompactionStoppedError.
         """
-        if self.usage is None:
+        if self.usage is None or self._compactor is None:
             self._metadata = self._open_metadata()
             self.usage = EntryLogUsage(self.directory, self._fs, self._metadata)
             self._compactor = Compactor(
                 self.directory,
                 self._fs,
                 self.storage,
-                self.storage_thread,
                 self.usage,
                 self._limiter,
                 self.unindexed,
@@ -156,6 +152,7 @@ class DirectoryCollector:
     def delete_dead(self) -> Iterator[int]:
         """Delete the logs that have no live ledger, and yield the size of each. Raises as `compact`."""
         assert self.usage is not None
+        assert self._compactor is not None
         for log_id in [log_id for log_id, usage in self.usage.logs.items() if not usage.live_bytes]:
             if not self.unindexed.is_kept(log_id):
                 size_bytes = self._compactor.delete_dead(log_id)
@@ -165,6 +162,7 @@ class DirectoryCollector:
     def rewrite_repaired(self) -> Iterator[CompactionResult]:
         """Rewrite the closed corrupt logs whose entries the scrubber has repaired. Raises as `compact`."""
         assert self.usage is not None
+        assert self._compactor is not None
         rewritable = self.storage.corruption.rewritable_logs
         for log_id in sorted(rewritable & {*self.usage.logs, *self.usage.damaged}):
             size_bytes = file_size(self._fs, self.directory / file_name(log_id))
@@ -188,6 +186,7 @@ class DirectoryCollector:
             CompactionStoppedError: The compaction was aborted.
         """
         assert self.usage is not None
+        assert self._compactor is not None
         end = time.monotonic() + threshold.time_s_max
         logs = {
             i: usage

@@ -21,13 +21,11 @@ from bkctl.formats.entry_log import file_name
 from bkctl.formats.index import entry_key
 from bkctl.formats.small_files import decode_last_mark
 from bkctl.server import disk_monitor, lifecycle
-from bkctl.server.directories import threads
 from bkctl.server.disk_monitor import DiskMonitor
-from bkctl.server.gc import collector
 from bkctl.server.identity import DirectoryLocks
 from bkctl.server.integrity import unclean_shutdown
 from bkctl.server.requests.connection import Connection
-from bkctl.storage import directory_storage, ledger_storage, offline_directory
+from bkctl.storage import ledger_storage
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.disk_executor import offline_error
 from bkctl.types import BookieId
@@ -65,33 +63,48 @@ class _BlockedError(Exception):
     """The job must wait for a thread that is paused further up the stack. It runs again later."""
 
 
-class _Thread(InlineExecutor):
-    """An executor. With one worker, its jobs run in order and never overlap."""
+class _Pool(InlineExecutor):
+    """A `DiskExecutor`. With one thread, its jobs run in order and never overlap.
 
-    def __init__(self, max_workers: int = 1, *_name: str) -> None:
-        self.ordered = max_workers == 1
+    Simulated disks do not hang, but a job may be abandoned while it is paused.
+    """
+
+    def __init__(self, threads_max: int, _name: str) -> None:
+        self.ordered = threads_max == 1
         self.jobs: deque[Callable[[], None]] = deque()
         self.busy = False
-        self.closed = False
+        self._closed = False
+        self._awaited: list[asyncio.Future[Any]] = []
 
     def submit(self, fn: Callable[..., Any], /, *arguments: Any, **named: Any) -> "Future[Any]":
         """Run a job for which another thread waits. The rest of the world may continue first."""
         process = asyncio.get_running_loop()
         assert isinstance(process, BookieProcess)
         process.pause_thread()
-        self.check_open()
         self._drain()
-        return super().submit(fn, *arguments, **named)
+        return super().submit(self.call, partial(fn, *arguments, **named))
 
     def accept(self, future: asyncio.Future[Any]) -> None:
-        self.check_open()
+        self._awaited = [*(each for each in self._awaited if not each.done()), future]
+        if self._closed:
+            future.set_exception(offline_error())
 
-    def check_open(self) -> None:
-        if self.closed:
-            raise RuntimeError("cannot schedule new futures after shutdown")
+    def call(self, fn: Callable[..., Any], /, *arguments: Any) -> Any:
+        if self._closed:
+            raise offline_error()
+        return fn(*arguments)
+
+    def tick(self) -> None:
+        """Do nothing, because no job lasts as long as a tick."""
+
+    def abandon(self) -> None:
+        self._closed = True
+        for future in self._awaited:
+            if not future.done():
+                future.set_exception(offline_error())
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        self.closed = True
+        self._closed = True
         if wait:
             if self.busy:
                 raise _BlockedError
@@ -100,35 +113,6 @@ class _Thread(InlineExecutor):
     def _drain(self) -> None:
         while self.jobs:
             self.jobs.popleft()()
-
-
-class _DiskThread(_Thread):
-    """A `DiskExecutor`. Simulated disks do not hang, but a job may be abandoned while it is paused."""
-
-    oldest_ticks = 0
-
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self._awaited: list[asyncio.Future[Any]] = []
-
-    def accept(self, future: asyncio.Future[Any]) -> None:
-        self._awaited = [*(each for each in self._awaited if not each.done()), future]
-        if self.closed:
-            future.set_exception(offline_error())
-
-    def call(self, fn: Callable[..., Any], /, *arguments: Any) -> Any:
-        if self.closed:
-            raise offline_error()
-        return fn(*arguments)
-
-    def tick(self) -> None:
-        """Do nothing, because no job lasts as long as a tick."""
-
-    def abandon(self) -> None:
-        self.closed = True
-        for future in self._awaited:
-            if not future.done():
-                future.set_exception(offline_error())
 
 
 class BookieProcess(Process):
@@ -150,7 +134,7 @@ class BookieProcess(Process):
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
         """Run the job a little later, and deliver its result later again."""
-        future, thread = self.create_future(), executor or _Thread()
+        future, thread = self.create_future(), executor or _Pool(1, "")
         thread.accept(future)
         thread.jobs.append(partial(self._run_job, thread, future, partial(func, *args)))
         self._soon(partial(self._next_job, thread))
@@ -159,13 +143,13 @@ class BookieProcess(Process):
     def _soon(self, event: Callable[[], None]) -> None:
         self.world.after(int(self.machines.random() * _JOB_US_MAX), event)
 
-    def _next_job(self, thread: _Thread) -> None:
+    def _next_job(self, thread: _Pool) -> None:
         if thread.busy:
             self._soon(partial(self._next_job, thread))
         elif thread.jobs:
             (thread.jobs.popleft if thread.ordered or self.machines.random() < 0.5 else thread.jobs.pop)()()
 
-    def _run_job(self, thread: _Thread, future: asyncio.Future[Any], job: Callable[[], Any]) -> None:
+    def _run_job(self, thread: _Pool, future: asyncio.Future[Any], job: Callable[[], Any]) -> None:
         if self.over or future.done():
             return
         outer, thread.busy, self._in_job = self._in_job, thread.ordered, True
@@ -461,7 +445,7 @@ def _open_indexes(current: Path, _block_cache: object) -> tuple[Any, Any]:
 
 def _storage(settings: ledger_storage.StorageSettings, fs: VolumeFs) -> ledger_storage.LedgerStorage:
     small = replace(settings, write_cache_bytes=_CACHE_BYTES)
-    return ledger_storage.LedgerStorage(small, fs, open_indexes=_open_indexes)
+    return ledger_storage.LedgerStorage(small, fs, open_indexes=_open_indexes, new_pool=_Pool)
 
 
 @contextmanager
@@ -484,14 +468,9 @@ def bookies_on(mounts: Mounts) -> Iterator[None]:
             patch.object(Connection, "__hash__", lambda _: 0),  # a set then has the same order in every run
             patch.object(DirectoryLocks, "acquire", lambda *_path: None),
             patch.object(unclean_shutdown, "open", open_file, create=True),
-            patch.object(ledger_storage, "ThreadPoolExecutor", _Thread),
-            *(
-                patch.object(each, "DiskExecutor", _DiskThread)
-                for each in (directory_storage, offline_directory, threads)
-            ),
-            patch.object(collector, "ThreadPoolExecutor", _Thread),
             patch.multiple(
                 lifecycle,
+                DiskExecutor=_Pool,
                 LedgerStorage=_storage,
                 journal_settings=small_journal,
                 open_log_metadata=lambda current, _: _fs().open_index(

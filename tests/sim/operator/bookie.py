@@ -21,12 +21,10 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.formats.index import entry_key
 from bkctl.runtime import sharded_dict
 from bkctl.server import lifecycle
-from bkctl.server.directories import threads
 from bkctl.server.disk_monitor import DiskMonitor
-from bkctl.server.gc import collector
 from bkctl.server.identity import DirectoryLocks
 from bkctl.server.requests import memory_limiter
-from bkctl.storage import directory_storage, ledger_storage
+from bkctl.storage import ledger_storage
 from bkctl.storage.fs import OsFs
 from bkctl.types import Address, BookieId
 from tests.sim.disk import Disk, Loss, SimEntryLogMetadataIndex, SimLedgersIndex, SimLocationsIndex
@@ -121,15 +119,6 @@ class _Journal(SteppedJournal):
         self._due = False
         self.step()
         self._schedule()  # one group may not take the whole queue
-
-
-class _DiskExecutor(InlineExecutor):
-    """Finishes every job at once, so that none ages or is abandoned."""
-
-    busy, oldest_ticks = False, 0
-
-    def __init__(self, *_threads: object) -> None:
-        self.tick = self.abandon = lambda: None
 
 
 class _BookieProcess(Process):
@@ -288,7 +277,7 @@ def _open_indexes(current: Path, _block_cache: object) -> tuple[Any, Any]:
 
 def _storage(settings: ledger_storage.StorageSettings, fs: _Fs) -> ledger_storage.LedgerStorage:
     small = replace(settings, write_cache_bytes=_CACHE_BYTES, read_cache_bytes=0)
-    return ledger_storage.LedgerStorage(small, fs, open_indexes=_open_indexes)
+    return ledger_storage.LedgerStorage(small, fs, open_indexes=_open_indexes, new_pool=InlineExecutor)
 
 
 async def _reject_connections(_socket: object) -> Any:
@@ -300,9 +289,6 @@ def simulated_bookies() -> Iterator[None]:
     """Replace the ports, threads, locks and indexes that `BookieServer` uses."""
     port = SimpleNamespace(close=lambda: None, getsockname=lambda: ("", _PORT))
 
-    def inline(*_threads: object) -> InlineExecutor:
-        return InlineExecutor()
-
     with ExitStack() as patches:
         for replaced in (
             patch.multiple(
@@ -311,15 +297,14 @@ def simulated_bookies() -> Iterator[None]:
                 reject_connections=_reject_connections,
                 bookie_address=lambda settings, number: Address(settings.advertised_address, number),
                 lock_directories=lambda _settings: nullcontext(DirectoryLocks()),
+                DiskExecutor=InlineExecutor,
                 Journal=_Journal,
                 LedgerStorage=_storage,
                 open_log_metadata=lambda current, _: SimEntryLogMetadataIndex(
                     _indexes(), current / "metadata"
                 ),
             ),
-            patch.multiple(ledger_storage, ThreadPoolExecutor=inline, new_block_cache=lambda *_: None),
-            *(patch.object(each, "DiskExecutor", _DiskExecutor) for each in (directory_storage, threads)),
-            patch.object(collector, "ThreadPoolExecutor", inline),
+            patch.multiple(ledger_storage, new_block_cache=lambda *_: None),
             patch.object(DiskMonitor, "_missing", lambda *_path: None),  # this and the next two only save CPU
             patch.object(sharded_dict, "_PARTS", 1),
             patch.object(memory_limiter, "_READ_BYTES_MAX", _CACHE_BYTES),

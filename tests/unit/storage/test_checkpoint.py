@@ -121,7 +121,8 @@ async def test_a_checkpoint_that_fails_at_any_step_moves_no_mark_and_loses_nothi
     expected = {}
     failures = 0
     with opened(tmp_path, fs, directory_count=2) as bookie:
-        bookie.storage.threads = (bookie.storage.threads[0],) * 2  # one step at a time
+        first, second = bookie.storage.directories
+        second.thread = first.thread  # one step at a time
         for fail_at in range(1, 80):
             for ledger_id in (1, 2):
                 entry = entry_of(ledger_id, fail_at)
@@ -264,6 +265,8 @@ async def test_capacity_is_freed_gradually_during_a_flush(
                 entry_id += 1
 
         checkpoint = asyncio.create_task(bookie.checkpointer.checkpoint(resume_writers))
+        while directory.flushing is None:  # a thread checks the directories first
+            await asyncio.sleep(0)
         filled = []
         for past_s in (0.0, 20.0, 60.0, 100.0, 300.0):
             now_s = began_s + past_s

@@ -18,6 +18,7 @@ from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import reused_ids
 from bkctl.server.directories.retention import JournalRetention
 from bkctl.storage.directory_record import read_copy
+from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.retained_journals import list_retained
 from bkctl.types import DigestType, LedgerMetadata, Segment
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, metadata_store, read
@@ -265,7 +266,9 @@ async def test_files_are_kept_while_their_use_cannot_be_determined(site, cause):
         await write(server)
         await fail(site, server)
         await server.flush()
-    retention = JournalRetention(site.fs, [site.root / "journal"], lambda: server.directories.record)
+    retention = JournalRetention(
+        site.fs, DiskExecutor(1, "test"), [site.root / "journal"], lambda: server.directories.record
+    )
     guard = AsyncMock(may_delete=cause != "deletion disabled")
     guard.history.record.restore_ids = ()
     deleted = guard.store.ledgers.read.side_effect = NoSuchLedgerOnMetadataServerError("deleted")

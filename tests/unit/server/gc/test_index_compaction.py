@@ -14,7 +14,8 @@ from bkctl.config.bookie import load_bookie_settings
 from bkctl.errors import BadInputError
 from bkctl.formats.index import entry_key
 from bkctl.server.gc.index_compaction import IndexCompaction
-from bkctl.storage.directory_storage import DirectorySettings, DirectoryStorage
+from bkctl.storage.directory_storage import DirectoryFiles, DirectorySettings, DirectoryStorage
+from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index import open_indexes
 from bkctl.storage.index.database import new_block_cache
@@ -36,6 +37,7 @@ class Directory:
 class Storage:
     def __init__(self, *directories: Directory) -> None:
         self.directories = directories
+        self.new_pool, self.shared_pool = DiskExecutor, DiskExecutor(1, "shared")
 
 
 def paths_of(storage: Any) -> list[Path]:
@@ -137,7 +139,9 @@ def stored(tmp_path: Path, ledger_count: int) -> tuple[DirectoryStorage, Path, C
     for ledger_id in range(ledger_count):
         locations.put([entry_key(ledger_id, i) for i in range(2000)], range(5000, 7000))
     settings = DirectorySettings(tmp_path, 1 << 20, 1 << 20, 0, 1 << 20)
-    storage = DirectoryStorage(settings, OsFs(), ledgers=ledgers, locations=locations)
+    storage = DirectoryStorage(
+        settings, DirectoryFiles.open(settings, OsFs(), ledgers, locations), DiskExecutor
+    )
 
     def close() -> None:
         storage.close()

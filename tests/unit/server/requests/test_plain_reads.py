@@ -97,7 +97,6 @@ class History:
             directory.directory,
             OsFs(),
             directory,
-            self.server.storage.threads[number],
             open_metadata=lambda: EntryLogMetadataIndex.open(self.home / f"metadata-{number}"),
             is_cleared=lambda _: True,
             limiter=CompactionRateLimiter(0, by_bytes=False, stopped=threading.Event()),
