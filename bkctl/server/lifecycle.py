@@ -19,10 +19,10 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 from bkctl.config.bookie import BookieSettings, scrub_window
 from bkctl.errors import CorruptDataError, RefusedError
@@ -46,10 +46,14 @@ from bkctl.security.tls import bookie_tls_context
 from bkctl.server.bookie import Bookie, Token
 from bkctl.server.denial_check import DenialCheck
 from bkctl.server.directories.corrupt_indexes import open_storage
+from bkctl.server.directories.directory_set import DirectorySet
+from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.manager import DirectoryManager
+from bkctl.server.directories.markers import ReplicaMarkers
 from bkctl.server.directories.probe import paths_of
 from bkctl.server.directories.reused_ids import StaleLedgers
+from bkctl.server.directories.slot import DiskAccess
 from bkctl.server.directories.startup import (
     StartPlan,
     confirm_plan,
@@ -67,7 +71,6 @@ from bkctl.server.gc.index_compaction import IndexCompaction
 from bkctl.server.gc.ledgers import GarbageLedgerFinder, GcRateLimits
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.identity import (
-    DirectoryLocks,
     bind_port,
     bookie_address,
     bookie_id_of,
@@ -94,6 +97,7 @@ from bkctl.server.state_publisher import StatePublisher
 from bkctl.server.statistics import BookieStatistics
 from bkctl.server.storage_settings import journal_settings, storage_settings
 from bkctl.server.store_guard import StoreGuard
+from bkctl.server.tasks import BookieTasks
 from bkctl.storage.checkpoint import Checkpointer, wait_for_disks
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.disk_executor import DiskExecutor
@@ -165,7 +169,8 @@ class BookieServer:
         self.abandoned = False  # `stop` left files open, because a disk hangs; the process must exit
         self.endpoints: tuple[Endpoint, ...] = ()  # as registered
         self._exits = contextlib.AsyncExitStack()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self.tasks = BookieTasks()
+        self._spawn, self._fail = self.tasks.spawn, self.tasks.fail
         self._checkpoint_wanted = asyncio.Event()
         self._disk_check_wanted = asyncio.Event()
         # The reasons why the bookie is read-only; empty while it is writable.
@@ -180,7 +185,7 @@ class BookieServer:
         self.keys = bookie_tls_context(settings)
         self.security: SecurityMonitor | None = None  # set by the process that owns the internal client
         self.authenticator = create_authenticator(settings)
-        self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
+        self.failed = self.tasks.failed
         self.bookie_id: BookieId
         self.instance_id: str | None = None  # the cluster's, as in the cookies
         self.address: Address
@@ -189,7 +194,7 @@ class BookieServer:
         self.storage: LedgerStorage
         self.journals: Sequence[Journal]
         self.watchdog: DiskWatchdog
-        self.directories: DirectoryManager
+        self.directories: DirectorySet
         self.checkpointer: Checkpointer
         self.listener: Listener
         self.guard: StoreGuard
@@ -243,11 +248,11 @@ class BookieServer:
         await integrity.finish_replay()
         await self.directories.record_replayed_fences()
         self._serve(journals)
-        self._exits.callback(self._spawn(self.directories.watch()).cancel)
+        self._exits.callback(self._spawn(self.isolation.watch()).cancel)
         # Advance the mark past the replayed records, so that a bookie that is killed repeatedly replays each
         # record only once.
         try:
-            await self.directories.checkpoint(self.checkpointer.checkpoint)
+            await self.isolation.checkpoint(self.checkpointer.checkpoint)
             self.labels.note_checkpoint()
         except OSError as error:
             if error.errno not in NO_SPACE:
@@ -276,7 +281,19 @@ class BookieServer:
         self._spawn(self._watch_disks())
         self._spawn(self.watchdog.run(self._apply_read_only))
         self._spawn(self.watchdog.publish_changes(self._publish_mode))
-        await self.directories.start()
+        self.directory_manager = DirectoryManager(
+            settings,
+            self.directories,
+            cookie=self._cookie,
+            isolation=self.isolation,
+            guard=self.guard,
+            labels=self.labels,
+            markers=self._markers,
+            integrity=self.integrity,
+            flush=self.flush,
+            spawn=self._spawn,
+        )
+        await self.directory_manager.start()
         self.serving = True
         if self._component is not None:
             await self._component.serving(True)
@@ -325,22 +342,25 @@ class BookieServer:
             self.threads.control,
             self._open_storage,
             record,
-            locks,
             [*validation.empty, *stale],
             on_cancel=Cancel.ABANDON,
         )
-        self.directories = DirectoryManager(
-            self,
+        access = DiskAccess(self._fs, self.storage, self.threads, self._monitor, locks)
+        self.directories = await run_in(
+            self.threads.control,
+            DirectorySet,
             settings,
-            self._fs,
             record,
-            cookie=validation.cookie,
-            storage=self.storage,
-            monitor=self._monitor,
-            threads=self.threads,
-            locks=locks,
-            spawn=self._spawn,
+            access,
+            self._spawn,
+            on_cancel=Cancel.ABANDON,
         )
+        self.isolation = FailureIsolation(settings, self.directories, self._spawn)
+        self._cookie = validation.cookie
+        self._markers = ReplicaMarkers(self.store, self.bookie_id, lambda: self.directories.record)
+        self.directories.hooks.changed.append(self.directories_changed)
+        self.directories.hooks.joining.append(self.prepare_directory)
+        self.directories.hooks.closing.append(self.release_directory)
         await self.directories.open(validation.empty if validation.known else ())
         history = await run_in(self.threads.control, self._load_history, plan, on_cancel=Cancel.ABANDON)
         self.guard = StoreGuard(
@@ -380,11 +400,9 @@ class BookieServer:
             self._exits.push_async_callback(self._component.close)
             self.endpoints += tuple(await self._component.open(self))
 
-    def _open_storage(
-        self, record: DirectoryRecord, locks: DirectoryLocks, lost: Sequence[Path]
-    ) -> DirectoryRecord:
+    def _open_storage(self, record: DirectoryRecord, lost: Sequence[Path]) -> DirectoryRecord:
         self.storage = LedgerStorage(storage_settings(self.settings), self._fs)
-        record = open_storage(self.storage, self.settings, record, self._monitor, locks, lost)
+        record = open_storage(self.storage, self.settings, record, lost)
         self._close_in_thread(self.storage.close)
         self.usable_settings = without_offline(self.settings, record)
         return record
@@ -457,7 +475,7 @@ class BookieServer:
             if settings.check_first_adds
             else None,
         )
-        self.bookie.on_offline_ledger = self.directories.rejected
+        self.bookie.on_offline_ledger = self._markers.watch
         self._apply_read_only()
         denials = DenialCheck(self.store, self.bookie_id, self._spawn) if settings.check_first_adds else None
         self.reads = ReadProcessor(self.bookie, self.settings.read_share_min, denials)
@@ -531,11 +549,6 @@ class BookieServer:
 
     # -- ledger directories ----------------------------------------------------------------------
 
-    async def check_integrity(self) -> None:
-        """Restore the entries of the ledgers in limbo, if an integrity check is due and there are peers."""
-        if self.integrity is not None:
-            await self.integrity.run()
-
     def directories_changed(self) -> None:
         """Adapt the components to a ledger directory that has gone offline or come online."""
         self.usable_settings = without_offline(self.settings, self.directories.record)
@@ -579,7 +592,7 @@ class BookieServer:
                 repair_limiter=RateLimiter(settings.integrity_bytes_per_s),
                 flush=self.flush,
                 check_directory=self._check_directory,
-                suspect_disk=self.directories.suspect,
+                suspect_disk=self.isolation.suspect,
             )
         )
         self._exits.push_async_callback(self.scrubber.close)
@@ -610,23 +623,6 @@ class BookieServer:
         )
 
     # -- background tasks ------------------------------------------------------------------------
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._done)
-        return task
-
-    def _done(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._fail(error)
-
-    def _fail(self, error: BaseException) -> None:
-        """Report a fatal error through `failed`, so that the bookie stops serving and shuts down."""
-        if not self.failed.done():
-            log.error("the bookie stops: %s", error)
-            self.failed.set_result(error)
 
     async def _checkpoint_regularly(self) -> None:
         while True:
@@ -665,7 +661,7 @@ class BookieServer:
             while not (check.done() or self._disk_check_wanted.is_set()):
                 await wait_for_disks([check], _SLOW_CHECK_S)
                 if not check.done() or any(each.state is DirectoryState.FAILED for each in check.result()):
-                    await self.directories.isolate_failures()
+                    await self.isolation.isolate_failures()
             if self._disk_check_wanted.is_set():
                 continue  # the directories have changed, so the reports are out of date
             self._apply_disk_reports(check.result())
@@ -675,7 +671,8 @@ class BookieServer:
                 await self._mark_dirty()
 
     def _apply_disk_reports(self, reports: Sequence[DirectoryReport]) -> None:
-        fatal = self._disks.apply_reports(reports, self.storage.directories)
+        self.directories.apply_reports(reports)
+        fatal = self._disks.apply_reports(reports)
         self._apply_read_only()
         if fatal is not None:
             self._fail(OSError(fatal))
@@ -731,9 +728,7 @@ class BookieServer:
         """
         started_ns = self.statistics.now_ns()
         try:
-            await self.directories.checkpoint(
-                partial(self.checkpointer.checkpoint, self.bookie.resume_writers)
-            )
+            await self.isolation.checkpoint(partial(self.checkpointer.checkpoint, self.bookie.resume_writers))
         except (OSError, CorruptDataError):
             self.statistics.failed_checkpoints += 1
             raise
@@ -785,10 +780,9 @@ class BookieServer:
         if not self.failed.done():
             await self.state_publisher.unregister()  # before any step that may wait for a disk
             # A failed directory that is still in service would block the last labels.
-            await self.directories.isolate_failures()
+            await self.isolation.isolate_failures()
         await self.directories.stop()
-        for task in list(self._tasks):
-            task.cancel()
+        self.tasks.cancel_all()
         clean = not self.failed.done()
         if clean:
             self.bookie.read_only = True

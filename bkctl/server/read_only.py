@@ -19,7 +19,6 @@ from collections.abc import Iterable, Sequence
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
-from bkctl.storage.directory_storage import DirectoryStorage
 
 _BYTES_PER_S_MAX = 2 << 30  # upper bound on the rate at which a bookie fills a disk
 _INTERVAL_S_MIN = 0.1
@@ -93,19 +92,10 @@ class ReadOnlyPolicy:
                 self._severe.add(subject)
         return reason != old
 
-    def apply_reports(
-        self, reports: Sequence[DirectoryReport], directories: Sequence[DirectoryStorage]
-    ) -> str | None:
-        """Apply the disk monitor's reports. Return a reason if the bookie must stop, and otherwise None.
-
-        `directories` holds the storage of each ledger directory, in the configured order.
-        """
+    def apply_reports(self, reports: Sequence[DirectoryReport]) -> str | None:
+        """Apply the disk monitor's reports. Return a reason if the bookie must stop, and otherwise None."""
         self.reports = reports
         ledgers = [report for report in reports if report.role is DirectoryRole.LEDGERS]
-        for report, directory in zip(ledgers, directories, strict=True):
-            in_service = not (directory.offline or directory.draining)
-            directory.accepts_adds = in_service and report.accepts_adds
-            directory.accepts_recovery_adds = in_service and report.recovery_adds
         journals = [report for report in reports if report.role is DirectoryRole.JOURNAL]
         self.full_journals = [
             number for number, report in enumerate(journals) if report.state is DirectoryState.FULL

@@ -136,10 +136,19 @@ class LocatedFetch(CompiledJob, Protocol):
 
 
 class DirectoryStorage(LedgerStates["DirectoryStorage"]):
-    """Stores the ledgers of one ledger directory."""
+    """Stores the ledgers of one ledger directory.
 
-    draining = False  # an operator is taking it offline
-    offline = False  # see `LedgerStorage.retire`
+    Only the directory's owner, `server.directories.slot`, changes the following attributes.
+
+    Attributes:
+        offline: Whether this storage is out of service. It then denies nothing.
+        accepts_adds: False while the directory is full or is going offline. Its ledgers cannot move to
+            another directory.
+        accepts_recovery_adds: Likewise for recovery adds, which need less free space.
+    """
+
+    offline = False
+    accepts_adds = accepts_recovery_adds = True
 
     def __init__(self, settings: DirectorySettings, files: DirectoryFiles, new_pool: NewPool) -> None:
         """Load the ledger states. The caller remains responsible for closing both indexes.
@@ -167,8 +176,6 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self._spare = WriteCache(arena_bytes)
         self._frozen: _Frozen | None = None
         self.corruption = CorruptionReports()
-        # False while a disk of this directory is full. Its ledgers cannot move to another directory.
-        self.accepts_adds = self.accepts_recovery_adds = True
         self.flush_errors: list[BaseException] = []  # the last two, since a flush succeeded
         self.write_cache_hits = 0  # in entries
         self.fill_limit = 1.0  # fraction of the write cache that adds may fill; see `checkpoint`

@@ -174,18 +174,9 @@ class LedgerStorage:
             self._open[directory] = exits.pop_all()
         return directory
 
-    def retire(self, number: int) -> DirectoryStorage:
-        """Replace a directory by an `OfflineDirectory`, and return it for `close_directory`.
-
-        It keeps its content, so that reads in flight deny nothing. Its reads from disk fail, because they may
-        be blocked on its disk.
-        """
-        directory = self.directories[number]
-        directory.offline = True
-        directory.accepts_adds = directory.accepts_recovery_adds = False
-        directory.read_pool.abandon()
-        self.install(number, OfflineDirectory(directory.directory, self.new_pool))
-        return directory
+    def install_stand_in(self, number: int) -> None:
+        """Put an `OfflineDirectory` at this position. The caller must close the directory that was there."""
+        self.install(number, OfflineDirectory(self.current_directories[number], self.new_pool))
 
     def install(self, number: int, directory: DirectoryStorage) -> None:
         """Put a directory at this position."""

@@ -37,6 +37,7 @@ class OfflineDirectory(DirectoryStorage):
     """
 
     offline = True
+    accepts_adds = accepts_recovery_adds = False
 
     def __init__(self, current: Path, new_pool: NewPool) -> None:
         settings = DirectorySettings(
@@ -52,7 +53,6 @@ class OfflineDirectory(DirectoryStorage):
         )
         super().__init__(settings, files, new_pool)
         self.read_pool.abandon()
-        self.accepts_adds = self.accepts_recovery_adds = False
         self.replayed_fences: set[int] = set()
         self.records_retained = False
 

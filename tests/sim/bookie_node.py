@@ -119,7 +119,6 @@ class _Directory(DirectoryStorage):
         self.read_pool = InlineExecutor()  # type: ignore[assignment]
         self._frozen = None
         self.journal_logs = self._open_logs = None
-        self.accepts_adds = self.accepts_recovery_adds = True
         self.fill_limit = 1.0
         self.write_cache_hits = 0
 

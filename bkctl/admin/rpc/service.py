@@ -253,13 +253,13 @@ class AdminService:
         server = self._serving()
         number = server.directories.number_of(request.path)
         reason = ": ".join(filter(None, ("an operator took it offline", one_line(request.reason))))
-        await server.directories.take_offline(number, reason, dry_run=request.dry_run)
+        await server.directory_manager.take_offline(number, reason, dry_run=request.dry_run)
         return directory_message(server, number)
 
     async def bring_directory_online(self, request: pb.BringDirectoryOnlineRequest) -> pb.LedgerDirectory:
         server = self._serving()
         number = server.directories.number_of(request.path)
-        await server.directories.bring_online(
+        await server.directory_manager.bring_online(
             number, keep_data=request.keep_data, force=request.force, dry_run=request.dry_run
         )
         return directory_message(server, number)

@@ -15,7 +15,7 @@ from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.directory_record import ServiceState
 from bkctl.runtime.histogram import Histogram
-from bkctl.server.directories.manager import DirectoryStatus
+from bkctl.server.directories.directory_set import DirectoryStatus
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
 from bkctl.server.gc.collector import CompactionType, GcStatus
 from bkctl.server.lifecycle import BookieServer

@@ -6,9 +6,7 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
 from bkctl.runtime.timestamps import now_ms
-from bkctl.server.directories.probe import is_separable, paths_of
-from bkctl.server.disk_monitor import DiskMonitor
-from bkctl.server.identity import DirectoryLocks
+from bkctl.server.directories.probe import is_separable
 from bkctl.storage.ledger_storage import LedgerStorage
 
 _ERROR_CHARS_MAX = 900
@@ -18,8 +16,6 @@ def open_storage(
     storage: LedgerStorage,
     settings: BookieSettings,
     record: DirectoryRecord,
-    monitor: DiskMonitor,
-    locks: DirectoryLocks,
     lost: Collection[Path],
 ) -> DirectoryRecord:
     """Open the storage, and return `record` with those directories offline. Raises as `LedgerStorage.open`.
@@ -31,6 +27,4 @@ def open_storage(
         reason = f"{error[-_ERROR_CHARS_MAX:]}; after the next start, run 'bkctl disk online --keep-data'"
         entry = DirectoryEntry(ServiceState.OFFLINE, since_ms=now_ms(), reason=reason)
         record = record.with_entry(number, entry)
-        monitor.ignore(paths_of(settings, number))
-        locks.release(storage.current_directories[number])
     return record

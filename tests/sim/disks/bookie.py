@@ -361,7 +361,7 @@ class Machine:
         self.replacing += 1
         self.replayed |= keep_data  # the retained journal files are applied to the old disk
         try:
-            await self.server.directories.bring_online(number, keep_data=keep_data)
+            await self.server.directory_manager.bring_online(number, keep_data=keep_data)
         finally:
             self.replacing -= self.process is process
 

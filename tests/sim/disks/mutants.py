@@ -10,8 +10,8 @@ from bkctl.formats.directory_label import PublishedLabels
 from bkctl.metadata.generations import Generations
 from bkctl.server.bookie import Bookie
 from bkctl.server.directories import join, startup, verdict
+from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.labels import LabelWriter
-from bkctl.server.directories.manager import DirectoryManager
 from bkctl.server.directories.retention import JournalRetention
 from bkctl.server.directories.reused_ids import StoreClock
 from bkctl.server.integrity.preboot_check import LossAction, PreBootCheck
@@ -115,7 +115,7 @@ MUTANTS = [
     Mutant(
         "D9",
         "the log mark advances although nothing records that a directory is offline",
-        lambda: patch.object(DirectoryManager, "_write", AsyncMock()),
+        lambda: patch.object(DirectorySet, "_write", AsyncMock()),
         "stale disks",
         400,
     ),

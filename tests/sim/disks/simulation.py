@@ -459,7 +459,7 @@ class Simulation:
             if machine.server is not None:
                 self.faults.failed.add((machine, number))
                 self._request(
-                    machine, _may_fail(machine.server.directories.take_offline(number, "a simulation"))
+                    machine, _may_fail(machine.server.directory_manager.take_offline(number, "a simulation"))
                 )
                 self._offline_commands.append(self._calls[-1])
 

@@ -20,6 +20,7 @@ from bkctl.metadata.generations import timeline_path
 from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.bookies import directories, maintenance, rolling_restart, stop_check
 from bkctl.operations.bookies.stop_check import check_stop
+from bkctl.server.directories.slot import SlotState
 from bkctl.types import BookieId
 from tests.sim.operator.bookie import SimBookie
 from tests.sim.operator.oracle import Ledger
@@ -228,7 +229,7 @@ class MaintenanceSimulation(Simulation):
         for ledger in self.oracle.ledgers.values():
             if ledger.ledger_id % self.ledger_directories == number:
                 self.oracle.fault(bookie, ledger, range(ledger.sent))
-        await bookie.server.directories.take_offline(number, "simulated")
+        await bookie.server.directory_manager.take_offline(number, "simulated")
         self.world.covered["directory offline"] += 1
 
     # -- faults --------------------------------------------------------------------------------------
@@ -279,7 +280,9 @@ class MaintenanceSimulation(Simulation):
         for bookie, number in self._directories(word, name):
             self._run(Step("fail_disk", (bookie.name, name)))
             self._run(Step("delete", (name,)))
-            bookie.process.call(bookie.server.directories.bring_online(number, keep_data=True, force=True))
+            bookie.process.call(
+                bookie.server.directory_manager.bring_online(number, keep_data=True, force=True)
+            )
             self._wait([bookie.process])
             self.world.covered["ledger retained"] += bookie.server.guard.history.retained.size
             self._run(Step("undo", ("delete",)))
@@ -293,8 +296,9 @@ class MaintenanceSimulation(Simulation):
     def _serves(self, bookie: SimBookie, ledger: Ledger) -> bool:
         if (server := bookie._listening) is None:
             return False
-        directory = server.storage.directory_for(ledger.ledger_id)
-        return not (directory.offline or directory.draining or ledger.ledger_id in directory.retained)
+        slot = server.directories.slots[ledger.ledger_id % len(server.directories.slots)]
+        serves = slot.state in (SlotState.ONLINE, SlotState.RESTORING)
+        return serves and ledger.ledger_id not in slot.storage.retained
 
     def _sources(self, ledger: Ledger, entry_id: int) -> set[BookieId]:
         """Return the bookies from which a reader can get the entry now."""

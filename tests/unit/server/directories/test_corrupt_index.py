@@ -116,7 +116,7 @@ async def test_an_index_that_cannot_be_opened_is_offline_until_its_rebuild(tmp_p
     command += ["-j", *settings.journal_directories] if name == "ledgers" else []
     await asyncio.to_thread(subprocess.run, command, check=True)
     async with site.bookie() as server:
-        await server.directories.bring_online(number, keep_data=True)
+        await server.directory_manager.bring_online(number, keep_data=True)
         assert server.storage.directories[number].load_entries([(number, 0)]) == [entry(number, 0)]
 
 

@@ -112,11 +112,11 @@ async def test_any_two_swapped_volumes_are_named_and_left_unchanged(tmp_path, la
 async def test_the_disk_of_another_position_does_not_come_online(tmp_path):
     async with Site(tmp_path, 3).bookie() as server:
         for number in (1, 2):
-            await server.directories.take_offline(number, "test")
+            await server.directory_manager.take_offline(number, "test")
         await eventually_async(lambda: all(status.released for status in server.directories.statuses))
         swap(tmp_path, "disk-1", "disk-2")
         with pytest.raises(RefusedError, match="should be ledger directory 1 but holds ledger directory 2"):
-            await server.directories.bring_online(1, keep_data=True, force=True)
+            await server.directory_manager.bring_online(1, keep_data=True, force=True)
 
 
 @pytest.mark.fault("F54")
@@ -222,7 +222,7 @@ async def test_a_rollback_of_one_of_two_directories_under_a_running_bookie_takes
     async with site.bookie() as server:
         path.write_bytes(old)
         await server.labels.update()
-        await server.directories.isolate_failures()
+        await server.isolation.isolate_failures()
         wire = await Wire.to(server)
         assert [(await wire.ask(read(ledger_id, 0))).rc for ledger_id in (2, 3)] == [UNKNOWN, 0]
 

@@ -68,9 +68,9 @@ async def test_a_directory_is_offline_until_its_disk_is_mounted(mount, tmp_path,
     async with site.bookie() as server:
         assert states(server) == [ONLINE, OFFLINE]
         with pytest.raises(RefusedError, match="is not mounted"):
-            await server.directories.bring_online(1, force=True)
+            await server.directory_manager.bring_online(1, force=True)
         assert (os.listdir(site.disks[1]), os.listdir(removed)) == ([], site_files)
         removed.rename(site.disks[1])
         mount(*site.disks)
-        await server.directories.bring_online(1, keep_data=True)
+        await server.directory_manager.bring_online(1, keep_data=True)
         assert OFFLINE not in states(server)

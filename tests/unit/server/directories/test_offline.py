@@ -84,14 +84,14 @@ async def test_a_generation_that_the_failure_held_back_is_recorded(tmp_path: Pat
         generation = server.guard.history.record.generation
         await server.guard.advance()
         assert server.guard.history.record.generation == generation
-        await server.directories.take_offline(0, "test")
+        await server.directory_manager.take_offline(0, "test")
         await eventually_async(lambda: server.guard.history.record.generation > generation)
 
 
 async def test_no_version_3_request_is_denied(tmp_path: Path) -> None:
     async with Site(tmp_path).bookie() as server:
         await write_both(server)
-        await server.directories.take_offline(1, "test")
+        await server.directory_manager.take_offline(1, "test")
         wire = await Wire.to(server)
         unknown, read_only = ResultCode.EUNKNOWNLEDGERSTATE.status, ResultCode.EREADONLY.status
         for expected, operation, fields in (
@@ -126,7 +126,7 @@ async def test_a_separate_index_directory_takes_its_ledger_directory_offline(tmp
     async with site.bookie() as server:
         await write_both(server)
         site.fs.dead.add("index-1")
-        server.directories.suspect()
+        server.isolation.suspect()
         await eventually_async(lambda: OFFLINE in states(server))
         assert server.directories.statuses[1].reason.startswith(f"{tmp_path}/index-1 is unusable")
         await check_only_one_serves(server, 1, 1)
@@ -158,7 +158,7 @@ async def test_an_unreadable_entry_log_does_not_take_a_directory_offline(tmp_pat
         await write_both(server)
         await server.flush()
         site.fs.dead.add("disk-1/current/0.log")
-        await server.directories.isolate_failures()
+        await server.isolation.isolate_failures()
         assert states(server) == [ONLINE, ONLINE]
         site.fs.dead.clear()
 
@@ -167,11 +167,11 @@ async def test_the_last_directory_stays_in_service(tmp_path: Path) -> None:
     site = Site(tmp_path)
     async with site.bookie() as server:
         await write_both(server)
-        await server.directories.take_offline(0, "test")
+        await server.directory_manager.take_offline(0, "test")
         with pytest.raises(RefusedError, match="last ledger directory"):
-            await server.directories.take_offline(1, "test")
+            await server.directory_manager.take_offline(1, "test")
         site.fs.dead.add("disk-1")
-        await server.directories.isolate_failures()
+        await server.isolation.isolate_failures()
         assert states(server) == [OFFLINE, ONLINE]
         site.fs.dead.clear()
 
@@ -179,7 +179,7 @@ async def test_the_last_directory_stays_in_service(tmp_path: Path) -> None:
 async def test_a_directory_that_holds_the_journal_stays_in_service(tmp_path: Path) -> None:
     async with Site(tmp_path, journalDirectories=f"{tmp_path}/disk-0").bookie() as server:
         with pytest.raises(RefusedError, match="also holds a journal"):
-            await server.directories.take_offline(0, "test")
+            await server.directory_manager.take_offline(0, "test")
 
 
 async def test_other_directories_accept_adds_while_one_hangs(tmp_path: Path) -> None:
@@ -219,7 +219,7 @@ async def test_the_ledgers_of_an_offline_directory_are_marked(tmp_path: Path) ->
         for ledger_id, last in ((2, 0), (3, None), (5, 0), (7, None)):  # 7 has no entry yet
             await create_ledger(server, ledger_id, last=last)
         await write_both(server)
-        await server.directories.take_offline(1, "test")
+        await server.directory_manager.take_offline(1, "test")
         markers = server.store.underreplication
         assert (await eventually_async(lambda: markers.read_marker(LedgerId(5)))).replicas == (ME,)
         await eventually_async(lambda: markers.read_marker(LedgerId(3)))
@@ -258,7 +258,7 @@ async def test_a_bookie_does_not_start_without_knowing_which_directory_is_offlin
     site = Site(tmp_path)
     async with site.bookie() as server:
         await write_both(server)
-        await server.directories.take_offline(1, "test")
+        await server.directory_manager.take_offline(1, "test")
     (tmp_path / "journal/current" / RECORD_NAME).write_bytes(b"corrupt")
     async with site.bookie() as server:  # the other copy suffices
         assert states(server) == [ONLINE, OFFLINE]

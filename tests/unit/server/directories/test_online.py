@@ -54,7 +54,7 @@ async def test_clients_continue_and_autorecovery_moves_the_replicas(tmp_path: Pa
 
         await eventually_async(has_spare)
         site.fs.dead.add("disk-1")
-        await server.directories.isolate_failures()
+        await server.isolation.isolate_failures()
         for writer in writers:
             await writer.append_many(PAYLOADS)
             await writer.close()
@@ -85,11 +85,11 @@ async def test_an_empty_directory_gets_its_entries_back(tmp_path: Path, number: 
                 writer = await client.create_ledger(ensemble_size=2, write_quorum_size=2, ack_quorum_size=2)
                 await writer.append_many(PAYLOADS)
                 await writer.close()
-            await server.directories.take_offline(number, "test")
+            await server.directory_manager.take_offline(number, "test")
             await eventually_async(lambda: server.directories.statuses[number].released)
             assert guard.exists()
             old = site.replace_disk(number)
-            await server.directories.bring_online(number)
+            await server.directory_manager.bring_online(number)
             await eventually_async(lambda: states(server) == [ONLINE, ONLINE] and not guard.exists())
         async with site.bookie() as server:
             wire = await Wire.to(server)
@@ -106,12 +106,12 @@ async def test_an_empty_directory_gets_its_entries_back(tmp_path: Path, number: 
 async def test_an_old_disk_is_stale_even_if_a_crash_left_later_epochs_on_it(tmp_path: Path) -> None:
     site = Site(tmp_path)
     async with site.bookie() as server:
-        await server.directories.take_offline(0, "test")
+        await server.directory_manager.take_offline(0, "test")
         await eventually_async(lambda: server.directories.statuses[0].released)
         old = site.replace_disk(0)
         unfinished = DirectoryRecord(server.directories.record.epoch + 10, (DirectoryEntry(),) * 2)
         write_copy(OsFs(), next(old.rglob("VERSION")).parent, unfinished)
-        await server.directories.bring_online(0)
+        await server.directory_manager.bring_online(0)
         await eventually_async(lambda: states(server) == [ONLINE, ONLINE])
     shutil.rmtree(site.disks[0])
     old.rename(site.disks[0])
@@ -128,11 +128,11 @@ async def test_fences_and_tombstones_survive_without_metadata(tmp_path: Path) ->
             assert (await wire.ask(fence(ledger_id))).rc == 0
         server.bookie.delete_ledger(5)
         site.fs.dead.add("disk-1")
-        await server.directories.isolate_failures()
+        await server.isolation.isolate_failures()
     site.fs.dead.clear()
     site.replace_disk(1)
     async with site.bookie() as server:
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
     async with site.bookie() as server:
         wire = await Wire.to(server)
         assert [(await wire.ask(add(ledger_id, 1))).rc for ledger_id in (3, 5, 7)] == [EFENCED, EFENCED, 0]
@@ -145,11 +145,11 @@ async def test_the_writer_of_a_ledger_that_was_never_stored_continues(tmp_path: 
         wire = await Wire.to(server)
         await create_ledger(server, 3)
         assert (await wire.ask(add(3, 0))).rc == 0
-        await server.directories.take_offline(1, "test")
+        await server.directory_manager.take_offline(1, "test")
         await create_ledger(server, 5)
         await eventually_async(lambda: server.directories.statuses[1].released)
         site.replace_disk(1)
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
         assert [(await wire.ask(add(ledger_id, 1))).rc for ledger_id in (3, 5)] == [EFENCED, 0]
 
 
@@ -159,13 +159,13 @@ async def test_old_files_are_neither_deleted_nor_trusted(tmp_path: Path) -> None
         wire = await Wire.to(server)
         await create_ledger(server, 3, last=1)
         assert [(await wire.ask(add(ledger_id, 0))).rc for ledger_id in (3, 5)] == [0, 0]
-        await server.directories.take_offline(1, "test")
+        await server.directory_manager.take_offline(1, "test")
         await eventually_async(lambda: server.directories.statuses[1].released)
         before = sorted(site.disks[1].rglob("*"))
         with pytest.raises(RefusedError, match="is not empty"):
-            await server.directories.bring_online(1, force=True)
+            await server.directory_manager.bring_online(1, force=True)
         assert sorted(site.disks[1].rglob("*")) == before
-        await server.directories.bring_online(1, keep_data=True)
+        await server.directory_manager.bring_online(1, keep_data=True)
         assert await server.collector.run_now()
     async with site.bookie() as server:
         wire = await Wire.to(server)
@@ -179,27 +179,27 @@ async def test_old_files_are_neither_deleted_nor_trusted(tmp_path: Path) -> None
 async def test_a_forgotten_mount_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     site = Site(tmp_path)
     async with site.bookie() as server:
-        await server.directories.take_offline(1, "test")
+        await server.directory_manager.take_offline(1, "test")
         await eventually_async(lambda: server.directories.statuses[1].released)
         shutil.rmtree(site.disks[1])
         with pytest.raises(RefusedError, match="mount the disk"):
-            await server.directories.bring_online(1)
+            await server.directory_manager.bring_online(1)
         site.disks[1].mkdir()
         with pytest.raises(RefusedError, match="has no data"):
-            await server.directories.bring_online(1, keep_data=True)
+            await server.directory_manager.bring_online(1, keep_data=True)
         monkeypatch.setattr(join, "mount_point", lambda _path: "/elsewhere")
         with pytest.raises(RefusedError, match="now on that of /elsewhere"):
-            await server.directories.bring_online(1)
-        await server.directories.bring_online(1, force=True, dry_run=True)
+            await server.directory_manager.bring_online(1)
+        await server.directory_manager.bring_online(1, force=True, dry_run=True)
         assert list(site.disks[1].iterdir()) == []
-        await server.directories.bring_online(1, force=True)
+        await server.directory_manager.bring_online(1, force=True)
         assert OFFLINE not in states(server)
 
 
 async def test_accept_empty_brings_a_replaced_directory_online(tmp_path: Path) -> None:
     site = Site(tmp_path)
     async with site.bookie() as server:
-        await server.directories.take_offline(0, "test")
+        await server.directory_manager.take_offline(0, "test")
     site.replace_disk(0)
     async with site.bookie(dataIntegrityChecking="true", dataIntegrityStampMissingCookies="true") as server:
         assert (await (await Wire.to(server)).ask(add(2, 0))).rc == 0
@@ -228,10 +228,10 @@ async def test_the_store_history_and_limbo_survive_the_first_directory(tmp_path:
             await create_ledger(server, ledger_id, last=0)
             assert (await (await Wire.to(server)).ask(add(ledger_id, 0))).rc == 0
         await server.guard.record_handed_off([5])
-        await server.directories.take_offline(1, "test")
+        await server.directory_manager.take_offline(1, "test")
         await eventually_async(lambda: server.directories.statuses[1].released)
         site.replace_disk(1)
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
     site.fs.dead.add("disk-0")
     async with site.bookie() as server:
         assert states(server) == [OFFLINE, RESTORING, ONLINE]
@@ -251,16 +251,16 @@ async def test_a_crash_at_any_step_denies_nothing_and_forgets_no_fence(tmp_path:
             assert [(await wire.ask(request)).rc for request in (add(3, 0), fence(3))] == [0, 0]
             site.fs.steps_left = steps
             with suppress(OSError, RefusedError):
-                await server.directories.take_offline(1, "test")
+                await server.directory_manager.take_offline(1, "test")
                 await eventually_async(lambda: server.directories.statuses[1].released)
                 site.replace_disk(1)
-                await server.directories.bring_online(1)
+                await server.directory_manager.bring_online(1)
             finished, site.fs.steps_left = site.fs.steps_left > 0, 0
             server._fail(OSError("killed"))
         site.fs.steps_left = None
         async with site.bookie() as server:
             if OFFLINE in states(server):
-                await server.directories.bring_online(1, keep_data=not (site.root / "old-1").exists())
+                await server.directory_manager.bring_online(1, keep_data=not (site.root / "old-1").exists())
             wire = await Wire.to(server)
             assert (await wire.ask(read(3, 0))).rc in (0, UNKNOWN), steps
             assert (await wire.ask(add(3, 1))).rc == EFENCED, steps

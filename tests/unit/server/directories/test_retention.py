@@ -60,7 +60,7 @@ async def stored(server):
 
 async def fail(site, server, number=1):
     site.fs.dead.add(f"disk-{number}")
-    await server.directories.isolate_failures()
+    await server.isolation.isolate_failures()
     await eventually_async(lambda: server.directories.statuses[number].released)
     site.fs.dead.clear()
 
@@ -81,7 +81,7 @@ async def test_the_next_disk_receives_the_entries(site, monkeypatch, cause, keep
         await write(server)
         if cause == "command":
             site.fs.unwritable.add("disk-1")
-            await server.directories.take_offline(1, "test")
+            await server.directory_manager.take_offline(1, "test")
         elif cause != "start":
             await fail(site, server)
         if cause in ("crash", "start"):
@@ -95,7 +95,7 @@ async def test_the_next_disk_receives_the_entries(site, monkeypatch, cause, keep
         await eventually_async(lambda: len(retained(site)) == 1)  # restarts add nothing
         if not keep_data:
             site.replace_disk(1)
-        await server.directories.bring_online(1, keep_data=keep_data)
+        await server.directory_manager.bring_online(1, keep_data=keep_data)
         assert await stored(server) == ENTRIES
         await eventually_async(lambda: not retained(site))
 
@@ -111,7 +111,7 @@ async def test_the_entries_of_a_hung_flush_are_retained(site):
             site.fs.resumed.set()
         await eventually_async(lambda: server.directories.statuses[1].released)
         site.replace_disk(1)
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
         assert await stored(server) == ENTRIES
 
 
@@ -126,9 +126,9 @@ async def test_full_disks_release_nothing(site, monkeypatch):
     async with site.bookie() as server:
         site.fs.number, site.fs.unwritable = errno.ENOSPC, {".log"}
         with pytest.raises(RefusedError, match="No space"):
-            await server.directories.bring_online(1, keep_data=True)
+            await server.directory_manager.bring_online(1, keep_data=True)
         site.fs.unwritable.clear()
-        await server.directories.bring_online(1, keep_data=True)
+        await server.directory_manager.bring_online(1, keep_data=True)
         assert await stored(server) == ENTRIES
 
 
@@ -137,13 +137,13 @@ async def test_the_old_disk_is_completed_after_an_empty_one_was_tried(site):
         await write(server, flush_first=True)
         await fail(site, server)
         old = site.replace_disk(1)
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
         assert await stored(server) == [UNKNOWN, ENTRIES[1]]
         assert await server.directories.retention.release(server.guard)
         await fail(site, server)
         site.disks[1].rename(site.root / "spare")
         old.rename(site.disks[1])
-        await server.directories.bring_online(1, keep_data=True)
+        await server.directory_manager.bring_online(1, keep_data=True)
         assert await stored(server) == ENTRIES
 
 
@@ -151,7 +151,7 @@ async def test_a_record_with_a_wrong_digest_is_neither_stored_nor_denied(site):
     async with site.bookie() as server:
         await write(server, replace(CLOSED, digest_type=DigestType.CRC32C))
         await fail(site, server)
-        await server.directories.bring_online(1, keep_data=True)
+        await server.directory_manager.bring_online(1, keep_data=True)
         assert await stored(server) == [UNKNOWN, UNKNOWN]
 
 
@@ -193,11 +193,11 @@ async def test_a_reused_id_revives_no_entry(site, keep_data, has_ctime):
         await recreate(server, ctime_ms=int(time.time() * 1000) if has_ctime else None)
         if not keep_data:
             site.replace_disk(1)
-        await server.directories.bring_online(1, keep_data=keep_data)
+        await server.directory_manager.bring_online(1, keep_data=keep_data)
         assert await stored(server) == [UNKNOWN, UNKNOWN]
         await fail(site, server)
     async with site.bookie() as server:
-        await server.directories.bring_online(1, keep_data=True)
+        await server.directory_manager.bring_online(1, keep_data=True)
         assert await stored(server) == [UNKNOWN, UNKNOWN]
         assert server.guard.history.retained.tolist() == [7] * keep_data
 
@@ -208,11 +208,11 @@ async def test_a_reused_id_is_recognized_after_another_disk_has_served(site):
         await fail(site, server)
         await recreate(server)
         old = site.replace_disk(1)
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
         await fail(site, server)
         site.disks[1].rename(site.root / "spare")
         old.rename(site.disks[1])
-        await server.directories.bring_online(1, keep_data=True)
+        await server.directory_manager.bring_online(1, keep_data=True)
         assert await stored(server) == [UNKNOWN, UNKNOWN]
 
 
@@ -221,7 +221,7 @@ async def test_an_undone_deletion_is_no_reuse(site):
         await write(server, replace(CLOSED, ctime_ms=1), flush_first=True)
         await fail(site, server)
         await recreate(server, ctime_ms=1)
-        await server.directories.bring_online(1, keep_data=True)
+        await server.directory_manager.bring_online(1, keep_data=True)
         assert await stored(server) == ENTRIES
 
 
@@ -231,7 +231,7 @@ async def test_a_clock_jump_is_no_reuse(site, monkeypatch):
         await server.guard.advance()
         await fail(site, server)
         monkeypatch.setattr(reused_ids, "now_ms", lambda: now_ms() + 10**7)
-        await server.directories.bring_online(1, keep_data=True)
+        await server.directory_manager.bring_online(1, keep_data=True)
         assert await stored(server) == ENTRIES
 
 
@@ -256,7 +256,7 @@ async def test_the_next_disk_receives_the_highest_intact_explicit_lac(site):
             assert response.status == pb.EOK
         await fail(site, server)
         site.replace_disk(1)
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
         assert server.storage.ledger(7).explicit_lac == packets[1]
 
 
@@ -297,7 +297,7 @@ async def test_a_fence_that_is_replayed_for_an_offline_directory_survives(site):
     site.fs.dead.clear()
     site.replace_disk(1)
     async with site.bookie() as server:
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
         wire = await Wire.to(server)
         assert [(await wire.ask(add(ledger_id, 1))).rc for ledger_id in (4, 7)] == [0, EFENCED]
 
@@ -317,7 +317,7 @@ async def test_the_entries_that_a_retained_file_cannot_provide_are_not_denied(si
             site.fs.number = errno.EIO if fault == "unreadable" else errno.ENOENT
             site.fs.dead.add(file.path.name)
         site.replace_disk(1)
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
         assert await stored(server) == [ENTRIES[0] if fault == "corrupt" else UNKNOWN, UNKNOWN]
         assert (f"must provide the rest of {file.path}" in caplog.text) == (fault != "released")
 
@@ -332,6 +332,6 @@ async def test_retained_entries_may_exceed_the_write_cache(site):
     site.replace_disk(1)
     async with site.bookie(dbStorage_writeCacheMaxSizeMb="4") as server:
         assert server.storage.directories[0].active.capacity < 800_000
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
         wire = await Wire.to(server)
         assert [(await wire.ask(read(7, n))).entry for n in range(4)] == [each.body for each in requests]

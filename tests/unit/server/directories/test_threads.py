@@ -49,15 +49,15 @@ async def test_a_hung_generation_write_keeps_neither_the_lock_nor_its_file(site:
 
 async def test_a_replacement_that_hangs_stays_offline_and_can_be_tried_again(site: Site) -> None:
     async with site.bookie() as server:
-        await server.directories.take_offline(1, "test")
+        await server.directory_manager.take_offline(1, "test")
         site.replace_disk(1)
         site.fs.hung.add(f"disk-1/current/{LABEL_NAME}")
         with pytest.raises(RefusedError, match="stays offline"):
-            await server.directories.bring_online(1)
+            await server.directory_manager.bring_online(1)
         await server.flush()
         site.fs.resumed.set()
         await eventually_async(lambda: not server.threads.is_blocked(1))
-        await server.directories.bring_online(1)
+        await server.directory_manager.bring_online(1)
         await eventually_async(lambda: states(server) == [ONLINE, ONLINE])
 
 

@@ -212,9 +212,9 @@ async def test_an_offline_directory_fails_its_queued_job_without_a_denial(tmp_pa
             await eventually_async(lambda: server.reads.of(directory)._jobs)
             (job,) = server.reads.of(directory)._jobs
             assert (await wire.ask(batch(1))).ledger_id == 1
-            server.storage.retire(0)
+            server.directories.slots[0].retire(complete=True)
             assert v2.decode_response(await wire.frame()).rc == ResultCode.EIO.rc
-        await asyncio.to_thread(server.storage.close_retired, directory)
+        await asyncio.to_thread(server.storage.close_directory, directory)
         assert not directory.read_pool.busy
         assert directory.finish_fetch(job.compiled)[2] == 0  # it never read the disk
         await eventually_async(lambda: f"{directory.directory}/0.log" not in open_files())

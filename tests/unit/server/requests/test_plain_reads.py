@@ -241,7 +241,7 @@ async def test_random_histories_give_the_responses_of_the_general_path(tmp_path,
             await history.compare([ledger_id] * 3 + [*range(LEDGERS + 1)])
         assert history.counts["races"]
         assert history.counts["compactions"]
-        server.storage.retire(1)
+        server.directories.slots[1].retire(complete=True)
         history.stored = {ids: each for ids, each in history.stored.items() if ids[0] % 2 == 0}
         for _ in range(5):
             await history.compare(range(LEDGERS))

@@ -25,10 +25,10 @@ async def test_incidents_add_up_across_restarts_until_the_disk_is_replaced(tmp_p
             await node.restart()
         text = f"{disk} needed repairs 3 times in 30 days, for 6 entries"
         assert problems_of(node.server)["DISK_UNRELIABLE"] == text
-        await node.server.directories.take_offline(1, "unreliable")
+        await node.server.directory_manager.take_offline(1, "unreliable")
         assert "DISK_UNRELIABLE" not in problems_of(node.server)
         shutil.rmtree(disk / "current")
-        await node.server.directories.bring_online(1)
+        await node.server.directory_manager.bring_online(1)
         await eventually_async(
             lambda: node.server.directories.statuses[1].state == "online", "the restoration"
         )

@@ -1,0 +1,120 @@
+"""Finds the ledger directories that have failed or hang, and takes them offline."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from itertools import count
+
+from bkctl.config.bookie import BookieSettings
+from bkctl.errors import CorruptDataError
+from bkctl.server.directories.directory_set import DirectorySet
+from bkctl.server.directories.probe import is_disk_failure
+from bkctl.server.directories.slot import DirectorySlot
+from bkctl.server.directories.threads import TICK_S
+from bkctl.server.tasks import Spawn
+
+log = logging.getLogger(__name__)
+
+_FLUSH_FAILURES_MAX = 2  # in succession; a second attempt writes to a new entry log
+_PROBE_PAUSE_S = 1.0
+
+
+class FailureIsolation:
+    """Probes the directories of one bookie, on the event loop. With a single directory, it probes nothing."""
+
+    def __init__(self, settings: BookieSettings, directories: DirectorySet, spawn: Spawn) -> None:
+        self._timeout_s = settings.directory_timeout_s
+        self._directories = directories
+        self._spawn = spawn
+        self._suspected = self._probing = False
+
+    async def watch(self) -> None:
+        """Detect hung disks, until cancelled.
+
+        Reads and short calls have a timeout. A compaction has none, so the directories are also probed.
+        """
+        directories = self._directories
+        for ticks in count(1) if directories.has_several else ():
+            await asyncio.sleep(TICK_S)
+            directories.disks.threads.tick()
+            for slot in directories.slots:
+                slot.tick()
+                if slot.hangs or ticks % self._timeout_s == 0:
+                    self._start_probing()
+
+    def suspect(self) -> None:
+        """Probe the directories soon, because an I/O error occurred."""
+        directories = self._directories
+        if directories.has_several and directories.started and not directories.stopped:
+            self._start_probing()
+
+    async def checkpoint(self, checkpoint: Callable[[], Awaitable[None]]) -> None:
+        """Run `checkpoint`. If it fails, isolate the failed directories and retry at once.
+
+        Raises OSError or CorruptDataError if that does not help.
+        """
+        directories, retried = self._directories, False
+        while True:
+            epoch = directories.record.epoch
+            try:
+                return await checkpoint()
+            except (OSError, CorruptDataError):
+                await self.isolate_failures()
+                if not directories.has_several or (retried and directories.record.epoch == epoch):
+                    raise
+            retried = True
+
+    async def isolate_failures(self) -> None:
+        """Probe the directories, and take those that have failed offline."""
+        if self._directories.has_several and not self._directories.stopped:
+            await self._directories.uninterrupted(self._isolate_failures)
+
+    def _start_probing(self) -> None:
+        self._suspected = True
+        if not self._probing:
+            self._probing = True
+            self._spawn(self._probe_suspects())
+
+    async def _probe_suspects(self) -> None:
+        try:
+            while self._suspected:
+                self._suspected = False
+                await self.isolate_failures()
+                await asyncio.sleep(_PROBE_PAUSE_S)
+        finally:
+            self._probing = False
+
+    async def _isolate_failures(self) -> None:
+        directories = self._directories
+        async with directories.lock:
+            reasons = await self._probe_all()
+            if None in reasons.values():
+                for slot, reason in reasons.items():
+                    if reason is not None and slot.separable:
+                        directories.retire(slot, reason)
+            try:
+                await directories.save_pending()
+            except OSError as error:
+                log.error("cannot record the state of the ledger directories: %s", error)
+
+    async def _probe_all(self) -> dict[DirectorySlot, str | None]:
+        """Return why each directory in service has failed, or None for one that works."""
+        reasons: dict[DirectorySlot, str | None] = {}
+        probes: dict[DirectorySlot, asyncio.Future[str | None]] = {}
+        for slot in self._directories.slots:
+            if not slot.in_service:
+                continue
+            errors = [*filter(is_disk_failure, slot.storage.flush_errors)]
+            if len(errors) >= _FLUSH_FAILURES_MAX or any(isinstance(e, TimeoutError) for e in errors):
+                reasons[slot] = f"flushing {slot.path} failed: {errors[-1]}"
+            else:
+                probes[slot] = slot.probe()
+        for _ in range(self._timeout_s):
+            pending = [probed for slot, probed in probes.items() if not (probed.done() or slot.hangs)]
+            if not pending:
+                break
+            await asyncio.wait(pending, timeout=TICK_S)
+        for slot, probed in probes.items():
+            responds = probed.done() and not slot.hangs
+            reasons[slot] = probed.result() if responds else f"{' or '.join(slot.paths)} does not respond"
+        return reasons
