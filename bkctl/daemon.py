@@ -25,6 +25,7 @@ from bkctl.runtime.tasks import cancel
 if TYPE_CHECKING:
     from bkctl.autorecovery.metrics import AutorecoveryMetrics
     from bkctl.metadata.event_history import EventQueue
+    from bkctl.metadata.store import MetadataStore
     from bkctl.server.event_reporter import EventReporter
     from bkctl.server.lifecycle import BookieServer
     from bkctl.server.replay import ReplayCallback
@@ -140,14 +141,11 @@ async def _serve(
     on_ready: Callable[[], None] | None,
     exits: _Exit,
 ) -> int:
-    from bkctl.admin.component import AdminComponent
     from bkctl.client.factory import configure_process, open_store
-    from bkctl.client.repair.peers import ClientPeers
     from bkctl.metadata.event_history import EventQueue
     from bkctl.server.event_reporter import EventReporter
-    from bkctl.server.lifecycle import BookieServer, stop_timeout_s
+    from bkctl.server.lifecycle import stop_timeout_s
     from bkctl.server.sd_notify import notify_ready, notify_service_manager
-    from bkctl.storage.fs import NativeFs
     from bkctl.storage.pools import Cancel, run_alone
 
     stopping = _stop_on_signals()
@@ -160,19 +158,16 @@ async def _serve(
     store = await open_store(settings.metadata_uri, session_timeout_ms=settings.zk_timeout_ms)
     events = EventQueue(store.tree, store.root)
     try:
-        peers = ClientPeers(store)
         recovery = _autorecovery_metrics(settings)
-        administration = AdminComponent(settings, [recovery.write] if recovery else ())
-        server = BookieServer(settings, store, NativeFs(), administration, peers)
-        administration.events, reporter = events, EventReporter(server, events)
-        if replaying is not None:
-            server.replaying = replaying
-        starting = asyncio.ensure_future(_start(server))
-        await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
+        starting = asyncio.ensure_future(_start(settings, store, events, recovery, replaying))
+        started_or_stopped: set[asyncio.Future[Any]] = {starting, stopping}
+        await asyncio.wait(started_or_stopped, return_when=asyncio.FIRST_COMPLETED)
         if not starting.done():
             log.warning("interrupted during startup; the next startup begins again")
             exits.now(BookieExitCode.INTERRUPTED)  # a replay cannot be cancelled
-        reporting = _report_events(starting, server, reporter, events, recovery)
+        server = starting.result()
+        reporter = EventReporter(server, events)
+        reporting = _report_events(server, reporter, events, recovery)
         freeze_long_lived_objects()
         announcing = asyncio.ensure_future(
             run_alone("announce", _announce, server, exits.log, on_ready, on_cancel=Cancel.ABANDON)
@@ -206,18 +201,14 @@ async def _serve(
 
 
 def _report_events(
-    starting: asyncio.Future[None],
     server: "BookieServer",
     reporter: "EventReporter",
     events: "EventQueue",
     recovery: "AutorecoveryMetrics | None",
 ) -> list[asyncio.Task[None]]:
-    """Record the outcome of the start. Raise its error, or return the tasks that record further events."""
+    """Record the start, and return the tasks that record further events."""
     from bkctl.metadata.event_observer import EventObserver
 
-    if (error := starting.exception()) is not None:
-        reporter.start_failed(error)
-        raise error
     reporter.started()
     work = [reporter.run(), EventObserver(server.store).run()]
     if recovery is not None:
@@ -229,7 +220,9 @@ def _report_events(
 
 def _announce(server: "BookieServer", queued: BackgroundLog, on_ready: Callable[[], None] | None) -> None:
     """Print the `ready` line after the log of the startup. Blocks."""
-    _warn_temporary_directories(server.usable_settings)
+    from bkctl.server.directories.startup import without_offline
+
+    _warn_temporary_directories(without_offline(server.settings, server.directories.record))
     _log_fallback()
     queued.drain(_LOG_WAIT_S)
     if on_ready is not None:
@@ -248,15 +241,46 @@ def _warn_temporary_directories(settings: BookieSettings) -> None:
         )
 
 
-async def _start(server: "BookieServer") -> None:
+async def _start(
+    settings: BookieSettings,
+    store: "MetadataStore",
+    events: "EventQueue",
+    recovery: "AutorecoveryMetrics | None",
+    replaying: "ReplayCallback | None",
+) -> "BookieServer":
+    """Start the bookie on this machine, and record an event if that fails."""
+    from bkctl.admin.component import AdminComponent
+    from bkctl.client.repair.peers import ClientPeers
     from bkctl.security.monitor import SecurityMonitor
+    from bkctl.server.environment import Environment
+    from bkctl.server.event_reporter import report_failed_start
     from bkctl.server.identity import wait_for_own_host
+    from bkctl.server.lifecycle import start_bookie
+    from bkctl.server.requests.auth_setup import Credentials
+    from bkctl.storage.fs import NativeFs
 
-    settings = server.settings
-    server.host = await wait_for_own_host(settings)
-    host = server.host if settings.tls else ""
-    server.security = SecurityMonitor(settings, server.keys, lambda: own_client_warning(settings, host))
-    await server.start()
+    credentials = Credentials.load(settings)
+    host = await wait_for_own_host(settings)
+    tls_host = host if settings.tls else ""
+    security = SecurityMonitor(settings, credentials.keys, lambda: own_client_warning(settings, tls_host))
+    metrics = [recovery.write] if recovery else []
+    identified: list[BookieId] = []
+    try:
+        return await start_bookie(
+            settings,
+            store,
+            Environment(NativeFs()),
+            AdminComponent(settings, metrics, events=events, security=security),
+            ClientPeers(store),
+            credentials=credentials,
+            host=host,
+            replaying=replaying,
+            on_identified=identified.append,
+        )
+    except Exception as error:
+        if identified:  # a second instance fails before it has an id
+            report_failed_start(events, identified[0], error)
+        raise
 
 
 def _autorecovery_metrics(settings: BookieSettings) -> "AutorecoveryMetrics | None":

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP, Endpoint
 from bkctl.metadata.event_history import EventQueue
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.component import BookieView
 from bkctl.types import Address
 
 if TYPE_CHECKING:
@@ -19,31 +19,41 @@ if TYPE_CHECKING:
     from bkctl.admin.metrics.exposition import MetricsText
     from bkctl.admin.rpc.lazy_listener import LazyListener
     from bkctl.admin.rpc.service import AdminService
+    from bkctl.security.monitor import SecurityMonitor
 
 
 _PROMETHEUS = "PrometheusMetricsProvider"  # suffix of the statsProviderClass setting
 
 
 class AdminComponent:
-    """Runs the admin endpoints of one bookie. Implements `bkctl.server.lifecycle.Component`."""
+    """Runs the admin endpoints of one bookie. Implements `bkctl.server.component.Component`."""
 
     def __init__(
-        self, settings: BookieSettings, metrics: Sequence["Callable[[MetricsText], None]"] = ()
+        self,
+        settings: BookieSettings,
+        metrics: Sequence["Callable[[MetricsText], None]"] = (),
+        *,
+        events: EventQueue | None = None,
+        security: "SecurityMonitor | None" = None,
     ) -> None:
         """Create the component.
 
-        Each function in `metrics` adds the metrics of another part of the process.
+        Args:
+            metrics: Each function adds the metrics of another part of the process.
+            events: Receives the HTTP requests that change something.
+            security: Reports on the certificates of the process and on its internal client.
         """
         self._settings = settings
         self._metrics = metrics
-        self.events: EventQueue | None = None  # receives the HTTP requests that change something
+        self._events = events
+        self._security = security
         self._service: AdminService | None = None
         self._listener: LazyListener | None = None
         self._http: HttpServer | None = None
         self._routes: BookieRoutes | None = None
         self._commands: CommandRunner | None = None
 
-    async def open(self, server: BookieServer) -> Sequence[Endpoint]:
+    async def open(self, view: BookieView) -> Sequence[Endpoint]:
         """Start the configured listeners and return the endpoints to register. Raises BookieStartError."""
         settings = self._settings
         endpoints = []
@@ -53,26 +63,26 @@ class AdminComponent:
             from bkctl.admin.rpc.service import AdminService
             from bkctl.admin.tls import grpc_tls_context
 
-            self._service = AdminService(server)
+            self._service = AdminService(view, self._security)
             authorizer = Authorizer(
                 settings, certificates=settings.tls and settings.tls_client_authentication
             )
             self._listener = LazyListener(self._service, authorizer, grpc_tls_context(settings))
             port = await self._listener.open(settings.admin_host, settings.admin_port)
-            host = _advertised_host(settings.admin_host, server.address)
+            host = _advertised_host(settings.admin_host, view.address)
             endpoints.append(
                 Endpoint("admin", host, port, ADMIN_GRPC, extensions=_tls_extensions(settings.tls))
             )
         if address := http_bind_address(settings):
-            port = await self._open_http(server, address)
+            port = await self._open_http(view, address)
             if settings.http_enabled:
-                host = _advertised_host(settings.http_host, server.address)
+                host = _advertised_host(settings.http_host, view.address)
                 endpoints.append(
                     Endpoint("httpserver", host, port, HTTP, extensions=_tls_extensions(settings.http_tls))
                 )
         return endpoints
 
-    async def _open_http(self, server: BookieServer, address: tuple[str, int, str]) -> int:
+    async def _open_http(self, view: BookieView, address: tuple[str, int, str]) -> int:
         """Start the HTTP server and return the port that it is bound to."""
         from bkctl.admin.http.autorecovery_routes import AutorecoveryRoutes
         from bkctl.admin.http.bookie_routes import BookieRoutes
@@ -86,13 +96,13 @@ class AdminComponent:
         settings, handlers = self._settings, None
         if settings.http_enabled:
             self._commands = CommandRunner(settings.metadata_uri)
-            self._routes = BookieRoutes(server, self._commands)
-            handlers = self._routes.handlers | DiskRoutes(server).handlers
-            handlers |= ClusterRoutes(server.store).handlers
-            handlers |= LedgerRoutes(server.store, self._commands).handlers
-            handlers |= AutorecoveryRoutes(server.store, self._commands).handlers
-        self._http = HttpServer.of(settings, BookieMetrics(server, self._metrics).text, handlers)
-        self._http.events = self.events
+            self._routes = BookieRoutes(view, self._commands)
+            handlers = self._routes.handlers | DiskRoutes(view).handlers
+            handlers |= ClusterRoutes(view.store).handlers
+            handlers |= LedgerRoutes(view.store, self._commands).handlers
+            handlers |= AutorecoveryRoutes(view.store, self._commands).handlers
+        self._http = HttpServer.of(settings, BookieMetrics(view, self._metrics).text, handlers)
+        self._http.events = self._events
         return await self._http.open(*address)
 
     async def serving(self, yes: bool) -> None:

@@ -86,9 +86,14 @@ Token = AddResponses | Callable[[], None]
 class Bookie:
     """Applies write requests to one bookie's ledger storage and journals. Source: upstream BookieImpl.
 
-    `request_checkpoint` is called when a write cache should be flushed. `explicit_lac_journaled` is False for
-    journal formats before 6, which cannot hold explicit LACs; the next checkpoint then stores them.
-    `fence_check` is None if first adds are not checked against the metadata store.
+    Args:
+        request_checkpoint: Is called when a write cache should be flushed.
+        was_handed_off: Returns whether a ledger's replica was deleted here because other bookies hold it.
+        on_new_ledger: Is called before a request creates a ledger.
+        on_offline_ledger: Is called when an add or a fence is rejected because its directory is offline.
+        explicit_lac_journaled: False for journal formats before 6, which cannot hold explicit LACs. The next
+            checkpoint then stores them.
+        fence_check: None if first adds are not checked against the metadata store.
     """
 
     def __init__(
@@ -98,12 +103,14 @@ class Bookie:
         *,
         queued_bytes_max: int,
         request_checkpoint: Callable[[], None],
+        was_handed_off: Callable[[int], bool],
+        on_new_ledger: Callable[[int], None],
+        on_offline_ledger: Callable[[int], None],
         explicit_lac_journaled: bool = True,
         fence_check: FenceCheck | None = None,
-        statistics: BookieStatistics | None = None,
     ) -> None:
         self.storage = storage
-        self.statistics = statistics or BookieStatistics()
+        self.statistics = BookieStatistics()
         self._now_ns = self.statistics.now_ns
         self.fence_check = fence_check
         self.lac_waiters = LacWaiters()
@@ -115,17 +122,14 @@ class Bookie:
         self.high_priority_writes = True  # accept recovery adds while read-only
         # Ledgers about to be garbage-collected. Listing a ledger's entries removes it; see server.gc.ledgers.
         self.pending_deletion: set[int] = set()
-        # StoreGuard sets these two callbacks.
-        self.was_handed_off: Callable[[int], bool] = lambda _ledger_id: False
-        self.on_new_ledger: Callable[[int], None] = lambda _ledger_id: None
-        self.on_offline_ledger: Callable[[int], None] = lambda _ledger_id: (
-            None
-        )  # an add or fence was rejected
+        self._was_handed_off = was_handed_off
+        self._on_new_ledger = on_new_ledger
+        self._on_offline_ledger = on_offline_ledger
         self._journals = journals
         self._queued_bytes_max = queued_bytes_max
         self._request_checkpoint = request_checkpoint
         self._explicit_lac_journaled = explicit_lac_journaled
-        self._paused: set[Peer] = set()
+        self._paused: dict[Peer, None] = {}  # in the order in which they resume
         self._capacity_waiters: list[Callable[[], None]] = []
         self._unknown_ledgers = UnknownLedgerLimiter(storage, self._now_ns)
         self._fencing: dict[int, list[Callable[[], None]]] = {}  # ledger id -> callbacks for its fence record
@@ -154,7 +158,7 @@ class Bookie:
         Writers of both implementations then change their ensemble, without counting it against the bookie.
         """
         if self.storage.directory_for(ledger_id).offline:
-            self.on_offline_ledger(ledger_id)
+            self._on_offline_ledger(ledger_id)
             raise WriteOnReadOnlyBookieError(_OFFLINE.format(ledger_id))
 
     def _open_or_create(self, ledger_id: int, master_key: bytes) -> LedgerDescriptor:
@@ -167,7 +171,7 @@ class Bookie:
         if descriptor is None:
             if reason := self._why_unknown(ledger_id):
                 raise WriteError(reason)
-            self.on_new_ledger(ledger_id)
+            self._on_new_ledger(ledger_id)
             return self.storage.directory_for(ledger_id).create_ledger(ledger_id, master_key)
         if not compare_digest(descriptor.master_key, master_key):
             if any(descriptor.master_key):
@@ -433,7 +437,7 @@ class Bookie:
 
     def _wait_for_capacity(self, peer: Peer, descriptor: LedgerDescriptor, record_bytes: int) -> None:
         _check_record_size(record_bytes)
-        self._paused.add(peer)
+        self._paused[peer] = None
         peer.pause(_NO_CAPACITY)
         # Otherwise the running flush will raise the limit.
         if not descriptor.directory.active.has_capacity(record_bytes):
@@ -445,7 +449,7 @@ class Bookie:
             self._request_checkpoint()
         journal = self._journal_of(descriptor.ledger_id)
         if journal.queued_bytes > self._queued_bytes_max:
-            self._paused.add(peer)
+            self._paused[peer] = None
             peer.pause(_NO_CAPACITY)
             journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
 
@@ -456,7 +460,7 @@ class Bookie:
 
     def resume_writers(self) -> None:
         """Resume the paused peers and callbacks, after a write cache rotated or a journal queue drained."""
-        paused, self._paused = self._paused, set()
+        paused, self._paused = self._paused, {}
         for peer in paused:
             peer.resume(_NO_CAPACITY)
         waiting, self._capacity_waiters = self._capacity_waiters, []
@@ -547,9 +551,9 @@ class Bookie:
         """
         if reason := self._why_unknown(ledger_id):
             if self.storage.directory_for(ledger_id).offline:
-                self.on_offline_ledger(ledger_id)
+                self._on_offline_ledger(ledger_id)
             raise DataUnknownError(reason)
-        if self.was_handed_off(ledger_id):
+        if self._was_handed_off(ledger_id):
             raise DataUnknownError(
                 f"this bookie has handed its replica of ledger {ledger_id} off to other bookies"
             )

@@ -131,9 +131,8 @@ class DiskMonitor:
                 with suppress(OSError):
                     self._measure_space(path)
 
-    @property
     def ledger_space(self) -> DiskSpace:
-        """The space of the ledger directories in service, as last measured. This does not block."""
+        """Return the space of the ledger directories in service, as last measured. This does not block."""
         spaces = {
             identity[0]: self._spaces[path]
             for path in self._settings.ledger_directories
@@ -176,6 +175,10 @@ class DiskMonitor:
     def note_replaced(self, path: str) -> None:
         """Treat a directory as replaced, although its device and inode are unchanged."""
         self._gone[path] = "is another one than at the start (it has an older label); check its mount"
+
+    def is_ignored(self, path: str) -> bool:
+        """Return whether a directory is offline. This does not block."""
+        return path in self._offline
 
     def ignore(self, paths: Collection[str]) -> None:
         """Stop checking directories that have gone offline."""

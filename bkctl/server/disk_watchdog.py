@@ -12,12 +12,12 @@ Source: none. Upstream stays writable.
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from weakref import WeakKeyDictionary
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.server.disk_monitor import DirectoryRole
-from bkctl.server.read_only import ReadOnlyPolicy
+from bkctl.server.mode import BookieMode
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.flush_throttle import STEP_BYTES_MAX
 from bkctl.storage.journal.writer import Journal
@@ -93,13 +93,12 @@ class DiskWatchdog:
         settings: BookieSettings,
         journals: Sequence[Journal],
         storage: LedgerStorage,
-        policy: ReadOnlyPolicy,
+        mode: BookieMode,
     ) -> None:
         self._settings = settings
         self._storage = storage
-        self._policy = policy
+        self._mode = mode
         self._now_s = 0
-        self._mode_outdated = asyncio.Event()
         # A replaced disk has a new storage object, and therefore inherits no samples.
         self._ledgers = WeakKeyDictionary[DirectoryStorage, SyncLatency]()
         self.journals = {
@@ -117,8 +116,8 @@ class DiskWatchdog:
                 return self._ledgers[directory].median_ms
         return None
 
-    async def run(self, apply_mode: Callable[[], None]) -> None:
-        """Sample until cancelled, and call `apply_mode` whenever a read-only reason has changed."""
+    async def run(self) -> None:
+        """Sample until cancelled, and keep the bookie read-only while a disk is stuck."""
         while True:
             await asyncio.sleep(_SAMPLE_S)
             self._now_s += _SAMPLE_S
@@ -126,18 +125,10 @@ class DiskWatchdog:
             for path, journal in self.journals.items():
                 journal.sample(self._now_s)
                 reason = f"the journal in {path} is stuck" if journal.stuck else None
-                changed = self._policy.set_reason(f"stuck {path}", reason)
+                changed = self._mode.policy.set_reason(f"stuck {path}", reason)
                 # The tasks that usually retry a failed publication may be waiting for the same disk.
                 if changed or (journal.stuck and self._now_s % _REPUBLISH_S == 0):
-                    apply_mode()
-                    self._mode_outdated.set()
-
-    async def publish_changes(self, publish_mode: Callable[[], Awaitable[None]]) -> None:
-        """Publish the mode until cancelled. As a separate task, it lets no metadata outage delay `run`."""
-        while True:
-            await self._mode_outdated.wait()
-            self._mode_outdated.clear()
-            await publish_mode()
+                    self._mode.publish_soon()
 
     def _sample_ledger_directories(self) -> None:
         for directory in self._storage.directories:

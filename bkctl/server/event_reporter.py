@@ -16,6 +16,7 @@ from bkctl.metadata.event_history import EventQueue
 from bkctl.runtime.text import count_of
 from bkctl.server.disk_monitor import DirectoryRole, DirectoryState
 from bkctl.server.lifecycle import BookieServer
+from bkctl.types import BookieId
 
 _POLL_S = 1.0
 # A bookie does not know its peers' latencies, so these are ten times the minimums of the check DISK_SLOW.
@@ -35,6 +36,10 @@ _CONDITIONS = {
 }
 
 
+def report_failed_start(queue: EventQueue, bookie_id: BookieId, error: BaseException) -> None:
+    queue.put(Severity.ERROR, "bookie_start_failed", bookie_id, f"cannot start: {error}", None)
+
+
 class EventReporter:
     """Reports the events of one bookie to `queue`."""
 
@@ -45,16 +50,14 @@ class EventReporter:
         self._conditions: dict[tuple[str, str], str] = {}
         self._repaired = 0
 
-    def start_failed(self, error: BaseException) -> None:
-        if hasattr(self._server, "bookie_id"):  # a second instance fails before it has an id
-            self._put(Severity.ERROR, "bookie_start_failed", f"cannot start: {error}")
-
     def started(self) -> None:
         if self._server.crashed:
             text = "did not shut down cleanly before this start: it failed, was killed or lost power"
             self._put(Severity.ERROR, "bookie_crashed", text)
         self._put(Severity.INFO, "bookie_started", f"started with bkctl {__version__}")
-        self._server.on_change = partial(asyncio.get_running_loop().call_soon, self.check)
+        check_soon = partial(asyncio.get_running_loop().call_soon, self.check)
+        self._server.mode.observers.append(check_soon)
+        self._server.directories.hooks.changed.append(check_soon)
         self.check()
 
     def stopping(self, failure: BaseException | None) -> None:
@@ -72,7 +75,7 @@ class EventReporter:
 
     def check(self) -> None:
         """Report what has changed since the last call."""
-        if not self._server.serving:
+        if not self._server.view.serving:
             return
         scrub = None if self._server.scrubber is None else self._server.scrubber.status()
         before, self._conditions = self._conditions, {(k, part): text for k, part, text in self._find(scrub)}
@@ -89,7 +92,7 @@ class EventReporter:
                 self._put(Severity.WARNING, "entries_repaired", f"repaired {entries}")
 
     def _check_mode(self) -> None:
-        reasons = "; ".join(sorted(self._server.read_only_reasons))
+        reasons = "; ".join(sorted(self._server.view.read_only_reasons))
         before, self._mode = self._mode, "ro" if reasons else "rw"
         if before != self._mode and reasons:
             self._put(Severity.WARNING, "bookie_ro", f"registered as read-only: {reasons}", "ro")
@@ -114,7 +117,7 @@ class EventReporter:
 
     def _find_on_disks(self) -> Iterator[tuple[str, str, str]]:
         watchdog = self._server.watchdog
-        for report in self._server.disk_reports:
+        for report in self._server.mode.policy.reports:
             path, is_journal = report.path, report.role is DirectoryRole.JOURNAL
             if report.state is DirectoryState.FAILED:
                 yield "directory_failed", path, f"has failed: {report.reason}"

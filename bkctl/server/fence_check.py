@@ -123,7 +123,7 @@ class FenceCheck:
         self._held_bytes_max = held_bytes_max
         self._held_bytes = 0
         self._held: dict[LedgerId, list[tuple[int, Callable[[], None]]]] = {}  # (size, retry) of each add
-        self._paused: set[Pausable] = set()
+        self._paused: dict[Pausable, None] = {}  # in the order in which they resume
         self._valid: tuple[LedgerId, AddVerdict] | None = None
 
     def check(self, ledger_id: LedgerId) -> AddVerdict:
@@ -136,7 +136,7 @@ class FenceCheck:
         """Call `again` once the verdict is known. If too much is held, pause the peer and return False."""
         size += _HELD_OVERHEAD_BYTES
         if self._held_bytes + size > self._held_bytes_max and self._held_bytes:
-            self._paused.add(peer)
+            self._paused[peer] = None
             peer.pause(_TOO_MUCH_HELD)
             return False
         self._held_bytes += size
@@ -155,6 +155,6 @@ class FenceCheck:
                 again()
         finally:
             self._valid = None
-        paused, self._paused = self._paused, set()
+        paused, self._paused = self._paused, {}
         for peer in paused:
             peer.resume(_TOO_MUCH_HELD)

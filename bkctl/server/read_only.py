@@ -23,8 +23,6 @@ from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryS
 _BYTES_PER_S_MAX = 2 << 30  # upper bound on the rate at which a bookie fills a disk
 _INTERVAL_S_MIN = 0.1
 
-CHECKPOINT = "checkpoint"
-
 
 def reason_prefixes(reasons: Iterable[str]) -> frozenset[str]:
     """Return the reasons without their details, which contain constantly changing figures."""
@@ -37,15 +35,15 @@ def journal_key(number: int) -> str:
 
 
 class ReadOnlyPolicy:
-    """Maintains the disk-related reasons for being read-only. Used on the event loop.
+    """Maintains the reasons for being read-only. Used on the event loop.
 
-    `reasons` is the bookie's set of reasons, which other components also add to. `full_journals` lists the
-    numbers of the journals whose disk is full.
+    `reasons` is empty while the bookie is writable. `reports` has the results of the last disk check, and
+    `full_journals` lists the numbers of the journals whose disk is full.
     """
 
-    def __init__(self, settings: BookieSettings, reasons: set[str]) -> None:
+    def __init__(self, settings: BookieSettings) -> None:
         self._settings = settings
-        self._reasons = reasons
+        self.reasons: set[str] = {"forceReadOnlyBookie"} if settings.force_read_only else set()
         self._by_subject: dict[str, str] = {}  # subject -> its current reason
         self._severe: set[str] = set()  # subjects that also rule out recovery adds
         self.reports: Sequence[DirectoryReport] = ()
@@ -84,10 +82,10 @@ class ReadOnlyPolicy:
         old = self._by_subject.pop(subject, None)
         self._severe.discard(subject)
         if old is not None:
-            self._reasons.discard(old)
+            self.reasons.discard(old)
         if reason is not None:
             self._by_subject[subject] = reason
-            self._reasons.add(reason)
+            self.reasons.add(reason)
             if severe:
                 self._severe.add(subject)
         return reason != old

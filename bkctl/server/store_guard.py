@@ -22,8 +22,9 @@ import logging
 import time
 from array import array
 from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Executor
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import numpy as np
@@ -44,7 +45,6 @@ from bkctl.metadata.generations import Generations
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
-from bkctl.server.bookie import Bookie
 from bkctl.server.gc.replica_check import held_entries
 from bkctl.server.integrity.preboot_check import (
     LossAction,
@@ -78,87 +78,143 @@ class OlderStoreError(BookieStartError):
         super().__init__(message, BookieExitCode.METADATA)
 
 
+@dataclass(frozen=True, slots=True)
+class CheckedStore:
+    """A metadata store that is not older than the bookie's data, or that an operator has accepted.
+
+    Attributes:
+        instance_id: The cluster's, as in the cookies of the bookie's directories.
+        record: The bookie's last generation.
+        restored: Whether the store was restored or accepted since that generation.
+        missed_a_restore: Whether the disks have gone back, and so have lost the ids of the retained ledgers.
+    """
+
+    store: MetadataStore
+    bookie_id: BookieId
+    instance_id: str | None
+    history: StoreHistory
+    generations: Generations
+    record: GenerationRecord
+    restored: bool
+    missed_a_restore: bool
+
+
+async def check_store(
+    store: MetadataStore,
+    bookie_id: BookieId,
+    instance_id: str | None,
+    history: StoreHistory,
+    pool: Executor,
+    *,
+    empty: bool,
+) -> CheckedStore:
+    """Reject a store that is older than the bookie's data, before the bookie first uses ledger metadata.
+
+    `empty` means that a directory starts empty or stale. Raises as `StoreGuard`.
+    """
+    await store.tree.sync(store.root)
+    generations, owner = (
+        Generations(store.tree, store.root, store.layout.manager),
+        owner_of(bookie_id, instance_id),
+    )
+    record = history.record or GenerationRecord(owner, False, time.time_ns())
+    if record.owner != owner:  # the bookie was renamed
+        record = replace(record, owner=owner, generation=0)
+    restored = missed_a_restore = False
+    if not record.generation:
+        restored = await _is_restored(generations, record)
+    elif (generation := await generations.generation(bookie_id)) < record.generation:
+        restored = await _is_restored(generations, record)
+        if not restored:
+            raise await _refuse(generations, bookie_id, record, generation)
+    if empty:
+        missed_a_restore = await _is_restored(generations, record)
+        record = replace(record, began_empty=True, incarnation=time.time_ns())
+        await run_in(pool, history.save_record, record, on_cancel=Cancel.WAIT)
+    return CheckedStore(
+        store, bookie_id, instance_id, history, generations, record, restored, missed_a_restore
+    )
+
+
+async def _is_restored(generations: Generations, record: GenerationRecord) -> bool:
+    return await generations.restore_id() not in (None, *record.restore_ids)
+
+
+async def _refuse(
+    generations: Generations, bookie_id: BookieId, record: GenerationRecord, generation: int
+) -> OlderStoreError:
+    """Record the rejection for `health` and `gc accept-store`, and return the error for the operator."""
+    with suppress(BkctlError):
+        await generations.refuse(bookie_id, record.next_ledger_id + _ID_MARGIN)
+    return OlderStoreError(
+        f"the metadata store is older than the data of {bookie_id} (generation {generation},"
+        f" expected {record.generation}), so it may lack ledgers and reuse their ids; nothing was"
+        " deleted; bring back the current store, or run 'bkctl gc accept-store' and start the bookie"
+    )
+
+
 class StoreGuard:
     """Detects a rollback of the metadata store, and reconciles the bookie with a restored store.
 
-    Call `open` before the bookie first uses ledger metadata, `resume` before it serves, and then `run`. Every
-    coroutine may raise MetadataStoreError, CorruptDataError, OSError or OlderStoreError. A cancelled one
-    waits for its thread, so that two writes of the same file never overlap.
+    Call `resume` before the bookie serves, and then `run`. Every coroutine may raise MetadataStoreError,
+    CorruptDataError, OSError or OlderStoreError. A cancelled one waits for its thread, so that two writes of
+    the same file never overlap.
+
+    Args:
+        flush: Makes the storage's changes durable.
+        on_raised: Is called after the generation was raised in the store.
     """
 
     def __init__(
         self,
-        store: MetadataStore,
-        bookie_id: BookieId,
-        instance_id: str | None,
+        checked: CheckedStore,
         storage: LedgerStorage,
-        history: StoreHistory,
         *,
-        deletes_on_oxia: bool = False,
+        checks_first_adds: bool,
+        deletes_on_oxia: bool,
+        flush: Callable[[], Awaitable[None]],
+        delete_ledger: Callable[[int], None],
+        on_raised: Callable[[], None],
     ) -> None:
-        """`instance_id` is the cluster's, as in the cookies of the bookie's directories."""
-        self._deletes_on_oxia = deletes_on_oxia
-        self.store = store
-        self.bookie_id = bookie_id
-        self.instance_id = instance_id
-        self.history = history
+        self.store = checked.store
+        self.bookie_id = checked.bookie_id
+        self.instance_id = checked.instance_id
+        self.history = checked.history
+        self.generations = checked.generations
         # Ledgers with records in an entry log that neither the index nor a restored store knows.
         self.unindexed: set[int] = set()
-        self.on_raised: Callable[[], None] = lambda: None
+        self._checked = checked
+        self._record = checked.record  # ahead of the history's while the disk cannot be written
         self._storage = storage
         self._pool = storage.shared_pool
-        self.generations = Generations(store.tree, store.root, store.layout.manager)
+        self._checks_first_adds = checks_first_adds
+        self._deletes_on_oxia = deletes_on_oxia
+        self._flush = flush
+        self._delete_ledger = delete_ledger
+        self._on_raised = on_raised
         self._lock = asyncio.Lock()
         self._wake = asyncio.Event()
         self._raise_wanted = False
         self._reconnected = False
-        self._restored = False
-        self._missed_a_restore = False  # the disks have gone back, and have lost the retained ledgers' ids
         self._older: OlderStoreError | None = None
         self._newest_ledger_id = -1
-        self._record: GenerationRecord  # ahead of the history's while the disk cannot be written
-        self._bookie: Bookie
-        self._flush: Callable[[], Awaitable[None]]
 
     # -- start -------------------------------------------------------------------------------------
 
-    async def open(self, *, empty: bool) -> None:
-        """Reject a store that is older than the bookie's data.
-
-        `empty` means that a directory starts empty or stale.
-        """
-        await self.store.tree.sync(self.store.root)
-        owner = owner_of(self.bookie_id, self.instance_id)
-        record = self._record = self.history.record or GenerationRecord(owner, False, time.time_ns())
-        if record.owner != owner:  # the bookie was renamed
-            record = self._record = replace(record, owner=owner, generation=0)
-        if not record.generation:
-            self._restored = await self._is_restored()
-        elif (generation := await self.generations.generation(self.bookie_id)) < record.generation:
-            self._restored = await self._is_restored()
-            if not self._restored:
-                raise await self._refuse(generation)
-        if empty:
-            self._missed_a_restore = await self._is_restored()
-            self._record = replace(record, began_empty=True, incarnation=time.time_ns())
-            await run_in(self._pool, self.history.save_record, self._record, on_cancel=Cancel.WAIT)
-
-    async def resume(self, bookie: Bookie, flush: Callable[[], Awaitable[None]]) -> None:
-        """Reconcile the replayed storage with the store. `flush` makes the storage's changes durable."""
-        self._bookie, self._flush = bookie, flush
-        bookie.was_handed_off, bookie.on_new_ledger = self.history.was_handed_off, self._note_new_ledger
+    async def resume(self) -> None:
+        """Reconcile the replayed storage with the store."""
         self.store.tree.on_session(self._session_changed)
         local = await run_in(self._pool, self._storage.ledger_ids, on_cancel=Cancel.WAIT)
         near = max(self._record.next_ledger_id, await self.generations.next_ledger_id()) + _NEAR_COUNTER
         self._newest_ledger_id = int(local[local < near].max(initial=-1))
-        if self._restored:
+        if self._checked.restored:
             await self._adopt_restored_store(local)
             generation = await self.generations.generation(self.bookie_id)
         else:
             generation = await self._verified_generation()
             await self._retain(await self._still_retained(local))
             await self._retain_unconfirmed()
-            if self._missed_a_restore:
+            if self._checked.missed_a_restore:
                 known = [ledger_id async for ledger_id, _ in read_all_ledgers(self.store.ledgers)]
                 await self.add_retained(np.setdiff1d(local, known))
         await self._raise_generation(generation)
@@ -174,9 +230,6 @@ class StoreGuard:
         unindexed = np.setdiff1d(self.history.retained, local, assume_unique=True).tolist()
         reused = [ledger_id for ledger_id in unindexed if await self.store.ledgers.exists(ledger_id)]
         return np.setdiff1d(self.history.retained, reused, assume_unique=True)
-
-    async def _is_restored(self) -> bool:
-        return await self.generations.restore_id() not in (None, *self._record.restore_ids)
 
     async def _publish_incarnation(self) -> None:
         if await self.generations.incarnation(self.bookie_id) != self._record.incarnation:
@@ -219,7 +272,7 @@ class StoreGuard:
         A bookie that does not check first adds cannot tell, because its ledgers need not have had metadata.
         """
         first, next_id = self._record.newest_ledger_id + 1, await self.generations.next_ledger_id()
-        if self._bookie.fence_check is None or not self._record.generation or first > self._newest_ledger_id:
+        if not self._checks_first_adds or not self._record.generation or first > self._newest_ledger_id:
             return
         local = await run_in(self._pool, self._storage.ledger_ids, on_cancel=Cancel.WAIT)
         lost = await self.generations.lost_ids()  # another process may have advanced the counter already
@@ -304,7 +357,8 @@ class StoreGuard:
                 with suppress(BkctlError, OSError):
                     advancing.result()
 
-    def _note_new_ledger(self, ledger_id: int) -> None:
+    def note_new_ledger(self, ledger_id: int) -> None:
+        """Raise the generation soon, because a request is creating this ledger."""
         if self._newest_ledger_id < ledger_id < self._record.next_ledger_id + _NEAR_COUNTER:
             self._newest_ledger_id = ledger_id
         if not self._raise_wanted:
@@ -366,25 +420,15 @@ class StoreGuard:
         generation = await self.generations.generation(self.bookie_id)
         await store.migration.require_authoritative()  # after the reads that a deletion rests on
         if generation < self._record.generation:
-            if await self._is_restored():
+            if await _is_restored(self.generations, self._record):
                 self._older = OlderStoreError(
                     "the metadata store was replaced by an older one while the bookie ran; start it again"
                 )
             else:
-                self._older = await self._refuse(generation)
+                self._older = await _refuse(self.generations, self.bookie_id, self._record, generation)
             self._wake.set()
             raise OlderStoreError(str(self._older))
         return generation
-
-    async def _refuse(self, generation: int) -> OlderStoreError:
-        """Record the rejection for `health` and `gc accept-store`, and return the error for the operator."""
-        with suppress(BkctlError):
-            await self.generations.refuse(self.bookie_id, self._record.next_ledger_id + _ID_MARGIN)
-        return OlderStoreError(
-            f"the metadata store is older than the data of {self.bookie_id} (generation {generation},"
-            f" expected {self._record.generation}), so it may lack ledgers and reuse their ids; nothing was"
-            " deleted; bring back the current store, or run 'bkctl gc accept-store' and start the bookie"
-        )
 
     async def _raise_generation(self, stored: int) -> None:
         record, newest_ledger_id, self._raise_wanted = self._record, self._newest_ledger_id, False
@@ -396,7 +440,7 @@ class StoreGuard:
         except BaseException:
             self._raise_wanted = True
             raise
-        self.on_raised()
+        self._on_raised()
         restore_ids = record.restore_ids
         if restore_id is not None and restore_id not in restore_ids:
             restore_ids = (*restore_ids, restore_id)[-RESTORE_IDS_MAX:]
@@ -542,7 +586,7 @@ class StoreGuard:
         await self.record_handed_off(ledger_ids.tolist())  # the garbage collector finds out which exist
         for position, ledger_id in enumerate(ledger_ids.tolist(), 1):
             if self._storage.directory_for(ledger_id).end_retention(ledger_id):
-                self._bookie.delete_ledger(ledger_id)
+                self._delete_ledger(ledger_id)
             if position % _LEDGERS_AT_ONCE == 0:
                 await asyncio.sleep(0)
         await self._flush()

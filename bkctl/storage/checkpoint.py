@@ -28,7 +28,7 @@ from bkctl.formats.small_files import LogMark
 from bkctl.runtime.tasks import cancel
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
-from bkctl.storage.journal.files import read_last_marks, write_last_mark
+from bkctl.storage.journal.files import write_last_mark
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.offline_directory import OfflineDirectory
 from bkctl.storage.pools import Cancel, run_in, start_in
@@ -83,18 +83,16 @@ class Checkpointer:
         timeout_s: float = math.inf,
         *,
         retain: Callable[[int, Sequence[LogMark]], Awaitable[None]] | None = None,
+        persisted: Sequence[LogMark] = (),
     ) -> None:
         """`check_directories` must raise OSError if a directory has been replaced since startup, or if one is
         offline and that is not durable yet. A flush that takes longer than `timeout_s` counts as failed.
 
         `retain` is required if a directory can go offline. It must keep the journal records of the directory
-        at the given position from the given marks on. With it, the constructor reads the marks, and blocks.
+        at the given position from the given marks on. It needs the marks that are `persisted` so far.
         """
         self._retain = retain
-        self._persisted = [
-            read_last_marks(fs, storage.online_directories, number, len(journals))
-            for number in range(len(journals) if retain else 0)
-        ]
+        self._persisted = persisted
         self._timeout_s = timeout_s
         self._storage = storage
         self.check_directories = check_directories

@@ -152,7 +152,7 @@ class LedgerStorage:
         index_current = Path(settings.index_directories[number], "current")
         self._fs.mkdir(current)
         self._fs.mkdir(index_current)
-        check_storage_class(current, index_current, self._fs)
+        self.check_files(current, index_current)
         with ExitStack() as exits:
             ledgers, locations = self._open_indexes(index_current, self._block_cache)
             exits.callback(ledgers.close)
@@ -173,6 +173,10 @@ class LedgerStorage:
             exits.callback(directory.close)
             self._open[directory] = exits.pop_all()
         return directory
+
+    def check_files(self, current: Path, index_current: Path) -> None:
+        """Raise BookieStartError unless new indexes would hide no stored entry. Blocks."""
+        check_storage_class(current, index_current, self._fs)
 
     def install_stand_in(self, number: int) -> None:
         """Put an `OfflineDirectory` at this position. The caller must close the directory that was there."""

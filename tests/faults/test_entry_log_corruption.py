@@ -16,7 +16,8 @@ from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.offline.check.entry_log import verify
 from bkctl.offline.digests import KnownDigests
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.environment import Environment
+from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import EntryId, LedgerId
 from tests.sim.disk import Disk
@@ -103,8 +104,7 @@ class Cluster:
             store = await metadata_store(self._tree)
             self._exits.push_async_callback(store.close)
             settings = settings_for(self._directory / str(number), bookieId=f"bookie-{number}")
-            server = BookieServer(settings, store, OsFs())
-            await server.start()
+            server = await start_bookie(settings, store, Environment(OsFs()))
             self._exits.push_async_callback(server.stop)
             self.servers.append(server)
         store = await MetadataStore.open("memory://", tree=MemoryTree(self._tree))

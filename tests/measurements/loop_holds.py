@@ -33,7 +33,8 @@ from bkctl.formats.entry import HEADER, master_key
 from bkctl.metadata.store import MetadataStore
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.runtime.python_gc import freeze_long_lived_objects
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.environment import Environment
+from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.server.requests.connection_memory import POLL_BYTES
 from bkctl.storage.fs import NativeFs, OsFs
 from tests.measurements.loop_visitor import Visitor
@@ -101,7 +102,7 @@ class Admin(AdminComponent):
             self._began()
 
 
-def new_server(directory: Path, store: MetadataStore, began: Callable[[], object]) -> BookieServer:
+async def new_server(directory: Path, store: MetadataStore, began: Callable[[], object]) -> BookieServer:
     settings = load_bookie_settings(
         None,
         {
@@ -123,14 +124,13 @@ def new_server(directory: Path, store: MetadataStore, began: Callable[[], object
             "dbStorage_writeCacheMaxSizeMb": "128",
         },
     )
-    return BookieServer(settings, store, NativeFs(), Admin(settings, began))
+    return await start_bookie(settings, store, Environment(NativeFs()), Admin(settings, began))
 
 
 @asynccontextmanager
 async def serving(directory: Path, began: Callable[[], object] = lambda: None) -> AsyncIterator[BookieServer]:
     store = await MetadataStore.open(uri_of(directory), create=True)
-    server = new_server(directory, store, began)
-    await server.start()
+    server = await new_server(directory, store, began)
     freeze_long_lived_objects()
     try:
         yield server
@@ -170,7 +170,7 @@ def steps(
     server: BookieServer, directory: Path, ledgers: int, visitor: Visitor, zookeeper_uri: str
 ) -> dict[str, Callable[[], Awaitable[object]]]:
     bookie = server.bookie
-    places = {endpoint.id: (endpoint.host, endpoint.port) for endpoint in server.endpoints}
+    places = {endpoint.id: (endpoint.host, endpoint.port) for endpoint in server.view.endpoints}
     (http_host, http_port), polled = places["httpserver"], (*places["bookie"], ledgers // 2, POLLS)
 
     def page(path: str) -> Callable[[], Awaitable[None]]:

@@ -47,6 +47,7 @@ from bkctl.storage.write_cache import WriteCache
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 from tests.sim.storage_node import InlineExecutor
 from tests.sim.world import MS, World
+from tests.support.embedded_bookie import WITHOUT_HISTORY
 
 if TYPE_CHECKING:
     from bkctl.server.requests.connection import Connection
@@ -281,6 +282,7 @@ class BookieNode:
             fence_check=FenceCheck(self._look_up, held_bytes_max=_QUEUED_BYTES_MAX)
             if self.check_first_adds
             else None,
+            **WITHOUT_HISTORY,
         )
         bookie.node = self
         return bookie

@@ -31,6 +31,7 @@ from tests.sim.disk import (
     SimLedgersIndex,
     SimLocationsIndex,
 )
+from tests.support.embedded_bookie import WITHOUT_HISTORY
 
 KEY = bytes(range(20))
 
@@ -168,7 +169,11 @@ class StorageNode:
         for journal in self.journals:
             journal.start(1000)
         self.bookie = Bookie(
-            self.storage, self.journals, queued_bytes_max=1 << 30, request_checkpoint=lambda: None
+            self.storage,
+            self.journals,
+            queued_bytes_max=1 << 30,
+            request_checkpoint=lambda: None,
+            **WITHOUT_HISTORY,
         )
         self._checkpointer = Checkpointer(self.storage, self.journals, self.fs)
         for directory in self.storage.directories:

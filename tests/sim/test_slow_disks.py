@@ -12,9 +12,8 @@ from bkctl.errors import MetadataUnreachableError
 from bkctl.formats.entry import Digester
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
-from bkctl.server import lifecycle
 from bkctl.types import DigestType
-from tests.sim.operator.bookie import SimBookie, simulated_bookies
+from tests.sim.operator.bookie import SimBookie, SimEnvironment
 from tests.sim.operator.processes import URI, Machines, Process
 from tests.sim.operator.simulation import simulated_surroundings
 from tests.sim.storage_node import SteppedJournal
@@ -51,12 +50,20 @@ class _Journal(SteppedJournal):
         super()._synced(file, self._began_ns)
 
 
+class _Environment(SimEnvironment):
+    journal_class = _Journal
+
+
+class _SlowBookie(SimBookie):
+    environment_class = _Environment
+
+
 class _Cluster:
     def __init__(self, world, directory):
         self.world, machines = world, Machines(world)
         self._client = Process(machines, "client")
         self._store = self.call(MetadataStore.open(URI, create=True))
-        self.bookies = [SimBookie(machines, f"b{number}", directory) for number in range(4)]
+        self.bookies = [_SlowBookie(machines, f"b{number}", directory) for number in range(4)]
         for bookie in self.bookies:
             bookie.start()
         world.run(world.now + 2 * S)
@@ -96,7 +103,7 @@ class _Cluster:
 @pytest.fixture
 def cluster(tmp_path):
     world = World(0)
-    with simulated_surroundings(world), simulated_bookies(), patch.object(lifecycle, "Journal", _Journal):
+    with simulated_surroundings(world):
         made = _Cluster(world, tmp_path)
         yield made
         for bookie in made.bookies:
@@ -127,8 +134,8 @@ def test_a_bookie_with_a_stuck_journal_leaves_the_writable_list_and_returns(clus
 
 
 def test_the_mode_is_published_after_a_metadata_outage_while_the_disk_check_hangs(cluster):
-    for task in cluster.servers[1]._tasks:
-        if task.get_coro().__name__ == "_watch_disks":
+    for task in cluster.servers[1]._context.tasks._tasks:
+        if task.get_coro().__qualname__ == "DiskChecks.run":
             task.cancel()
     cluster.journals[1].hung = True
     with patch.object(RegistrationManager, "to_readonly", side_effect=MetadataUnreachableError("down")):

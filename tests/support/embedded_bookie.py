@@ -18,13 +18,20 @@ from bkctl.formats.frame import pack_frame
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
+from bkctl.server.environment import Environment
 from bkctl.server.gc.replica_check import ListingPeers
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.fs import Fs, OsFs
 
 KEY = master_key(b"")
 OTHER_KEY = master_key(b"other")
 OWN_DISK = {"bkctl.journalPieceBytesMin": "0"}  # copy entries, as with a separate journal disk
+WITHOUT_HISTORY = {
+    "was_handed_off": lambda _ledger_id: False,
+    "on_new_ledger": lambda _ledger_id: None,
+    "on_offline_ledger": lambda _ledger_id: None,
+}
+"""The callbacks of a `Bookie` that has neither a store history nor a directory that can go offline."""
 
 
 def settings_for(directory: Path, conf: Path | None = None, **overrides: str) -> BookieSettings:
@@ -70,15 +77,18 @@ async def running_bookie(
 ) -> AsyncIterator[BookieServer]:
     """Yield a running bookie, and shut it down afterwards unless the test has done so."""
     store = await metadata_store(metadata or MemoryStore())
-    server = BookieServer(
-        settings_for(directory, **overrides), store, fs or OsFs(), peers=peers and peers(store)
-    )
     try:
-        await server.start()
+        server = await start_bookie(
+            settings_for(directory, **overrides),
+            store,
+            Environment(fs or OsFs()),
+            peers=peers and peers(store),
+        )
         try:
             yield server
         finally:
-            await server.stop()
+            if not server.view.stopping:
+                await server.stop()
             while Wire.opened:
                 await Wire.opened.pop().close()
     finally:

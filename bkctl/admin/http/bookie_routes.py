@@ -14,16 +14,16 @@ from bkctl.admin.http.command_runner import CommandRunner
 from bkctl.admin.http.responses import Handler, json_response, not_serving, read_json_flags, wrong_method
 from bkctl.errors import RefusedError
 from bkctl.runtime.tasks import cancel
+from bkctl.server.component import BookieView
 from bkctl.server.gc.collector import CompactionType, GcPhase, GcStatus
 from bkctl.server.gc.index_compaction import IndexCompaction
-from bkctl.server.lifecycle import BookieServer
 
 
 class BookieRoutes:
     """Implements the routes for one bookie. `handlers` maps each path to its handler."""
 
-    def __init__(self, server: BookieServer, commands: CommandRunner) -> None:
-        self._server = server
+    def __init__(self, view: BookieView, commands: CommandRunner) -> None:
+        self._view = view
         self._commands = commands
         self._forced: asyncio.Task[None] | None = None
         self.handlers: dict[str, Handler] = {
@@ -45,9 +45,9 @@ class BookieRoutes:
     async def _is_ready(self, request: web.Request) -> web.Response:
         if request.method != "GET":
             return wrong_method("Only support GET method check if bookie is ready.")
-        if not self._server.serving:
+        if (server := self._view.running) is None:
             return web.Response(status=503, text="Bookie is not fully started yet")
-        if missing := self._server.state_publisher.missing:
+        if missing := server.mode.publisher.missing:
             return web.Response(status=503, text=f"Bookie is not registered: {missing}")
         return web.Response(text="OK")
 
@@ -55,46 +55,46 @@ class BookieRoutes:
         """Check that the bookie can store an entry and read it back."""
         if request.method != "GET":
             return wrong_method("Only support GET method to retrieve bookie sanity state.")
-        if not self._server.serving:
+        if (server := self._view.running) is None:
             return not_serving()
-        if self._server.bookie.read_only:
+        if server.bookie.read_only:
             return json_response({"passed": False, "readOnly": True})
-        code, _ = await self._commands.run("bookie", "probe", self._server.bookie_id, "--write")
+        code, _ = await self._commands.run("bookie", "probe", self._view.bookie_id, "--write")
         return json_response({"passed": code == 0, "readOnly": False})
 
     async def _state(self, request: web.Request) -> web.Response:
         if request.method != "GET":
             return wrong_method("Only support GET method to retrieve bookie state.")
-        server = self._server
+        server = self._view.running
         return json_response(
             {
-                "running": server.serving,
-                "readOnly": server.serving and server.bookie.read_only,
-                "shuttingDown": server.stopping,
-                "availableForHighPriorityWrites": server.serving and server.bookie.high_priority_writes,
+                "running": server is not None,
+                "readOnly": server is not None and server.bookie.read_only,
+                "shuttingDown": self._view.stopping,
+                "availableForHighPriorityWrites": server is not None and server.bookie.high_priority_writes,
             }
         )
 
     async def _readonly(self, request: web.Request) -> web.Response:
         if request.method not in ("GET", "PUT"):
             return wrong_method("Unsupported method. Should be GET or PUT method")
-        if not self._server.serving:
+        if (server := self._view.running) is None:
             return not_serving()
         if request.method == "PUT":
             wanted = (await read_json_flags(request)).get("readOnly", False)
             try:
-                await self._server.set_read_only(wanted)
+                await server.mode.set_read_only(wanted)
             except RefusedError as error:
                 return web.Response(status=400, text=str(error))
-            if not wanted and self._server.bookie.read_only:
-                reasons = "; ".join(sorted(self._server.read_only_reasons))
+            if not wanted and server.bookie.read_only:
+                reasons = "; ".join(sorted(self._view.read_only_reasons))
                 return web.Response(status=400, text=f"Bookie stays read-only: {reasons}")
-        return json_response({"readOnly": self._server.bookie.read_only})
+        return json_response({"readOnly": server.bookie.read_only})
 
     async def _info(self, request: web.Request) -> web.Response:
         if request.method != "GET":
             return wrong_method("Only GET is supported.")
-        space = self._server.disk_space
+        space = self._view.disk_space()
         return json_response({"freeSpace": space.free_bytes, "totalSpace": space.total_bytes})
 
     # -- garbage collection ------------------------------------------------------------------------
@@ -103,9 +103,9 @@ class BookieRoutes:
         if request.method not in ("GET", "PUT"):
             text = "Not allowed method. Should be PUT to trigger GC, Or GET to get Force GC state."
             return web.Response(status=405, text=text)
-        if not self._server.serving:
+        if (server := self._view.running) is None:
             return not_serving()
-        collector = self._server.collector
+        collector = server.collector
         if request.method == "GET":
             return json_response({"is_in_force_gc": "true" if self._forcing() else "false"})
         flags = await read_json_flags(request)
@@ -114,7 +114,7 @@ class BookieRoutes:
         if not self._forcing():
             work = collector.run_next(minor=minor and not force, major=major and not force, force=force)
             self._forced = asyncio.get_running_loop().create_task(work)
-        return json_response(f"Triggered GC on BookieServer: {self._server.bookie_id}")
+        return json_response(f"Triggered GC on BookieServer: {self._view.bookie_id}")
 
     async def _gc_details(self, request: web.Request) -> web.Response:
         if request.method != "GET":
@@ -122,16 +122,16 @@ class BookieRoutes:
                 "Only support GET method to retrieve GC details."
                 " If you want to trigger gc, send a POST to gc endpoint."
             )
-        if not self._server.serving:
+        if (server := self._view.running) is None:
             return not_serving()
-        status, indexes = self._server.collector.status(), self._server.index_compaction
+        status, indexes = server.collector.status(), server.index_compaction
         details = _details(status, indexes, forced=self._forcing())
-        return json_response([details for _ in self._server.settings.ledger_directories])
+        return json_response([details for _ in server.settings.ledger_directories])
 
     async def _suspend(self, request: web.Request) -> web.Response:
-        if not self._server.serving:
+        if (server := self._view.running) is None:
             return not_serving()
-        collector = self._server.collector
+        collector = server.collector
         if request.method == "GET":
             paused = collector.status().paused
             return json_response(
@@ -143,9 +143,9 @@ class BookieRoutes:
         return await self._pause_or_resume(request, "suspend", collector.pause)
 
     async def _resume(self, request: web.Request) -> web.Response:
-        if not self._server.serving:
+        if (server := self._view.running) is None:
             return not_serving()
-        return await self._pause_or_resume(request, "resume", self._server.collector.resume)
+        return await self._pause_or_resume(request, "resume", server.collector.resume)
 
     async def _pause_or_resume(
         self, request: web.Request, verb: str, change: Callable[..., None]
@@ -157,7 +157,7 @@ class BookieRoutes:
         if major is None and minor is None:
             return web.Response(status=400, text=f"No {verb}Major or {verb}Minor params found")
         change(minor=bool(minor), major=bool(major))
-        where = f"GC on BookieServer: {self._server.bookie_id}"
+        where = f"GC on BookieServer: {self._view.bookie_id}"
         done = [
             f"{verb.capitalize()} {kind}{where}" for kind, on in (("major", major), ("minor", minor)) if on
         ]

@@ -16,8 +16,8 @@ from bkctl.admin.http.responses import Handler, json_response, not_serving, read
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.fields import value_as_text
 from bkctl.errors import BadInputError
+from bkctl.server.component import BookieView
 from bkctl.server.directories.threads import DirectoryThreads
-from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.journal.files import read_last_marks
 from bkctl.storage.pools import Cancel, run_in
 
@@ -30,8 +30,8 @@ _SETTINGS_ARE_FIXED = (
 class DiskRoutes:
     """Implements the routes for settings and files. `handlers` maps each path to its handler."""
 
-    def __init__(self, server: BookieServer) -> None:
-        self._server = server
+    def __init__(self, view: BookieView) -> None:
+        self._view = view
         # Repeated requests for a hung disk must not fill a pool that other work needs.
         self._thread = ThreadPoolExecutor(1, "admin-files")
         self.handlers: dict[str, Handler] = {
@@ -48,10 +48,10 @@ class DiskRoutes:
         Apache BookKeeper reports success for every change, although it reads most settings only at startup.
         """
         if request.method == "GET":
-            return json_response(_configured_settings(self._server.settings))
+            return json_response(_configured_settings(self._view.settings))
         if request.method != "PUT" or not request.can_read_body:
             return wrong_method("Request body not found. should contains k-v pairs")
-        wanted, now = await read_json_object(request), _configured_settings(self._server.settings)
+        wanted, now = await read_json_object(request), _configured_settings(self._view.settings)
         if any(now.get(key) != _java_text(value) for key, value in wanted.items()):
             return web.Response(status=400, text=_SETTINGS_ARE_FIXED)
         return web.Response(text="Success set server config.")
@@ -62,10 +62,10 @@ class DiskRoutes:
         return json_response(await run_in(self._thread, self._log_marks, on_cancel=Cancel.ABANDON))
 
     def _log_marks(self) -> dict[str, str]:
-        settings = self._server.usable_settings
-        ledgers = [Path(path, "current") for path in settings.ledger_directories]
+        settings = self._view.settings
+        ledgers = [Path(path, "current") for path in self._in_service(settings.ledger_directories)]
         count = len(settings.journal_directories)
-        marks = [read_last_marks(self._server.threads.fs, ledgers, number, count) for number in range(count)]
+        marks = [read_last_marks(self._view.threads.fs, ledgers, number, count) for number in range(count)]
         return {
             f"LastLogMark: Journal Id - {mark.journal_id}({mark.journal_id:x}.txn)": f"Pos - {mark.offset}"
             for mark in marks
@@ -75,18 +75,18 @@ class DiskRoutes:
         if request.method != "GET":
             return wrong_method("Not found method. Should be GET method")
         kind = request.query.get("file_type")
-        settings = self._server.usable_settings
+        settings = self._view.settings
         directories = {
             "journal": settings.journal_directories,
-            "entrylog": settings.ledger_directories,
-            "index": settings.index_directories or settings.ledger_directories,
+            "entrylog": self._in_service(settings.ledger_directories),
+            "index": self._in_service(settings.index_directories or settings.ledger_directories),
         }
         wanted = [kind] if kind in directories else list(directories)
         found = {
             f"{each} files": await run_in(
                 self._thread,
                 _names,
-                self._server.threads,
+                self._view.threads,
                 directories[each],
                 _FILES[each],
                 on_cancel=Cancel.ABANDON,
@@ -94,6 +94,9 @@ class DiskRoutes:
             for each in wanted
         }
         return json_response(found)
+
+    def _in_service(self, paths: Sequence[str]) -> list[str]:
+        return [path for path in paths if not self._view.is_offline(path)]
 
     async def _expand(self, request: web.Request) -> web.Response:
         """Reject the request, because a running bookie cannot add directories.
@@ -112,9 +115,9 @@ class DiskRoutes:
                 " Or GET to get entry location compact state."
             )
             return web.Response(status=405, text=text)
-        if not self._server.serving:
+        if (server := self._view.running) is None:
             return not_serving()
-        compaction = self._server.index_compaction
+        compaction = server.index_compaction
         if request.method == "GET":
             return json_response({str(path): path in compaction.in_progress for path in compaction.paths})
         if not request.can_read_body:
@@ -126,7 +129,7 @@ class DiskRoutes:
         if not wanted:
             return web.Response(text="Not trigger Entry Location RocksDB compact.")
         compaction.start(wanted)
-        return json_response(f"Triggered entry Location RocksDB compact on bookie:{self._server.bookie_id}")
+        return json_response(f"Triggered entry Location RocksDB compact on bookie:{self._view.bookie_id}")
 
 
 def _configured_settings(settings: BookieSettings) -> dict[str, str]:

@@ -20,8 +20,8 @@ from bkctl.admin.metrics.summaries import Summaries
 from bkctl.admin.rpc.stats import DiskFigures, cache_counts, disk_figures, rss_bytes
 from bkctl.formats.directory_record import ServiceState
 from bkctl.formats.scrub import PAUSED, SCRUBBING
+from bkctl.server.component import BookieView, RunningBookie
 from bkctl.server.disk_monitor import DirectoryRole, DirectoryState
-from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.rocksdb.usage import total_cpu_s
 
 # Older releases of Apache BookKeeper use the second suffix, as do DataStax's and StreamNative's dashboards.
@@ -31,11 +31,11 @@ _TOTAL_SUFFIXES = ("TOTAL", "COUNT")
 class BookieMetrics:
     """Renders the metrics of one bookie. Call `text` on the event loop."""
 
-    def __init__(self, server: BookieServer, further: Sequence[Callable[[MetricsText], None]] = ()) -> None:
+    def __init__(self, view: BookieView, further: Sequence[Callable[[MetricsText], None]] = ()) -> None:
         """Create the renderer. Each function in `further` adds the metrics of another part of the process."""
-        self._server = server
+        self._view = view
         self._further = further
-        self._summaries = Summaries(server.settings.prometheus_window_s)
+        self._summaries = Summaries(view.settings.prometheus_window_s)
 
     def text(self) -> str:
         """Return all metrics.
@@ -43,29 +43,29 @@ class BookieMetrics:
         A bookie that is not serving reports only its id, its status and the process metrics.
         """
         out = MetricsText()
-        server = self._server
-        write_process(out, server.started_s)
-        out.gauge("bkctl_bookie_info", 1, {"bookie_id": server.bookie_id})
-        if not server.serving:
+        view, server = self._view, self._view.running
+        write_process(out, view.started_s)
+        out.gauge("bkctl_bookie_info", 1, {"bookie_id": view.bookie_id})
+        if server is None:
             out.gauge("bookie_SERVER_STATUS", -1)
             return out.text()
         out.gauge("bookie_SERVER_STATUS", 0 if server.bookie.read_only else 1)
-        self._write_operations(out)
-        self._write_journals(out)
-        self._write_storage(out)
-        self._write_collection(out)
-        self._write_scrub(out)
-        self._write_disks(out)
+        self._write_operations(out, server)
+        self._write_journals(out, server)
+        self._write_storage(out, server)
+        self._write_collection(out, server)
+        self._write_scrub(out, server)
+        self._write_disks(out, server)
         for write in self._further:
             write(out)
         out.gauge("bkctl_connections", len(server.listener.connections))
         out.gauge("bkctl_paused_connections", sum(c.paused for c in server.listener.connections))
-        for reason in sorted(server.read_only_reasons):
+        for reason in sorted(view.read_only_reasons):
             out.gauge("bkctl_read_only_reason", 1, {"reason": reason})
         return out.text()
 
-    def _write_operations(self, out: MetricsText) -> None:
-        statistics = self._server.statistics
+    def _write_operations(self, out: MetricsText, server: RunningBookie) -> None:
+        statistics = server.statistics
         for name, operation in (("ADD_ENTRY", statistics.adds), ("READ_ENTRY", statistics.reads)):
             # Apache BookKeeper's two metrics differ by the time spent in a queue, which bkctl does not have.
             for full_name in (f"bookkeeper_server_{name}_REQUEST", f"bookkeeper_server_{name}"):
@@ -73,21 +73,21 @@ class BookieMetrics:
         self._summaries.write(out, "bookkeeper_server_READ_ENTRY_FENCE_REQUEST", statistics.fences.latency, 0)
         out.counter("bookie_WRITE_BYTES", statistics.adds.size_bytes)
         out.counter("bookie_READ_BYTES", statistics.reads.size_bytes)
-        out.gauge("bookkeeper_server_ADD_ENTRY_BLOCKED", self._server.bookie.blocked_writers)
-        out.gauge("bookkeeper_server_ADD_ENTRY_IN_PROGRESS", self._server.bookie.adds_in_progress)
-        out.gauge("bookkeeper_server_READ_ENTRY_BLOCKED", self._server.reads.blocked_peers)
-        out.gauge("bookkeeper_server_READ_ENTRY_IN_PROGRESS", self._server.listener.waiting_reads)
+        out.gauge("bookkeeper_server_ADD_ENTRY_BLOCKED", server.bookie.blocked_writers)
+        out.gauge("bookkeeper_server_ADD_ENTRY_IN_PROGRESS", server.bookie.adds_in_progress)
+        out.gauge("bookkeeper_server_READ_ENTRY_BLOCKED", server.reads.blocked_peers)
+        out.gauge("bookkeeper_server_READ_ENTRY_IN_PROGRESS", server.listener.waiting_reads)
         out.counter("bkctl_add_errors", statistics.adds.errors)
         out.counter("bkctl_read_errors", statistics.reads.errors)
         out.gauge("bkctl_add_coalescing_active", statistics.coalescing)
         out.counter("bkctl_coalesced_adds", statistics.coalesced_adds)
 
-    def _write_journals(self, out: MetricsText) -> None:
-        journals = self._server.journals
+    def _write_journals(self, out: MetricsText, server: RunningBookie) -> None:
+        journals = server.journals
         out.gauge("bookie_JOURNAL_DIRS", len(journals))
         journal_labels = [{"journalIndex": str(number)} for number in range(len(journals))]
         # An add is queued in its journal as soon as it is read, so its latency is that of the journal.
-        adds = self._server.statistics.adds.latency
+        adds = server.statistics.adds.latency
         self._summaries.write(
             out, "bookie_journal_JOURNAL_ADD_ENTRY", adds, 0, _labels_of_total(journal_labels)
         )
@@ -100,10 +100,9 @@ class BookieMetrics:
             unsynced = max(journal.written - journal.synced, 0)
             out.gauge("bookie_journal_JOURNAL_FORCE_WRITE_QUEUE_SIZE", unsynced, labels)
             out.gauge("bookie_journal_JOURNAL_MEMORY_USED", max(journal.queued_bytes, 0), labels)
-            out.gauge("bookie_journal_JOURNAL_MEMORY_MAX", self._server.settings.queued_add_bytes_max, labels)
+            out.gauge("bookie_journal_JOURNAL_MEMORY_MAX", self._view.settings.queued_add_bytes_max, labels)
 
-    def _write_storage(self, out: MetricsText) -> None:
-        server = self._server
+    def _write_storage(self, out: MetricsText, server: RunningBookie) -> None:
         directories = server.storage.directories
         for directory, labels in zip(directories, self._directory_labels(), strict=True):
             flushing = directory.flushing
@@ -131,15 +130,15 @@ class BookieMetrics:
         )
 
     def _directory_labels(self) -> list[dict[str, str]]:
-        settings = self._server.settings
+        settings = self._view.settings
         index_directories = settings.index_directories or settings.ledger_directories
         return [
             {"ledgerDir": os.path.join(ledgers, "current"), "indexDir": os.path.join(index, "current")}
             for ledgers, index in zip(settings.ledger_directories, index_directories, strict=True)
         ]
 
-    def _write_collection(self, out: MetricsText) -> None:
-        status = self._server.collector.status()
+    def _write_collection(self, out: MetricsText, server: RunningBookie) -> None:
+        status = server.collector.status()
         counters = status.counters
         for suffix in _TOTAL_SUFFIXES:
             out.counter(f"bookie_MINOR_COMPACTION_{suffix}", counters.minor_compactions)
@@ -161,10 +160,10 @@ class BookieMetrics:
         out.gauge("bkctl_gc_directories_with_kept_logs", len(status.kept_logs))
         out.gauge("bkctl_gc_running", 0 if status.phase == "idle" else 1)
 
-    def _write_scrub(self, out: MetricsText) -> None:
-        if self._server.scrubber is None:
+    def _write_scrub(self, out: MetricsText, server: RunningBookie) -> None:
+        if server.scrubber is None:
             return
-        status = self._server.scrubber.status()
+        status = server.scrubber.status()
         out.gauge("bkctl_scrub_running", status.state == SCRUBBING)
         out.gauge("bkctl_scrub_paused", status.state == PAUSED)
         out.gauge("bkctl_scrub_failed", bool(status.error))
@@ -176,9 +175,8 @@ class BookieMetrics:
         out.gauge("bkctl_scrub_unrepaired_entries", status.unrepaired_entries)
         out.gauge("bkctl_scrub_corrupt_logs", status.corrupt_logs)
 
-    def _write_disks(self, out: MetricsText) -> None:
-        server = self._server
-        for report in server.disk_reports:
+    def _write_disks(self, out: MetricsText, server: RunningBookie) -> None:
+        for report in server.mode.policy.reports:
             labels = {"kind": report.role, "path": report.path}
             if report.state is not DirectoryState.OFFLINE:
                 if report.role is not DirectoryRole.JOURNAL:

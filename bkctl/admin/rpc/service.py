@@ -10,6 +10,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator, Iterator
+from typing import TYPE_CHECKING
 
 import numpy as np
 from numpy.typing import NDArray
@@ -32,11 +33,14 @@ from bkctl.formats.scrub import DISABLED
 from bkctl.runtime.build import build_id
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import one_line
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.component import BookieView, RunningBookie
 from bkctl.server.requests.reads import LAST_ENTRY
 from bkctl.server.scrub.service import Scrubber
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.storage.pools import Cancel, run_in
+
+if TYPE_CHECKING:
+    from bkctl.security.monitor import SecurityMonitor
 
 _STREAMS_MAX = 16
 _INTERVAL_MS_MIN, _INTERVAL_MS_MAX = 200, 60_000
@@ -53,38 +57,39 @@ class AdminService:
     While the bookie is starting or stopping, only `describe` and `set_log_level` succeed.
     """
 
-    def __init__(self, server: BookieServer) -> None:
-        self._server = server
+    def __init__(self, view: BookieView, security: "SecurityMonitor | None" = None) -> None:
+        self._view = view
+        self._security = security
         self._streams = 0
         self._collecting: asyncio.Task[bool] | None = None
 
-    def _serving(self) -> BookieServer:
-        """Return the server. Raises BookieHandleNotAvailableError if the bookie is starting or stopping."""
-        server = self._server
-        if not server.serving:
-            state = "is stopping" if server.stopping else "is still starting"
-            raise BookieHandleNotAvailableError(f"bookie {server.bookie_id} {state}")
-        return server
+    def _serving(self) -> RunningBookie:
+        """Return the bookie. Raises BookieHandleNotAvailableError if it is starting or stopping."""
+        view = self._view
+        if view.running is None:
+            state = "is stopping" if view.stopping else "is still starting"
+            raise BookieHandleNotAvailableError(f"bookie {view.bookie_id} {state}")
+        return view.running
 
     # -- the bookie --------------------------------------------------------------------------------
 
     async def describe(self, _request: pb.DescribeRequest) -> pb.Description:
         """Return the bookie's identity, mode, directories, settings and endpoints."""
-        server = self._server
+        view = self._view
         return pb.Description(
-            bookie_id=server.bookie_id,
-            address=str(server.address),
+            bookie_id=view.bookie_id,
+            address=str(view.address),
             version=__version__,
             build=build_id(),
             fallback_reason=native.fallback_reason,
-            instance_id=server.instance_id or "",
+            instance_id=view.instance_id or "",
             pid=os.getpid(),
-            uptime_s=time.monotonic() - server.started_s,
-            mode=mode_message(server),
-            directories=disk_messages(server),
-            settings=_settings(server.settings),
+            uptime_s=time.monotonic() - view.started_s,
+            mode=mode_message(view),
+            directories=disk_messages(view),
+            settings=_settings(view.settings),
             endpoints=[
-                pb.Endpoint(id=e.id, protocol=e.protocol, host=e.host, port=e.port) for e in server.endpoints
+                pb.Endpoint(id=e.id, protocol=e.protocol, host=e.host, port=e.port) for e in view.endpoints
             ],
             log_level=logging.getLevelName(logging.getLogger().level).lower(),
         )
@@ -100,7 +105,7 @@ class AdminService:
             raise TooManyRequestsError(f"too many statistics streams: {_STREAMS_MAX} are already open")
         self._streams += 1
         try:
-            feed = StatsFeed(self._serving())
+            feed = StatsFeed(self._serving(), self._security)
             yield feed.next()
             while not request.once:
                 await asyncio.sleep(request.interval_ms / 1000)
@@ -120,7 +125,7 @@ class AdminService:
             )
         page_count = request.page_count or _PAGE_COUNT_MAX
         ids = await run_in(
-            server.threads.control,
+            self._view.threads.control,
             lambda: _within(server.storage.ledger_ids(), request.filter),
             on_cancel=Cancel.ABANDON,
         )
@@ -239,8 +244,8 @@ class AdminService:
 
     async def set_read_only(self, request: pb.SetReadOnlyRequest) -> pb.Mode:
         server = self._serving()
-        await server.set_read_only(request.read_only)
-        return mode_message(server)
+        await server.mode.set_read_only(request.read_only)
+        return mode_message(self._view)
 
     async def list_ledger_directories(
         self, _request: pb.ListLedgerDirectoriesRequest

@@ -15,10 +15,10 @@ from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.directory_record import ServiceState
 from bkctl.runtime.histogram import Histogram
+from bkctl.server.component import BookieView, RunningBookie
 from bkctl.server.directories.directory_set import DirectoryStatus
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
 from bkctl.server.gc.collector import CompactionType, GcStatus
-from bkctl.server.lifecycle import BookieServer
 from bkctl.server.statistics import OperationStatistics
 from bkctl.storage.journal.statistics import JournalStatistics
 from bkctl.storage.journal.writer import Journal
@@ -59,7 +59,7 @@ class CacheCounts(NamedTuple):
     misses: int
 
 
-def cache_counts(server: BookieServer) -> CacheCounts:
+def cache_counts(server: RunningBookie) -> CacheCounts:
     """Return the cache counts since the bookie started. Call it on the event loop."""
     directories = server.storage.directories
     return CacheCounts(
@@ -79,7 +79,7 @@ class DiskFigures(NamedTuple):
     corrupt_entries: int | None = None
 
 
-def disk_figures(server: BookieServer, report: DirectoryReport) -> DiskFigures:
+def disk_figures(server: RunningBookie, report: DirectoryReport) -> DiskFigures:
     """Return the figures of one directory, without accessing its disk."""
     sync_ms = server.watchdog.sync_ms(report.role, report.path)
     if report.role is DirectoryRole.JOURNAL:
@@ -96,11 +96,12 @@ def disk_figures(server: BookieServer, report: DirectoryReport) -> DiskFigures:
 class StatsFeed:
     """Produces the statistics messages for one subscriber. Each covers the time since the previous one."""
 
-    def __init__(self, server: BookieServer) -> None:
+    def __init__(self, server: RunningBookie, security: "SecurityMonitor | None" = None) -> None:
         self._server = server
+        self._security = security
         journals = [JournalStatistics() for _ in server.journals]
         self._previous = _Counters(
-            server.started_s,
+            server.view.started_s,
             OperationStatistics(),
             OperationStatistics(),
             OperationStatistics(),
@@ -127,9 +128,9 @@ class StatsFeed:
         connections = server.listener.connections
         caches = cache_counts(server)
         return pb.Stats(
-            uptime_s=now.at_s - server.started_s,
+            uptime_s=now.at_s - server.view.started_s,
             interval_s=interval_s,
-            mode=mode_message(server),
+            mode=mode_message(server.view),
             adds=_operation(now.adds, before.adds, interval_s),
             recovery_adds=pb.Operation(
                 per_s=(now.recovery_adds - before.recovery_adds) / interval_s,
@@ -168,7 +169,7 @@ class StatsFeed:
             checkpoint=latency_message(now.checkpoint.since(before.checkpoint)),
             checkpoints_failed_total=statistics.failed_checkpoints,
             gc=gc_message(server.collector.status()),
-            directories=disk_messages(server),
+            directories=disk_messages(server.view),
             connections=len(connections),
             paused_connections=sum(connection.paused for connection in connections),
             add_coalescing_active=statistics.coalescing,
@@ -179,8 +180,8 @@ class StatsFeed:
             integrity="" if server.integrity is None else str(server.integrity.status),
             integrity_failed_ledger=server.integrity.status.failed_ledger if server.integrity else None,
             scrub=None if server.scrubber is None else scrub_message(server.scrubber.status()),
-            **_certificate(server.keys),
-            **_security(server.security),
+            **_certificate(server.view.keys),
+            **_security(self._security),
         )
 
 
@@ -218,31 +219,31 @@ def latency_message(histogram: Histogram) -> pb.Latency:
     )
 
 
-def mode_message(server: BookieServer) -> pb.Mode:
+def mode_message(view: BookieView) -> pb.Mode:
     """Return the bookie's lifecycle state and its reasons for being read-only."""
-    if server.stopping:
-        state = pb.Mode.STOPPING
-    elif not server.serving:
-        state = pb.Mode.STARTING
+    server = view.running
+    if server is None:
+        state = pb.Mode.STOPPING if view.stopping else pb.Mode.STARTING
     else:
         state = pb.Mode.READ_ONLY if server.bookie.read_only else pb.Mode.WRITABLE
     return pb.Mode(
         state=state,
-        read_only_reasons=sorted(server.read_only_reasons),
-        high_priority_writes=server.serving and server.bookie.high_priority_writes,
+        read_only_reasons=sorted(view.read_only_reasons),
+        high_priority_writes=server is not None and server.bookie.high_priority_writes,
     )
 
 
-def disk_messages(server: BookieServer) -> list[pb.Directory]:
+def disk_messages(view: BookieView) -> list[pb.Directory]:
     """Return a message for each directory from the last disk check, or from the settings before the first."""
-    if not server.disk_reports:
-        return [pb.Directory(kind=kind, path=path) for kind, path in _directories(server.settings)]
+    server = view.server
+    if server is None:
+        return [pb.Directory(kind=kind, path=path) for kind, path in _directories(view.settings)]
     statuses = {path: status for status in server.directories.statuses for path in status.paths}
-    return [_disk_message(server, report, statuses.get(report.path)) for report in server.disk_reports]
+    return [_disk_message(server, report, statuses.get(report.path)) for report in server.mode.policy.reports]
 
 
 def _disk_message(
-    server: BookieServer, report: DirectoryReport, status: DirectoryStatus | None
+    server: RunningBookie, report: DirectoryReport, status: DirectoryStatus | None
 ) -> pb.Directory:
     kind, retained = _KINDS[report.role], 0
     if report.role is DirectoryRole.LEDGERS:
@@ -362,7 +363,7 @@ def rss_bytes() -> int:
         return 0
 
 
-def directory_message(server: BookieServer, number: int) -> pb.LedgerDirectory:
+def directory_message(server: RunningBookie, number: int) -> pb.LedgerDirectory:
     """Return the state of the ledger directory at this position."""
     statuses = server.directories.statuses
     status = statuses[number]

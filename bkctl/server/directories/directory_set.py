@@ -155,6 +155,11 @@ class DirectorySet:
         self.require_recorded()
         self.disks.monitor.check_identity()
 
+    def check_identity_of(self, current: Path) -> None:
+        """Raise OSError if this ledger directory or its index was unmounted or replaced. Blocks."""
+        (slot,) = (slot for slot in self.slots if slot.currents[0] == current)
+        self.disks.monitor.check_identity_of(slot.paths)
+
     # -- startup and shutdown ----------------------------------------------------------------------
 
     async def open(self, replaced: Collection[Path]) -> None:

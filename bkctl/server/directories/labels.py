@@ -26,15 +26,15 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BkctlError, NoNodeError
 from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLabels, describe_positions
 from bkctl.metadata.api import SessionState
+from bkctl.metadata.generations import Generations
 from bkctl.runtime.timestamps import now_ms
-from bkctl.server.directories.probe import is_separable, paths_of, positions_of
+from bkctl.server.directories.directory_set import DirectorySet
+from bkctl.server.directories.probe import paths_of, positions_of
 from bkctl.server.directories.startup import StartPlan
-from bkctl.server.directories.threads import DirectoryThreads
-from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.checkpoint import wait_for_disks
 from bkctl.storage.directory_label import UnexpectedLabelError, create_label, replace_label
-from bkctl.storage.fs import Fs
+from bkctl.types import BookieId
 
 log = logging.getLogger(__name__)
 
@@ -64,24 +64,21 @@ class LabelWriter:
     def __init__(
         self,
         settings: BookieSettings,
-        fs: Fs,
+        bookie_id: BookieId,
         plan: StartPlan,
-        guard: StoreGuard,
-        monitor: DiskMonitor,
-        threads: DirectoryThreads,
-        offline_paths: Callable[[], Collection[str]],
+        directories: DirectorySet,
+        generations: Generations,
     ) -> None:
-        """`offline_paths` raises OSError while a change of the directories' states is not durable."""
         self._settings = settings
-        self._fs = fs
-        self._guard = guard
-        self._monitor = monitor
-        self._threads = threads
-        self._offline_paths = offline_paths
+        self._bookie_id = bookie_id
+        self._directories = directories
+        self._generations = generations
+        self._fs = directories.disks.fs
+        self._monitor = directories.disks.monitor
+        self._threads = directories.disks.threads
         self._members = {each.path: _Member(each.path, each.positions, each.label) for each in plan.observed}
         self._stale = {each.path for each in plan.observed if each.current in plan.verdict.stale}
-        numbers = [n for n in range(len(settings.ledger_directories)) if is_separable(settings, n)]
-        self._separable = {path for number in numbers for path in paths_of(settings, number)}
+        self._separable = {path for slot in directories.slots if slot.separable for path in slot.paths}
         self._committed = plan.verdict.committed
         self._generation = max(self._committed, *(each.generation for each in plan.observed))
         self._joined = dict(plan.published.joined)
@@ -124,7 +121,7 @@ class LabelWriter:
             if error := await self._threads.start(path, self._write, member, label):
                 raise error
 
-    async def run(self, count_writes: Callable[[], int]) -> None:
+    async def run(self, guard: StoreGuard, count_writes: Callable[[], int]) -> None:
         """Update the labels after each interval in which the result of `count_writes` has changed.
 
         It ends only with UnexpectedLabelError, if a directory that cannot go offline has gone back in time.
@@ -136,7 +133,7 @@ class LabelWriter:
                     await self._wanted.wait()
             if (writes := count_writes()) != covered or self._wanted.is_set() or self._behind:
                 covered, idle_intervals = writes, 0
-                await self.update()
+                await self.update(guard)
             elif (idle_intervals := idle_intervals + 1) % 2 == 0:
                 await self._refresh()
 
@@ -147,15 +144,15 @@ class LabelWriter:
         except OSError:
             self.request_update()
 
-    async def update(self) -> None:
+    async def update(self, guard: StoreGuard) -> None:
         """Commit a new generation if the disks and the store allow it. Raises UnexpectedLabelError."""
         self._wanted.clear()
         was_behind, self._behind = self._behind, True
         try:
             await self._advance()
-            if self._guard.store.tree.session_state is SessionState.CONNECTED:
+            if guard.store.tree.session_state is SessionState.CONNECTED:
                 async with asyncio.timeout(_STORE_TIMEOUT_S):
-                    await self._publish_to_own_store()
+                    await self._publish_to_own_store(guard)
                 self._behind = False
         except UnexpectedLabelError:
             raise
@@ -168,16 +165,16 @@ class LabelWriter:
         """Give the writes of an interrupted update a moment to finish."""
         await wait_for_disks([each.write for each in self._members.values() if each.write], _CLOSE_WAIT_S)
 
-    async def _publish_to_own_store(self) -> None:
+    async def _publish_to_own_store(self, guard: StoreGuard) -> None:
         try:
             await self._publish(create=False)
         except NoNodeError:
-            await self._guard.verify()  # creating the parents must not revive a deleted cluster
+            await guard.verify()  # creating the parents must not revive a deleted cluster
             await self._publish(create=True)
 
     async def _publish(self, *, create: bool) -> None:
         published = PublishedLabels(self._committed, self._joined)
-        await self._guard.generations.publish_labels(self._guard.bookie_id, published, create=create)
+        await self._generations.publish_labels(self._bookie_id, published, create=create)
 
     def _next_generation(self) -> int:
         # The time keeps a new disk from repeating the generations that only its predecessor has seen.
@@ -191,7 +188,7 @@ class LabelWriter:
         await self._write_all(members, generation)
 
     def _in_service(self) -> list[_Member]:
-        excluded = self._stale.union(self._offline_paths())
+        excluded = self._stale.union(self._directories.recorded_offline_paths())
         return [member for path, member in self._members.items() if path not in excluded]
 
     async def _write_all(self, members: Collection[_Member], generation: int) -> None:

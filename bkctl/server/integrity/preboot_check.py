@@ -188,7 +188,7 @@ class PreBootCheck:
         currents = self._storage.online_directories
         lost = loss = LostDirectories.of(self._settings, validation.empty)
         if await run_in(
-            self._pool, may_have_lost_unsynced, self._settings, currents, on_cancel=Cancel.ABANDON
+            self._pool, may_have_lost_unsynced, self._settings, fs, currents, on_cancel=Cancel.ABANDON
         ):
             log.warning("the last shutdown was unclean: acknowledged entries may not be on disk")
             loss |= LostDirectories.of_journals(self._settings, range(loss.journal_count))

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
-from bkctl.storage.fs import Fs, write_file
+from bkctl.storage.fs import Fs, read_file, write_file
 
 NAME = "DIRTY"
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -44,19 +44,18 @@ def is_dirty(currents: Sequence[Path]) -> bool:
     return any(os.path.exists(current / NAME) for current in currents)
 
 
-def may_have_lost_unsynced(settings: BookieSettings, currents: Sequence[Path]) -> bool:
+def may_have_lost_unsynced(settings: BookieSettings, fs: Fs, currents: Sequence[Path]) -> bool:
     """Return whether the last shutdown may have lost acknowledged entries, which requires unsynced journals.
 
     `currents` are the ledger directories. An empty file was written by Apache BookKeeper; the settings then
     decide, since it ran with the same ones. Raises OSError.
     """
-    return any(_lost(settings, current / NAME) for current in currents)
+    return any(_lost(settings, fs, current / NAME) for current in currents)
 
 
-def _lost(settings: BookieSettings, path: Path) -> bool:
+def _lost(settings: BookieSettings, fs: Fs, path: Path) -> bool:
     try:
-        with open(path, "rb") as file:
-            text = file.read(_BYTES_MAX).decode("ascii", "replace").strip()
+        text = read_file(fs, path, _BYTES_MAX).decode("ascii", "replace").strip()
     except FileNotFoundError:
         return False
     if text == "synced":

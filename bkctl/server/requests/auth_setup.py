@@ -3,18 +3,19 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
+from bkctl.config.bookie import BookieSettings
 from bkctl.config.security import SecuritySettings
 from bkctl.errors import CorruptDataError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.frame import LENGTH_BYTES, V3_FIRST_BYTE
 from bkctl.formats.pb import wire_pb2 as pb
+from bkctl.security.tls import ReloadingContext, bookie_tls_context
 from bkctl.server.requests.handler import RequestHandler
 from bkctl.server.requests.reads import ReadPeer
 from bkctl.server.requests.v3 import RequestProcessorV3
 
-if TYPE_CHECKING:  # imported lazily, because most bookies do not need them
-    from bkctl.security.tls import ReloadingContext
+if TYPE_CHECKING:  # imported lazily, because most bookies do not need it
     from bkctl.server.requests.authenticator import Authenticator, AuthPeer
 
 
@@ -31,17 +32,30 @@ def create_authenticator(settings: SecuritySettings) -> "Authenticator | None":
 
 
 @dataclass(frozen=True, slots=True)
+class Credentials:
+    """A bookie's TLS context and its authenticator. Each is None if it is not configured."""
+
+    keys: ReloadingContext | None
+    authenticator: "Authenticator | None"
+
+    @classmethod
+    def load(cls, settings: BookieSettings) -> "Credentials":
+        """Read their files. Raises BadInputError if a file or setting is unusable."""
+        return cls(bookie_tls_context(settings), create_authenticator(settings))
+
+
+@dataclass(frozen=True, slots=True)
 class AuthSetup:
     """The TLS context (`keys`), the authenticator, and the handler of unauthenticated connections."""
 
-    keys: "ReloadingContext | None" = None
+    keys: ReloadingContext | None = None
     authenticator: "Authenticator | None" = None
     auth_handler: RequestHandler | None = None
 
     @classmethod
     def of(
         cls,
-        keys: "ReloadingContext | None",
+        keys: ReloadingContext | None,
         authenticator: "Authenticator | None",
         requests: RequestProcessorV3,
     ) -> "AuthSetup":

@@ -56,7 +56,7 @@ class Listener:
         self.memory = MemoryLimiter(max(settings.held_bytes_max, _FRAMES_MIN * settings.frame_bytes_max))
         self._connections_max = settings.connections_max
         self._rejections = RejectionLog()
-        self.connections: set[Connection] = set()
+        self.connections: dict[Connection, None] = {}  # oldest first
         self._new: dict[Connection, None] = {}  # connections that may not have sent anything, oldest first
         self._server: asyncio.Server | None = None
         self._watch: asyncio.Task[None] | None = None
@@ -92,12 +92,11 @@ class Listener:
             self._entrance,
             self._coalescer,
         )
-        self.connections.add(connection)
-        self._new[connection] = None
+        self.connections[connection] = self._new[connection] = None
         return connection
 
     def _gone(self, connection: Connection) -> None:
-        self.connections.discard(connection)
+        self.connections.pop(connection, None)
         self._new.pop(connection, None)
 
     def _drop_idle_connection(self) -> bool:

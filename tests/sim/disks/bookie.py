@@ -1,38 +1,31 @@
 """A machine with volumes and a whole `BookieServer`, whose threads are events in virtual time."""
 
 import asyncio
-import io
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import lru_cache, partial
-from pathlib import Path, PurePath
+from functools import partial
+from pathlib import Path
 from typing import Any
-from unittest.mock import patch
 
 from bkctl.client.factory import open_store
 from bkctl.client.repair.peers import ClientPeers
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BkctlError
-from bkctl.formats import ledger_metadata
 from bkctl.formats.entry_log import file_name
 from bkctl.formats.index import entry_key
 from bkctl.formats.small_files import decode_last_mark
-from bkctl.server import disk_monitor, lifecycle
-from bkctl.server.disk_monitor import DiskMonitor
-from bkctl.server.identity import DirectoryLocks
-from bkctl.server.integrity import unclean_shutdown
-from bkctl.server.requests.connection import Connection
-from bkctl.storage import ledger_storage
+from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.disk_executor import offline_error
+from bkctl.storage.journal.settings import JournalSettings
 from bkctl.types import BookieId
-from tests.sim.disk import Loss, SimEntryLogMetadataIndex, SimLedgersIndex, SimLocationsIndex
+from tests.sim.disk import Loss
 from tests.sim.disks.plans import Layout, Phase
-from tests.sim.disks.volumes import ROOT, File, KilledError, Mounts, Volume, VolumeFs, mount_point, read_bytes
-from tests.sim.operator.bookie import simulated_bookies
+from tests.sim.disks.volumes import ROOT, File, KilledError, Mounts, Volume, VolumeFs, mount_point
+from tests.sim.operator.bookie import SimEnvironment
 from tests.sim.operator.processes import URI, Machines, Process
 from tests.sim.storage_node import InlineExecutor
 from tests.sim.world import MS
@@ -44,12 +37,6 @@ _NEVER_MS = 1 << 40
 _POLL_S = 0.02
 _JOB_US_MAX = 600
 _PAUSE_US_MAX = 6 * MS
-
-# These are pure, and would take a tenth of a simulation's time.
-_CACHED = [
-    (owner, name, lru_cache(4096)(getattr(owner, name)))
-    for owner, name in ((PurePath, "__truediv__"), (disk_monitor, "Path"), (ledger_metadata, "decode"))
-]
 
 
 @dataclass(slots=True)
@@ -182,7 +169,7 @@ class Machine:
         self.name = name
         self.bookie_id = BookieId(f"{name}:3181")
         self.process: BookieProcess | None = None
-        self.server: lifecycle.BookieServer | None = None
+        self.server: BookieServer | None = None
         self.refusal: Exception | None = None  # why the last process did not start
         self.replayed = False  # a journal was replayed in this round
         self.traps: list[_Trap] = []
@@ -266,9 +253,11 @@ class Machine:
         self, process: BookieProcess, settings: BookieSettings, done: Callable[[], None]
     ) -> None:
         store = await open_store(URI)
-        server = lifecycle.BookieServer(settings, store, process.fs, None, ClientPeers(store))
+        environment = _Environment(process.fs)
         try:
-            await server.start()
+            server = await start_bookie(
+                settings, store, environment, None, ClientPeers(store), host=self.name
+            )
         except (BkctlError, OSError) as error:
             if self.process is process:
                 process.log(f"refuses to start: {error}")
@@ -293,7 +282,7 @@ class Machine:
         try:
             await request
         except Exception:
-            if server is not None and not server.stopping:
+            if server is not None and not server.view.stopping:
                 raise
 
     async def stop(self) -> None:
@@ -322,7 +311,7 @@ class Machine:
 
     def check_disks(self) -> None:
         """Let the periodic disk check run now."""
-        self.process.post_event(self.server._disk_check_wanted.set)
+        self.process.post_event(self.server.disk_checks.request)
 
     @property
     def offline(self) -> list[int]:
@@ -332,7 +321,7 @@ class Machine:
 
     def is_exchanged(self, path: str) -> bool:
         """Return whether the volume that the bookie has opened was unmounted, even if only for a moment."""
-        monitor = self.server._monitor
+        monitor = self.server.directories.disks.monitor
         opened = monitor._at_start[path]
         return opened is None or opened[0] != self._mounts[path].device or path in monitor._gone
 
@@ -432,51 +421,16 @@ def _open_log_ids(directory: DirectoryStorage) -> set[int]:
     return (journals.log_ids if journals else set()) | ({log.log_id} if log else set())
 
 
-def _fs() -> VolumeFs:
-    process = asyncio.get_running_loop()
-    assert isinstance(process, BookieProcess)
-    return process.fs
+class _Environment(SimEnvironment):
+    """A machine whose indexes are on its volumes, and whose jobs are delayed."""
 
+    cache_bytes = _CACHE_BYTES
 
-def _open_indexes(current: Path, _block_cache: object) -> tuple[Any, Any]:
-    opened = _fs().open_index
-    return opened(SimLedgersIndex, current / "ledgers"), opened(SimLocationsIndex, current / "locations")
+    def new_pool(self, threads_max: int, name: str) -> Any:
+        return _Pool(threads_max, name)
 
+    def new_journal(self, settings: JournalSettings, **callbacks: Any) -> Any:
+        return super().new_journal(replace(settings, size_bytes_max=_JOURNAL_BYTES_MAX), **callbacks)
 
-def _storage(settings: ledger_storage.StorageSettings, fs: VolumeFs) -> ledger_storage.LedgerStorage:
-    small = replace(settings, write_cache_bytes=_CACHE_BYTES)
-    return ledger_storage.LedgerStorage(small, fs, open_indexes=_open_indexes, new_pool=_Pool)
-
-
-@contextmanager
-def bookies_on(mounts: Mounts) -> Iterator[None]:
-    """Put the bookies of `simulated_bookies` on volumes, with their real disk checks and delayed jobs."""
-    missing, journal_settings = DiskMonitor._missing, lifecycle.journal_settings
-
-    def small_journal(*arguments: Any) -> Any:
-        return replace(journal_settings(*arguments), size_bytes_max=_JOURNAL_BYTES_MAX)
-
-    def open_file(path: Path, _mode: str) -> io.BytesIO:
-        return io.BytesIO(read_bytes(mounts.of(str(path)), str(path)))
-
-    with ExitStack() as patches:
-        for replaced in (
-            simulated_bookies(),
-            mounts.visible(),
-            patch.object(DiskMonitor, "_missing", missing),
-            *(patch.object(owner, name, cached) for owner, name, cached in _CACHED),
-            patch.object(Connection, "__hash__", lambda _: 0),  # a set then has the same order in every run
-            patch.object(DirectoryLocks, "acquire", lambda *_path: None),
-            patch.object(unclean_shutdown, "open", open_file, create=True),
-            patch.multiple(
-                lifecycle,
-                DiskExecutor=_Pool,
-                LedgerStorage=_storage,
-                journal_settings=small_journal,
-                open_log_metadata=lambda current, _: _fs().open_index(
-                    SimEntryLogMetadataIndex, current / "metadata-cache"
-                ),
-            ),
-        ):
-            patches.enter_context(replaced)
-        yield
+    def open_index(self, kind: Callable[..., Any], path: Path) -> Any:
+        return self.fs.open_index(kind, path)

@@ -3,7 +3,6 @@
 from unittest.mock import patch
 
 from bkctl.operations.metadata import undo_log
-from tests.sim.disks.bookie import bookies_on
 from tests.sim.disks.mount_simulation import MountSimulation
 from tests.sim.disks.plans import Plan
 from tests.sim.disks.store_simulation import StoreSimulation
@@ -24,7 +23,7 @@ def run(plan: Plan, world: World | None = None) -> World:
     failures: list[BaseException] = []
     with (
         simulated_surroundings(world),
-        bookies_on(simulation.mounts),
+        simulation.mounts.visible(),
         simulation.oracle.watching(),
         patch.object(undo_log, "UndoLogWriter", _UndoRecord),
     ):

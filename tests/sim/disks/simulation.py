@@ -566,7 +566,7 @@ class Simulation:
             f"{machine.name} takes its failed directories offline",
             lambda: set(self.faults.broken(machine)) <= set(machine.offline),
         )
-        self._expect(f"{machine.name} stays writable", lambda: not machine.server.read_only_reasons)
+        self._expect(f"{machine.name} stays writable", lambda: not machine.server.view.read_only_reasons)
         for number in machine.offline:
             assert number in failed, f"expect that the sound directory {number} of {machine.name} is online"
             self.faults.replace(machine, number)
@@ -576,7 +576,7 @@ class Simulation:
                     break
                 self._sleep(delay_s)
         assert not machine.offline, f"expect that {machine.name} accepts its new disks"
-        self._expect(f"{machine.name} is writable", lambda: not machine.server.read_only_reasons)
+        self._expect(f"{machine.name} is writable", lambda: not machine.server.view.read_only_reasons)
 
     def _scrub_corrupt_bookies(self) -> None:
         for machine in self.machines:

@@ -6,27 +6,26 @@ A crash keeps every entry that the bookie has accepted, and a random prefix of t
 import asyncio
 import os
 import shutil
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import patch
 
 from bkctl.client.factory import open_store
 from bkctl.client.repair.peers import ClientPeers
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.index import entry_key
-from bkctl.runtime import sharded_dict
-from bkctl.server import lifecycle
-from bkctl.server.disk_monitor import DiskMonitor
+from bkctl.server.component import BookieView
+from bkctl.server.environment import Environment
 from bkctl.server.identity import DirectoryLocks
-from bkctl.server.requests import memory_limiter
-from bkctl.storage import ledger_storage
+from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
-from bkctl.types import Address, BookieId
+from bkctl.storage.journal.settings import JournalSettings
+from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
+from bkctl.types import BookieId
 from tests.sim.disk import Disk, Loss, SimEntryLogMetadataIndex, SimLedgersIndex, SimLocationsIndex
 from tests.sim.operator.processes import URI, Machines, Process
 from tests.sim.storage_node import InlineExecutor, SteppedJournal
@@ -121,20 +120,79 @@ class _Journal(SteppedJournal):
         self._schedule()  # one group may not take the whole queue
 
 
-class _BookieProcess(Process):
-    indexes: Disk
+class _NoLocks(DirectoryLocks):
+    def acquire(self, current: Path) -> None:
+        """Do nothing, because a killed process could not release its locks."""
+
+
+class SimEnvironment(Environment):
+    """A simulated machine. Its jobs finish at once, and its indexes are in `indexes`."""
+
+    journal_class: Any = _Journal
+    cache_bytes = _CACHE_BYTES
+
+    def __init__(self, fs: Any, indexes: Disk | None = None) -> None:
+        super().__init__(fs)
+        self._indexes = indexes
+
+    async def open_port(self, settings: BookieSettings) -> Any:
+        return SimpleNamespace(number=_PORT, hand_over=lambda: None, close=lambda: None)
+
+    def lock_directories(self, settings: BookieSettings) -> Any:
+        return nullcontext(_NoLocks())
+
+    def new_pool(self, threads_max: int, name: str) -> Any:
+        return InlineExecutor()
+
+    def new_storage(self, settings: StorageSettings) -> LedgerStorage:
+        small = replace(settings, write_cache_bytes=self.cache_bytes)
+        return _Storage(small, self.fs, open_indexes=self._open_indexes, new_pool=self.new_pool)
+
+    def new_journal(self, settings: JournalSettings, **callbacks: Any) -> Any:
+        return self.journal_class(settings, self.fs, **callbacks)
+
+    def open_log_metadata(self, current: Path, index_current: Path) -> Any:
+        return self.open_index(SimEntryLogMetadataIndex, current / "metadata-cache")
+
+    def open_index(self, kind: Callable[..., Any], path: Path) -> Any:
+        return kind(self._indexes, path)
+
+    def _open_indexes(self, current: Path, _block_cache: object) -> tuple[Any, Any]:
+        ledgers = self.open_index(SimLedgersIndex, current / "ledgers")
+        return ledgers, self.open_index(SimLocationsIndex, current / "locations")
+
+
+class _Storage(LedgerStorage):
+    def check_files(self, current: Path, index_current: Path) -> None:
+        """Accept entry logs without the files of an index, because the indexes are in memory."""
+
+
+class _Observer:
+    """A component that gives the simulation access to a bookie that is still starting."""
+
+    view: BookieView | None = None
+
+    async def open(self, view: BookieView) -> list[Any]:
+        self.view = view
+        return []
+
+    async def serving(self, yes: bool) -> None: ...
+
+    async def close(self) -> None: ...
 
 
 class SimBookie:
     """A machine with a bookie's directories. `server` is None while no bookie serves there."""
 
+    environment_class = SimEnvironment
+
     def __init__(self, machines: Machines, name: str, directory: Path, ledger_directories: int = 1) -> None:
         self.name = name
         self.bookie_id = BookieId(f"{name}:{_PORT}")
-        self.process: _BookieProcess | None = None
-        self.server: lifecycle.BookieServer | None = None
+        self.process: Process | None = None
+        self.server: BookieServer | None = None
         self.retired = False  # it never starts again
-        self._starting: lifecycle.BookieServer | None = None
+        self._observer = _Observer()
         self._machines = machines
         self._directory = directory / name
         self._indexes = Disk()
@@ -147,6 +205,7 @@ class SimBookie:
             journal_directories=(str(self._directory / "journal"),),
             ledger_directories=tuple(str(self._directory / f"ledgers{n}") for n in range(ledger_directories)),
             journal_piece_bytes_min=0,
+            read_cache_mib=0,
             read_share_min=1,
             scrub_enabled=False,  # the oracle's reads would repair what a simulation corrupts
             flush_interval_ms=_HOUR_MS,
@@ -159,17 +218,17 @@ class SimBookie:
         """Start the bookie with these settings, unless it is running. It may refuse to start."""
         if self.process is not None or self.retired:
             return
-        self.process = process = _BookieProcess(self._machines, self.name)
-        process.indexes, self._fs = self._indexes, _Fs()
+        self.process = process = Process(self._machines, self.name)
+        self._fs, self._observer = _Fs(), _Observer()
         process.call(self._start(process, replace(self.settings, **changed)))
 
     async def _start(self, process: Process, settings: BookieSettings) -> None:
+        environment, observer = self.environment_class(self._fs, self._indexes), self._observer
         try:
             store = await open_store(URI)
-            self._starting = server = lifecycle.BookieServer(
-                settings, store, self._fs, None, ClientPeers(store)
+            server = await start_bookie(
+                settings, store, environment, observer, ClientPeers(store), host=self.name
             )
-            await server.start()
         except Exception:
             process.world.covered["bookie refuses to start"] += 1
             process.world.after(0, partial(self._exit, process))
@@ -179,9 +238,9 @@ class SimBookie:
         server.failed.add_done_callback(lambda _: process.world.after(0, partial(self._exit, process)))
 
     @property
-    def _listening(self) -> lifecycle.BookieServer | None:
+    def _listening(self) -> BookieServer | None:
         """The server that accepts adds. It does so before `start` returns, while it is still registering."""
-        return self._starting if self.name in self._machines.listening else None
+        return self._observer.view.server if self.name in self._machines.listening else None
 
     def _exit(self, process: Process) -> None:
         if self.process is process:
@@ -203,7 +262,7 @@ class SimBookie:
         if self.process is not None:
             self._fs.crash()
             self.process.kill()
-            self.process = self.server = self._starting = None
+            self.process = self.server = None
 
     def wipe(self) -> None:
         """Replace the disks with empty ones."""
@@ -261,54 +320,3 @@ class SimBookie:
                 data = file.read(_CACHE_BYTES * 2).replace(payload, b"?" + payload[1:])
                 file.seek(0)
                 file.write(data)
-
-
-def _indexes() -> Disk:
-    process = asyncio.get_running_loop()
-    assert isinstance(process, _BookieProcess)
-    return process.indexes
-
-
-def _open_indexes(current: Path, _block_cache: object) -> tuple[Any, Any]:
-    return SimLedgersIndex(_indexes(), current / "ledgers"), SimLocationsIndex(
-        _indexes(), current / "locations"
-    )
-
-
-def _storage(settings: ledger_storage.StorageSettings, fs: _Fs) -> ledger_storage.LedgerStorage:
-    small = replace(settings, write_cache_bytes=_CACHE_BYTES, read_cache_bytes=0)
-    return ledger_storage.LedgerStorage(small, fs, open_indexes=_open_indexes, new_pool=InlineExecutor)
-
-
-async def _reject_connections(_socket: object) -> Any:
-    return SimpleNamespace(close=lambda: None)
-
-
-@contextmanager
-def simulated_bookies() -> Iterator[None]:
-    """Replace the ports, threads, locks and indexes that `BookieServer` uses."""
-    port = SimpleNamespace(close=lambda: None, getsockname=lambda: ("", _PORT))
-
-    with ExitStack() as patches:
-        for replaced in (
-            patch.multiple(
-                lifecycle,
-                bind_port=lambda _settings: port,
-                reject_connections=_reject_connections,
-                bookie_address=lambda settings, number: Address(settings.advertised_address, number),
-                lock_directories=lambda _settings: nullcontext(DirectoryLocks()),
-                DiskExecutor=InlineExecutor,
-                Journal=_Journal,
-                LedgerStorage=_storage,
-                open_log_metadata=lambda current, _: SimEntryLogMetadataIndex(
-                    _indexes(), current / "metadata"
-                ),
-            ),
-            patch.multiple(ledger_storage, new_block_cache=lambda *_: None),
-            patch.object(DiskMonitor, "_missing", lambda *_path: None),  # this and the next two only save CPU
-            patch.object(sharded_dict, "_PARTS", 1),
-            patch.object(memory_limiter, "_READ_BYTES_MAX", _CACHE_BYTES),
-            patch.object(ledger_storage, "check_storage_class", lambda *_directories: None),
-        ):
-            patches.enter_context(replaced)
-        yield

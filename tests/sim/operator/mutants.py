@@ -18,6 +18,7 @@ from bkctl.operations.bookies.stop_evidence import StopEvidence
 from bkctl.operations.metadata import steps
 from bkctl.quorum.failed_bookies import FailedBookies
 from bkctl.replicas.checker import LedgerChecker
+from bkctl.server import phases
 from bkctl.server.gc.replica_check import ReplicaCheck
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.store_history import StoreHistory
@@ -68,7 +69,7 @@ MUTANTS = [
         "O4",
         "a bookie believes a store that has gone back in time",
         together(
-            lambda: edited(StoreGuard, "open", ("< record.generation", "< 0")),
+            lambda: edited(phases, "check_store", ("< record.generation", "< 0")),
             lambda: edited(StoreGuard, "_verified_generation", ("< self._record.generation", "< 0")),
             lambda: patch.object(StoreGuard, "_retain_unconfirmed", AsyncMock()),
         ),

@@ -16,7 +16,6 @@ from bkctl.metadata.recording_tree import NodeChange
 from bkctl.operations.bookies import decommission
 from bkctl.operations.metadata import undo_log
 from bkctl.operations.metadata.changes import RecordedChange
-from tests.sim.operator.bookie import simulated_bookies
 from tests.sim.operator.maintenance import MaintenanceSimulation
 from tests.sim.operator.plans import Plan
 from tests.sim.operator.simulation import Command, Simulation, simulated_surroundings
@@ -50,7 +49,6 @@ def _simulated(world: World, simulation: Simulation) -> Iterator[None]:
         patch.object(undo_log, "UndoLogWriter", _UndoRecord),
         patch.object(decommission, "_make_read_only", simulation.make_read_only),
         click.Context(click.Command("operator"), obj=GlobalOptions(quiet=True)),
-        simulated_bookies(),
     ):
         yield
 

@@ -320,7 +320,7 @@ class Simulation:
         (bookie,) = self._bookies(bookie_id.partition(":")[0])
         if bookie.server is None or bookie.process is None:
             raise RefusedError(f"{bookie_id} does not respond")
-        bookie.process.call(bookie.server.set_read_only(True))
+        bookie.process.call(bookie.server.mode.set_read_only(True))
         await asyncio.sleep(0.02)
 
     def do_gc(self, word: str = "all") -> None:

@@ -9,7 +9,8 @@ from bkctl.admin.rpc.client import AdminClient
 from bkctl.client.repair.peers import ClientPeers
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP
 from bkctl.metadata.drivers.memory import MemoryStore
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.environment import Environment
+from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import Address
 from tests.support.embedded_bookie import Wire, metadata_store, settings_for
@@ -22,13 +23,14 @@ async def administered_bookie(
     """A bookie that serves, stopped in order at the end; writers are not checked against metadata."""
     store = await metadata_store(metadata or MemoryStore())
     settings = settings_for(directory, conf, **overrides)
-    server = BookieServer(settings, store, OsFs(), AdminComponent(settings), ClientPeers(store))
     try:
-        await server.start()
+        server = await start_bookie(
+            settings, store, Environment(OsFs()), AdminComponent(settings), ClientPeers(store)
+        )
         try:
             yield server
         finally:
-            if not server.stopping:
+            if not server.view.stopping:
                 await server.stop()
             while Wire.opened:
                 await Wire.opened.pop().close()
@@ -37,7 +39,7 @@ async def administered_bookie(
 
 
 def endpoint(server: BookieServer, protocol: str) -> Address:
-    (found,) = (e for e in server.endpoints if e.protocol == protocol)
+    (found,) = (e for e in server.view.endpoints if e.protocol == protocol)
     return Address(found.host, found.port)
 
 

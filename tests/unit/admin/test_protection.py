@@ -79,7 +79,7 @@ def shown(directory: Path, *, token: str = "", key: Path | None = None, trusted:
 
 
 def way(server: BookieServer, protocol: str) -> AdminEndpoint:
-    found = find_endpoint(BookieServiceInfo(tuple(server.endpoints)), protocol)
+    found = find_endpoint(BookieServiceInfo(tuple(server.view.endpoints)), protocol)
     assert found is not None
     return found
 

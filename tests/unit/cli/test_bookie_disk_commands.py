@@ -12,7 +12,8 @@ import pytest
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats import cookie as cookie_format
 from bkctl.metadata.store import MetadataStore
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.environment import Environment
+from bkctl.server.lifecycle import start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import Wire, add, entry, read, settings_for
@@ -161,8 +162,7 @@ def ran(uri: str, conf: Path, work: Callable[[Wire], Awaitable[None]] | None = N
     async def scenario() -> None:
         store = await MetadataStore.open(uri)
         try:
-            server = BookieServer(settings_of(conf), store, OsFs())
-            await server.start()
+            server = await start_bookie(settings_of(conf), store, Environment(OsFs()))
             try:
                 if work is not None:
                     await work(await Wire.to(server))

@@ -96,7 +96,7 @@ def test_a_write_probe_leaves_no_ledger(probe: Probe, bkctl: Bkctl, uri: str, bo
 def test_a_readonly_bookie_is_not_ready_unless_that_will_do(
     probe: Probe, bkctl: Bkctl, uri: str, bookie: ThreadedBookie
 ) -> None:
-    bookie.call(bookie.server.set_read_only(True))
+    bookie.call(bookie.server.mode.set_read_only(True))
     row = item(probe("bookie-1"), 10)
     assert (row["state"], row["registered"], row["serving"]) == ("not ready", "ro", True)
     assert "bkctl bookie why-readonly bookie-1" in row["reason"]
@@ -156,11 +156,11 @@ def test_java_s_readiness_is_asked_where_it_is_offered(uri: str, tmp_path: Path,
     )
     try:
         assert item(probe("bookie-1"))["serving"] is True
-        running.server.serving = False
+        running.server.view.serving = False
         row = item(probe("bookie-1"), 10)
         assert (row["serving"], row["registered"]) == (False, "rw")
     finally:
-        running.server.serving = True
+        running.server.view.serving = True
         running.end()
 
 
@@ -284,7 +284,7 @@ def test_the_write_goes_to_this_bookie_though_others_would_take_it(
 ) -> None:
     other = ThreadedBookie(uri, tmp_path / "other", bookieId="bookie-2")
     try:
-        bookie.call(bookie.server.set_read_only(True))
+        bookie.call(bookie.server.mode.set_read_only(True))
         row = item(probe("bookie-1", "--write"), 10)
         assert "read-only" in row["reason"]
         assert item(probe("bookie-2", "--write"))["state"] == "ok"
@@ -350,7 +350,7 @@ def test_no_bookie_at_all_is_not_found(ping: Probe) -> None:
 def test_a_readonly_bookie_answers_all_but_the_add(
     ping: Probe, bkctl: Bkctl, uri: str, bookie: ThreadedBookie
 ) -> None:
-    bookie.call(bookie.server.set_read_only(True))
+    bookie.call(bookie.server.mode.set_read_only(True))
     found = rows(ping("bookie-1", "-n", "2", "--write"), 9)
     assert [(r["step"], r["sent"], r["answered"]) for r in found] == [
         ("connect", 2, 2),

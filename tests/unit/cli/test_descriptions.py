@@ -109,7 +109,7 @@ def test_scripts_get_the_sizes_of_disks_only_on_request(bkctl, terminal, uri, tm
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
     bookie = ThreadedBookie(uri, tmp_path)
     try:
-        eventually(lambda: bookie.server.disk_reports)
+        eventually(lambda: bookie.server.mode.policy.reports)
         for form in "table", "wide", "csv", "json", "yaml":
             assert "free" not in bkctl("disk", "list", "-o", form).out.lower()
         asked = bkctl("disk", "list", "--filter", "free>1", "--columns", "total", "-o", "jsonl")

@@ -105,7 +105,7 @@ def test_bookies(check, bkctl, uri, monkeypatch):
     with tempfile.TemporaryDirectory(prefix="bk", dir="/tmp") as root:  # a path of constant length
         bookie = ThreadedBookie(uri, Path(root), ledgerDirectories=f"{root}/1,{root}/2")
         try:
-            eventually(lambda: bookie.server.disk_reports)
+            eventually(lambda: bookie.server.mode.policy.reports)
             check(
                 "bookies",
                 "bookie list",

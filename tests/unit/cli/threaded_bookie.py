@@ -8,7 +8,8 @@ from typing import Any
 
 from bkctl.admin.component import AdminComponent
 from bkctl.metadata.store import MetadataStore
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.environment import Environment
+from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
 from tests.support.embedded_bookie import peers_of, settings_for
 
@@ -35,11 +36,12 @@ class ThreadedBookie:
     async def _start(self) -> None:
         self._store = await MetadataStore.open(self._uri)
         peers = peers_of(self._store) if self._has_peers else None
-        self.server = BookieServer(self._settings, self._store, OsFs(), AdminComponent(self._settings), peers)
-        await self.server.start()
+        self.server = await start_bookie(
+            self._settings, self._store, Environment(OsFs()), AdminComponent(self._settings), peers
+        )
 
     async def _stop(self) -> None:
-        if not self.server.stopping:
+        if not self.server.view.stopping:
             await self.server.stop()
         await self._store.close()
 

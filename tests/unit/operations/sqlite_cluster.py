@@ -7,7 +7,8 @@ from pathlib import Path
 from bkctl.client import BookKeeper
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations import Notice, Progress
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.environment import Environment
+from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import settings_for
@@ -51,8 +52,7 @@ async def stored_ids(uri: str) -> list[LedgerId]:
 @asynccontextmanager
 async def bookie(uri: str, directory: Path) -> AsyncIterator[BookieServer]:
     async with session(uri) as store:
-        server = BookieServer(settings_for(directory), store, OsFs())
-        await server.start()
+        server = await start_bookie(settings_for(directory), store, Environment(OsFs()))
         try:
             yield server
         finally:

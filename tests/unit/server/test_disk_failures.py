@@ -95,12 +95,14 @@ async def registered(server: BookieServer) -> tuple[list[str], list[str]]:
 
 async def some_disk_checks(server: BookieServer) -> None:
     """Wait until the bookie has checked its disks again and acted on the result."""
-    with patch.object(server._monitor, "check", wraps=server._monitor.check) as check:
+    with patch.object(
+        server.directories.disks.monitor, "check", wraps=server.directories.disks.monitor.check
+    ) as check:
         await eventually_async(lambda: check.call_count >= 3, "three disk checks")
 
 
 def the_reason(server: BookieServer) -> str:
-    (reason,) = server.read_only_reasons
+    (reason,) = server.view.read_only_reasons
     return reason
 
 
@@ -153,11 +155,11 @@ async def test_adds_that_a_full_journal_disk_cannot_take_are_refused_and_reads_a
         response = await third.ask_v3(pb.ADD_ENTRY, ledgerId=7, entryId=3, masterKey=KEY, body=body)
         assert response.status == response.addResponse.status == ResultCode.EREADONLY.status
         assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
-        await eventually_async(lambda: server.state_publisher.reasons)
+        await eventually_async(lambda: server.mode.publisher.reasons)
         assert await registered(server) == ([], ["bookie-1"])
         assert the_reason(server) == f"no room for the journal in {tmp_path}/journal"
         fs.in_trouble = False
-        await eventually_async(lambda: not server.bookie.read_only and not server.state_publisher.reasons)
+        await eventually_async(lambda: not server.bookie.read_only and not server.mode.publisher.reasons)
         assert (await wire.ask(add(7, 2))).rc == 0
         assert await registered(server) == (["bookie-1"], [])
         adds = server.statistics.adds
@@ -379,10 +381,10 @@ async def test_one_full_directory_of_two_rejects_only_its_own_ledgers_if_so_conf
         await eventually_async(lambda: not server.storage.directories[1].accepts_adds)
         assert [(await wire.ask(add(ledger, 1))).rc for ledger in (2, 3)] == [0, EREADONLY]
         assert (await wire.ask(read(3, 0))).entry == entry(3, 0)
-        assert not server.read_only_reasons
+        assert not server.view.read_only_reasons
         fs.usage["ledgers-0"] = 0.96
         await eventually_async(lambda: server.bookie.read_only)
-        assert len(server.read_only_reasons) == 2
+        assert len(server.view.read_only_reasons) == 2
         fs.usage.clear()
         await eventually_async(lambda: not server.bookie.read_only)
         assert (await wire.ask(add(3, 1))).rc == 0
@@ -396,7 +398,7 @@ async def test_a_bookie_that_was_all_full_waits_for_the_low_water_mark(tmp_path:
         await eventually_async(lambda: server.bookie.read_only)
         fs.usage["ledgers"] = 0.9
         await eventually_async(
-            lambda: any("was full: 90.0% used" in reason for reason in server.read_only_reasons)
+            lambda: any("was full: 90.0% used" in reason for reason in server.view.read_only_reasons)
         )
         fs.usage["ledgers"] = 0.79
         await eventually_async(lambda: not server.bookie.read_only)
@@ -404,7 +406,7 @@ async def test_a_bookie_that_was_all_full_waits_for_the_low_water_mark(tmp_path:
 
 async def test_the_minimum_for_entry_log_creation_makes_no_bookie_read_only(tmp_path: Path) -> None:
     async with running_bookie(tmp_path, minUsableSizeForEntryLogCreation=str(1 << 62)) as server:
-        assert not server.read_only_reasons
+        assert not server.view.read_only_reasons
         assert (await (await Wire.to(server)).ask(add(1, 0))).rc == 0
 
 
@@ -475,7 +477,7 @@ async def test_the_only_directory_that_is_gone_makes_the_bookie_read_only(
         await server.guard.advance()  # so that no write of its record is in flight
         bring_back = take_away(tmp_path / "ledgers")
         before = files_of(tmp_path / "ledgers")
-        await eventually_async(lambda: server.bookie.read_only and server.state_publisher.reasons)
+        await eventually_async(lambda: server.bookie.read_only and server.mode.publisher.reasons)
         assert the_reason(server).startswith(f"ledger directory {tmp_path}/ledgers is ")
         assert (await wire.ask(add(2, 1))).rc == EREADONLY
         assert (await wire.ask(add(2, 1, flags=6))).rc == EREADONLY

@@ -16,7 +16,7 @@ from bkctl import native
 from bkctl.formats import request_v2 as v2
 from bkctl.server.bookie import Bookie
 from bkctl.server.journal_callbacks import JournalCallbacks, direct_sender
-from tests.support.embedded_bookie import add, running_bookie
+from tests.support.embedded_bookie import WITHOUT_HISTORY, add, running_bookie
 
 MIB = 1 << 20
 
@@ -195,7 +195,7 @@ def test_each_of_a_few_peers_gets_one_send_and_the_event_loop_gets_the_rest() ->
             return True
 
     journal, peer = SimpleNamespace(queued_bytes=0), Peer()
-    bookie = Bookie(Any, [journal], queued_bytes_max=1, request_checkpoint=Any)  # type: ignore[arg-type,list-item]
+    bookie = Bookie(Any, [journal], queued_bytes_max=1, request_checkpoint=Any, **WITHOUT_HISTORY)
     other, bookie._now_ns = Peer(), lambda: 9
     adds = [(peer, b"a", 0, 2), (other, b"b", 0, 2), (peer, b"c", 0, 2), (other, b"large", 0, 2)]
     assert bookie.respond_directly(adds) == [(other, b"blarge", 9, 0)]

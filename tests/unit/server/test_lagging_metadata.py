@@ -5,7 +5,8 @@ from pathlib import Path
 from bkctl.metadata.api import Node, Watcher
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.environment import Environment
+from bkctl.server.lifecycle import start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import Wire, add, metadata_store, settings_for
@@ -37,8 +38,9 @@ async def test_a_writer_of_a_closed_ledger_is_refused_although_the_bookies_serve
     memory = MemoryStore()
     rival = await metadata_store(memory)
     store = await MetadataStore.open("memory://", create=True, tree=LaggingTree(memory))
-    server = BookieServer(settings_for(tmp_path, **{"bkctl.checkFirstAdds": "true"}), store, OsFs())
-    await server.start()
+    server = await start_bookie(
+        settings_for(tmp_path, **{"bkctl.checkFirstAdds": "true"}), store, Environment(OsFs())
+    )
     try:
         ledger_id, created = await rival.ledgers.create(OPEN, LedgerId(7), creator_token=1)
         assert not (await store.ledgers.read(ledger_id)).value.closed

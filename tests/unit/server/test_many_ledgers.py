@@ -47,10 +47,10 @@ async def test_the_event_loop_never_goes_through_all_ledgers(tmp_path: Path) -> 
             assert (await wire.ask(add(ledger_id, 0))).rc == 0
             await wire.ask(fence(ledger_id))
         await server.flush()
-        service = AdminService(server)
+        service = AdminService(server.view)
         pages = [page async for page in service.list_ledgers(pb.ListLedgersRequest())]
         assert [ledger.ledger_id for page in pages for ledger in page.ledgers] == [7, 8, 9]
-        assert "bookie_ledgers_count" in BookieMetrics(server).text()
+        assert "bookie_ledgers_count" in BookieMetrics(server.view).text()
         assert [stats async for stats in service.watch_stats(pb.WatchStatsRequest(once=True))]
         server.storage.set_needs_integrity_check(True)
         check = IntegrityCheck(

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from bkctl.metadata.drivers.memory import MemoryStore
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.environment import Environment
+from bkctl.server.lifecycle import start_bookie
 from bkctl.server.replay import ReplayLog, ReplayState
 from bkctl.storage.fs import OsFs
 from tests.support.embedded_bookie import Wire, add, metadata_store, running_bookie, settings_for
@@ -28,9 +29,12 @@ def test_a_replay_reports_its_bytes_up_to_all_of_them(tmp_path: Path) -> None:
                 assert (await wire.ask(add(7, n, bytes(MIB)))).rc == 0
             server.failed.set_result(OSError("as if it were killed: no last checkpoint"))
         store = await metadata_store(metadata)
-        server = BookieServer(settings_for(tmp_path, **settings), store, OsFs())
-        server.replaying = lambda s: told.append((s.read_bytes, s.size_bytes, s.finished))
-        await server.start()
+        server = await start_bookie(
+            settings_for(tmp_path, **settings),
+            store,
+            Environment(OsFs()),
+            replaying=lambda s: told.append((s.read_bytes, s.size_bytes, s.finished)),
+        )
         assert server.storage.directories[0].load_last_entry_id(7) == 9
         await server.stop()
         await store.close()

@@ -13,7 +13,7 @@ from bkctl.errors import BookieStartError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server import phases
 from bkctl.types import BookieId
 from tests.support.embedded_bookie import (
     Wire,
@@ -73,12 +73,12 @@ def test_everything_is_there_after_an_orderly_stop(tmp_path: Path, caplog: pytes
 
 def test_peers_do_not_wait_until_it_has_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that gets no answer for as long as a replay takes would wait for its timeout."""
-    opened, reached, go_on = BookieServer._open_storage, threading.Event(), threading.Event()
+    opened, reached, go_on = phases._open_directories, threading.Event(), threading.Event()
 
-    def long_start(server, *arguments):
+    def long_start(*arguments):
         reached.set()
         assert go_on.wait(60)
-        return opened(server, *arguments)
+        return opened(*arguments)
 
     def early() -> bytes:
         """The answer to somebody who finds the port while the bookie starts."""
@@ -99,7 +99,7 @@ def test_peers_do_not_wait_until_it_has_started(tmp_path: Path, monkeypatch: pyt
             assert (await (await Wire.to(server)).ask(read(7, 0))).rc == ResultCode.ENOLEDGER.rc
 
     port = free_port()
-    monkeypatch.setattr(BookieServer, "_open_storage", long_start)
+    monkeypatch.setattr(phases, "_open_directories", long_start)
     asyncio.run(scenario())
 
 

@@ -172,15 +172,15 @@ async def test_a_stop_records_a_generation_that_still_waits_for_a_thread(
 ) -> None:
     async with world(tmp_path) as w:
         older, guard = w.snapshot(), w.server.guard
-        in_thread, waiting = guard._in_thread, asyncio.Event()
+        run_in, waiting = store_guard.run_in, asyncio.Event()
 
-        async def first_save_waits(call: Any, *arguments: Any) -> Any:
+        async def first_save_waits(pool: Any, call: Any, *arguments: Any, **named: Any) -> Any:
             if call == guard.history.save_record and not waiting.is_set():
                 waiting.set()
                 await asyncio.Future()
-            return await in_thread(call, *arguments)
+            return await run_in(pool, call, *arguments, **named)
 
-        monkeypatch.setattr(guard, "_in_thread", first_save_waits)
+        monkeypatch.setattr(store_guard, "run_in", first_save_waits)
         await w.written(OPEN_HERE)
         await waiting.wait()
         await w.stop()
@@ -422,7 +422,7 @@ async def test_a_start_with_an_index_that_lacks_a_retained_ledger_does_not_relea
 async def test_a_short_rollback_is_noticed_after_another_bookie_has_skipped_its_ids(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         older = await backup(w)
-        w.server.bookie.on_new_ledger = lambda _ledger_id: None  # the crash comes before the next generation
+        w.server.bookie._on_new_ledger = lambda _ledger_id: None  # the crash comes before the next generation
         ledger_id = await w.written(OPEN_HERE)
         await crash(w)
         w.go_back(older)

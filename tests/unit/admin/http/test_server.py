@@ -110,7 +110,7 @@ async def test_probes_and_state_are_answered_as_upstream_does(tmp_path: Path) ->
 
 async def test_a_bookie_that_no_client_finds_is_not_ready(tmp_path: Path) -> None:
     async with administered_bookie(tmp_path, **HTTP) as server:
-        server.state_publisher._registration.missing = "a quota does not allow it"
+        server.mode.publisher._registration.missing = "a quota does not allow it"
         status, body, _ = await http_request(http_address(server), "/api/v1/bookie/is_ready")
         assert (status, body) == (503, "Bookie is not registered: a quota does not allow it")
 
@@ -361,7 +361,7 @@ async def test_metrics_have_a_port_of_their_own_without_the_admin_api(tmp_path: 
     port = free_port()
     overrides = PROMETHEUS | {"prometheusStatsHttpPort": str(port)}
     async with administered_bookie(tmp_path, **overrides) as server:
-        assert [e.protocol for e in server.endpoints] == ["bookie-rpc", "bkctl-admin-grpc"]
+        assert [e.protocol for e in server.view.endpoints] == ["bookie-rpc", "bkctl-admin-grpc"]
         address = Address("127.0.0.1", port)
         status, text, _ = await http_request(address, "/metrics")
         assert status == 200
@@ -372,7 +372,7 @@ async def test_metrics_have_a_port_of_their_own_without_the_admin_api(tmp_path: 
 
 async def test_no_http_is_served_unless_configured(tmp_path: Path) -> None:
     async with administered_bookie(tmp_path, prometheusStatsHttpEnable="true") as server:
-        assert [e.protocol for e in server.endpoints] == ["bookie-rpc", "bkctl-admin-grpc"]
+        assert [e.protocol for e in server.view.endpoints] == ["bookie-rpc", "bkctl-admin-grpc"]
 
 
 # -- the client of Java's API, against ours ------------------------------------------------------------
@@ -380,7 +380,7 @@ async def test_no_http_is_served_unless_configured(tmp_path: Path) -> None:
 
 async def test_the_client_of_the_java_api_controls_garbage_collection(tmp_path: Path) -> None:
     async with administered_bookie(tmp_path, **HTTP) as server:
-        java = HttpAdminClient.of(BookieId("bookie-1"), BookieServiceInfo(server.endpoints))
+        java = HttpAdminClient.of(BookieId("bookie-1"), BookieServiceInfo(server.view.endpoints))
         assert (await java.gc_details())["majorCompactionCounter"] == 0
         await java.pause_gc(minor=True, major=False)
         assert await java.paused() == (True, False)

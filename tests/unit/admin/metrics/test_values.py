@@ -22,7 +22,7 @@ from tests.unit.server.scrub.cluster import running_pair
 
 def value(server, name, success="true"):
     """Return the sum of a metric's series."""
-    series = re.findall(rf"(?m)^{name}(\{{.*\}})? (\S+)$", BookieMetrics(server).text())
+    series = re.findall(rf"(?m)^{name}(\{{.*\}})? (\S+)$", BookieMetrics(server.view).text())
     assert series, name
     return sum(
         float(number) for labels, number in series if "success=" not in labels or f'"{success}"' in labels

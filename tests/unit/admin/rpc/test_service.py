@@ -378,7 +378,7 @@ def test_it_is_not_serving_before_the_port_closes_and_answers_until_the_end(tmp_
 
     async def scenario() -> None:
         async with administered_bookie(tmp_path) as server:
-            close, unregister = server.listener.close, server.state_publisher.unregister
+            close, unregister = server.listener.close, server.mode.publisher.unregister
 
             async def first() -> None:
                 seen.append(await health(admin_address(server)))
@@ -391,7 +391,7 @@ def test_it_is_not_serving_before_the_port_closes_and_answers_until_the_end(tmp_
                         await client.flush()
                 await close()
 
-            server.state_publisher.unregister = first  # type: ignore[method-assign]
+            server.mode.publisher.unregister = first  # type: ignore[method-assign]
             server.listener.close = then  # type: ignore[method-assign]
             address = admin_address(server)
             async with client_of(server) as client:
@@ -429,7 +429,7 @@ async def test_a_port_in_use_keeps_the_bookie_from_starting_and_leaves_nothing(t
 
 async def test_a_bookie_without_admin_service_registers_none(tmp_path: Path) -> None:
     async with administered_bookie(tmp_path, **{"bkctl.adminEnabled": "false"}) as server:
-        assert [e.protocol for e in server.endpoints] == ["bookie-rpc"]
+        assert [e.protocol for e in server.view.endpoints] == ["bookie-rpc"]
         with pytest.raises(NotFoundError, match="offers no admin service"):
             await connect(server.store.registration, BOOKIE)
 
@@ -449,8 +449,8 @@ async def test_another_bookie_at_the_registered_address_is_not_taken_for_it(tmp_
         administered_bookie(tmp_path / "a", bookieId="other") as other,
         running_bookie(tmp_path / "b") as server,
     ):
-        server.endpoints += (other.endpoints[1],)
-        await server.state_publisher.unregister()
+        server.view.endpoints += (other.view.endpoints[1],)
+        await server.mode.publisher.unregister()
         await server._register()
         with pytest.raises(BookieHandleNotAvailableError, match="another bookie, other"):
             await connect(server.store.registration, BOOKIE)
@@ -462,7 +462,9 @@ async def test_a_new_connection_is_verified_before_it_carries_a_command(tmp_path
         expected = BookieIdentity(BOOKIE, "another cluster")
         async with AdminClient(admin_address(server), expected=expected) as client:
             for call in (client.flush, client.stats, lambda: pages(client)):
-                with pytest.raises(BookieHandleNotAvailableError, match=f"of cluster {server.instance_id}"):
+                with pytest.raises(
+                    BookieHandleNotAvailableError, match=f"of cluster {server.view.instance_id}"
+                ):
                     await call()
 
 

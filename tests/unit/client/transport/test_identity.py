@@ -104,7 +104,7 @@ async def test_a_bookie_with_the_same_id_in_another_cluster_is_rejected(tmp_path
     async with running_bookie(tmp_path) as server:
         async with pool_for(BookieTarget(server.address, BookieIdentity(OWN, "prod"))) as pool:
             with pytest.raises(
-                BookieHandleNotAvailableError, match=f"cluster {server.instance_id}, not prod"
+                BookieHandleNotAvailableError, match=f"cluster {server.view.instance_id}, not prod"
             ):
                 await pool.channel(OWN).read_last(1, fence_key=KEY)
         assert server.storage.ledger(1) is None
@@ -113,7 +113,7 @@ async def test_a_bookie_with_the_same_id_in_another_cluster_is_rejected(tmp_path
 async def test_the_registered_bookie_gives_the_required_proof(tmp_path, runner):
     async with running_bookie(tmp_path) as server:
         target = await server.store.addresses.locate(OWN)
-        assert target == BookieTarget(server.address, BookieIdentity(OWN, server.instance_id), True)
+        assert target == BookieTarget(server.address, BookieIdentity(OWN, server.view.instance_id), True)
         async with pool_for(target) as pool:
             with pytest.raises(NoSuchLedgerError):
                 await pool.channel(OWN).read_entry(1, 0)

@@ -16,7 +16,7 @@ from bkctl.doctor.ledger_storage import check_states
 from bkctl.errors import BookieStartError, RefusedError
 from bkctl.formats.directory_label import LABEL_NAME
 from bkctl.formats.result_code import ResultCode
-from bkctl.server import lifecycle
+from bkctl.server import phases
 from bkctl.server.directories import labels
 from bkctl.storage.directory_label import UnexpectedLabelError
 from tests.support.embedded_bookie import (
@@ -190,7 +190,7 @@ async def test_adds_to_a_known_ledger_advance_the_published_generation(tmp_path,
     site = Site(tmp_path, 1)
     await write(site, 2)
     async with site.bookie() as server:
-        server.guard.on_raised = lambda: None
+        server.guard._on_raised = lambda: None
         before = await server.guard.generations.published_labels(ME)
         assert (await (await Wire.to(server)).ask(add(2, 1))).rc == 0
 
@@ -221,7 +221,7 @@ async def test_a_rollback_of_one_of_two_directories_under_a_running_bookie_takes
     old = path.read_bytes()
     async with site.bookie() as server:
         path.write_bytes(old)
-        await server.labels.update()
+        await server.labels.update(server.guard)
         await server.isolation.isolate_failures()
         wire = await Wire.to(server)
         assert [(await wire.ask(read(ledger_id, 0))).rc for ledger_id in (2, 3)] == [UNKNOWN, 0]
@@ -337,11 +337,11 @@ async def test_an_offline_repair_rejects_swapped_volumes(tmp_path):
 async def test_a_snapshot_does_not_revive_a_deleted_ledger_whose_id_was_reused(tmp_path, flushed):
     site = three_volumes(tmp_path)
     async with site.bookie() as server:
-        server.guard.on_raised = lambda: None
+        server.guard._on_raised = lambda: None
         for ledger_id in (6, 7):
             await create_ledger(server, ledger_id)
             assert (await (await Wire.to(server)).ask(add(ledger_id, 0))).rc == 0
-        await server.labels.update()
+        await server.labels.update(server.guard)
         path = server.store.ledgers._path(7)
         if not flushed:
             server.failed.set_result(OSError("killed"))
@@ -360,7 +360,7 @@ async def test_a_snapshot_does_not_revive_a_deleted_ledger_whose_id_was_reused(t
     [("fails", "disk-0.*check the disk and its mount"), ("is swapped", "disk-0 .* replaced during startup")],
 )
 async def test_a_disk_that_changes_during_startup_prevents_it(tmp_path, change, message):
-    site, confirm_plan = Site(tmp_path), lifecycle.confirm_plan
+    site, confirm_plan = Site(tmp_path), phases.confirm_plan
     await write(site, 2, 3)
 
     def confirm_after_change(*arguments):
@@ -371,7 +371,7 @@ async def test_a_disk_that_changes_during_startup_prevents_it(tmp_path, change, 
         confirm_plan(*arguments)
 
     with (
-        patch.object(lifecycle, "confirm_plan", confirm_after_change),
+        patch.object(phases, "confirm_plan", confirm_after_change),
         pytest.raises(BookieStartError, match=message),
     ):
         await write(site)

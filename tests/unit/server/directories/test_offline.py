@@ -39,7 +39,7 @@ async def write_both(server: BookieServer, entry_id: int = 0) -> Wire:
 async def check_only_one_serves(server: BookieServer, lost: int, entry_id: int) -> None:
     wire, gone, kept = await Wire.to(server), 2 + lost, 3 - lost
     assert states(server) == [OFFLINE if number == lost else ONLINE for number in range(2)]
-    assert not server.read_only_reasons
+    assert not server.view.read_only_reasons
     assert (await wire.ask(add(kept, entry_id))).rc == 0
     assert (await wire.ask(read(kept, 0))).entry == entry(kept, 0)
     assert [(await wire.ask(add(gone, entry_id, flags=flags))).rc for flags in (0, 6)] == [EREADONLY] * 2
@@ -211,7 +211,7 @@ async def test_a_hung_directory_goes_offline_and_does_not_block_the_shutdown(tmp
         assert server.abandoned
     finally:
         site.fs.resumed.set()
-        await server._exits.aclose()
+        await server._context.exits.aclose()
 
 
 async def test_the_ledgers_of_an_offline_directory_are_marked(tmp_path: Path) -> None:
@@ -280,7 +280,7 @@ async def test_a_stop_unregisters_before_it_waits_for_a_hung_directory(tmp_path:
 
             try:
                 await eventually_async(unregistered)
-                assert server.stopping
+                assert server.view.stopping
             finally:
                 site.fs.resumed.set()
 

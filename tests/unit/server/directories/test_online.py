@@ -256,7 +256,7 @@ async def test_a_crash_at_any_step_denies_nothing_and_forgets_no_fence(tmp_path:
                 site.replace_disk(1)
                 await server.directory_manager.bring_online(1)
             finished, site.fs.steps_left = site.fs.steps_left > 0, 0
-            server._fail(OSError("killed"))
+            server._context.tasks.fail(OSError("killed"))
         site.fs.steps_left = None
         async with site.bookie() as server:
             if OFFLINE in states(server):

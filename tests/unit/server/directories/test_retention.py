@@ -85,7 +85,7 @@ async def test_the_next_disk_receives_the_entries(site, monkeypatch, cause, keep
         elif cause != "start":
             await fail(site, server)
         if cause in ("crash", "start"):
-            server._fail(OSError("killed"))
+            server._context.tasks.fail(OSError("killed"))
     site.fs.unwritable.clear()
     site.fs.dead.add("disk-1")
     async with site.bookie() as server:
@@ -290,7 +290,7 @@ async def test_a_fence_that_is_replayed_for_an_offline_directory_survives(site):
         for ledger_id in (4, 7):  # without metadata, so that only the journal can restore the fence
             assert (await wire.ask(add(ledger_id, 0))).rc == 0
         assert (await wire.ask(fence(7))).rc == 0
-        server._fail(OSError("killed"))
+        server._context.tasks.fail(OSError("killed"))
     site.fs.dead.add("disk-1")
     async with site.bookie() as server:
         assert read_copy(site.fs, site.disks[0] / "current").entries[1].fenced.tolist() == [7]

@@ -41,10 +41,10 @@ async def test_a_hung_generation_write_keeps_neither_the_lock_nor_its_file(site:
         await server.flush()
         await server.collector.run_next()
         assert (states(server), server.collector.status().error) == ([OFFLINE, ONLINE], None)
-        assert server.threads._disks[0].fds
+        assert server.view.threads._disks[0].fds
         site.fs.resumed.set()
         await eventually_async(lambda: server.directories.statuses[0].released)
-        assert not server.threads._disks[0].fds
+        assert not server.view.threads._disks[0].fds
 
 
 async def test_a_replacement_that_hangs_stays_offline_and_can_be_tried_again(site: Site) -> None:
@@ -56,7 +56,7 @@ async def test_a_replacement_that_hangs_stays_offline_and_can_be_tried_again(sit
             await server.directory_manager.bring_online(1)
         await server.flush()
         site.fs.resumed.set()
-        await eventually_async(lambda: not server.threads.is_blocked(1))
+        await eventually_async(lambda: not server.view.threads.is_blocked(1))
         await server.directory_manager.bring_online(1)
         await eventually_async(lambda: states(server) == [ONLINE, ONLINE])
 

@@ -125,7 +125,7 @@ async def test_a_forced_run_and_a_full_disk_also_give_back_what_is_dead_in_the_n
 ) -> None:
     """Nothing is added to a full disk: its newest log would never be full, and the bookie never writable."""
     async with world(tmp_path) as w:
-        monkeypatch.setattr(w.server, "_apply_disk_reports", lambda _reports: None)
+        monkeypatch.setattr(w.server.disk_checks, "apply", lambda _reports: None)
         directory = w.server.storage.directories[0]
         for ledger_id, full in ((1, False), (2, True)):
             await w.write(ledger_id)

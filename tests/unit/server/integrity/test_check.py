@@ -19,10 +19,11 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.bookie import Bookie
+from bkctl.server.environment import Environment
 from bkctl.server.integrity import check as integrity_check
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.integrity.preboot_check import LossAction, apply_loss_action
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import (
     BookieId,
@@ -120,9 +121,10 @@ async def checked_bookie(
     store = peers.store = await metadata_store(metadata)
     for ledger_id, described in (ledgers or {}).items():
         await store.ledgers.create(described, LedgerId(ledger_id), creator_token=1)
-    server = BookieServer(settings_for(directory, **overrides), store, OsFs(), peers=peers)
     try:
-        await server.start()
+        server = await start_bookie(
+            settings_for(directory, **overrides), store, Environment(OsFs()), peers=peers
+        )
         assert server.integrity is not None
         try:
             yield server, server.integrity

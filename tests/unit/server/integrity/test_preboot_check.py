@@ -492,7 +492,7 @@ def test_a_clean_stop_loses_nothing(tmp_path: Path) -> None:
     unclean_shutdown.mark_dirty([current], OsFs(), synced=False)
     unclean_shutdown.clear_dirty([current], OsFs())
     assert os.listdir(current) == []
-    assert not unclean_shutdown.may_have_lost_unsynced(settings, [current])
+    assert not unclean_shutdown.may_have_lost_unsynced(settings, OsFs(), [current])
 
 
 @pytest.mark.fault("F14")

@@ -409,7 +409,9 @@ async def test_the_metrics_and_statistics_report_coalescing(tmp_path: Path) -> N
         def assert_reported(*, active: bool, adds: int) -> None:
             stats = StatsFeed(control.server).next()
             assert (stats.add_coalescing_active, stats.coalesced_adds_total) == (active, adds)
-            metrics = dict(line.rsplit(" ", 1) for line in BookieMetrics(control.server).text().splitlines())
+            metrics = dict(
+                line.rsplit(" ", 1) for line in BookieMetrics(control.server.view).text().splitlines()
+            )
             assert float(metrics["bkctl_add_coalescing_active"]) == active
             assert float(metrics["bkctl_coalesced_adds"]) == adds
 

@@ -84,8 +84,7 @@ async def test_new_permissions_apply_to_open_connections(
         new = tmp_path / "new"
         new.write_text("anonymous: read")
         os.replace(new, tmp_path / "rights")
-        assert server.authenticator is not None
-        server.authenticator.refresh(server.listener.connections)
+        server.listener._housekeep()
         with caplog.at_level(logging.WARNING):
             for entry_id in range(1, 4):
                 assert (await wire.ask(add(1, entry_id))).rc == 102

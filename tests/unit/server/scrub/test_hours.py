@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from bkctl.config.daily_window import DAY_S, DailyWindow
-from bkctl.server import lifecycle
+from bkctl.server import assembly
 from bkctl.server.scrub import throttle
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.statistics import BookieStatistics
@@ -24,7 +24,7 @@ NIGHTS = {"bkctl.scrubHours": "22-6", "bkctl.scrubPeriodSeconds": "1"}
 def clock(monkeypatch):
     """Return the scrubber's wall clock, which is stopped at noon."""
     clock = SimpleNamespace(ms=int(datetime(2026, 1, 10, 12).timestamp() * 1000))
-    monkeypatch.setattr(lifecycle, "ScrubEnvironment", partial(ScrubEnvironment, now_ms=lambda: clock.ms))
+    monkeypatch.setattr(assembly, "ScrubEnvironment", partial(ScrubEnvironment, now_ms=lambda: clock.ms))
     return clock
 
 

@@ -167,8 +167,9 @@ async def test_a_directory_that_returns_is_scrubbed_at_once(tmp_path: Path) -> N
         await pair.write(1)
         await pair.one.scrubber.detach(0)
         pair.one.flip(1, 3)
-        await pair.one.server.prepare_directory(pair.one.server.storage.directories[0])
-        pair.one.server.directories_changed()
+        await pair.one.scrubber.load(pair.one.server.storage.directories[0])
+        for changed in pair.one.server.directories.hooks.changed:
+            changed()
         await eventually_async(lambda: pair.one.scrubber.status().repaired_entries)
 
 
@@ -303,7 +304,7 @@ async def test_a_read_only_bookie_repairs_an_open_ledger_and_keeps_its_fence_and
         if fenced:
             await node.server.reads.fenced(1, master_key(PASSWORD))
         await node.restart()
-        await node.server.set_read_only(True)
+        await node.server.mode.set_read_only(True)
         node.flip(1, 3)
         assert (await node.scrub()).repaired_entries == 1
         descriptor = node.server.bookie.ledger(1)

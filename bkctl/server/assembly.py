@@ -1,0 +1,164 @@
+"""Constructs the components of a bookie from its settings. Nothing here blocks or starts anything."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+
+from bkctl.config.bookie import BookieSettings, scrub_window
+from bkctl.formats import journal as journal_format
+from bkctl.formats.bookie_identity import BookieIdentity
+from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.server.bookie import Bookie
+from bkctl.server.component import BookieView
+from bkctl.server.denial_check import DenialCheck
+from bkctl.server.directories.directory_set import DirectorySet
+from bkctl.server.directories.isolation import FailureIsolation
+from bkctl.server.directories.markers import ReplicaMarkers
+from bkctl.server.fence_check import FenceCheck
+from bkctl.server.fence_lookup import FenceLookup
+from bkctl.server.gc.collector import GarbageCollector
+from bkctl.server.gc.index_compaction import IndexCompaction
+from bkctl.server.gc.ledgers import GarbageLedgerFinder, GcRateLimits
+from bkctl.server.gc.replica_check import ListingPeers
+from bkctl.server.integrity.check import IntegrityCheck
+from bkctl.server.phases import BookieContext
+from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
+from bkctl.server.requests.auth_setup import AuthSetup, Credentials
+from bkctl.server.requests.listener import Listener
+from bkctl.server.requests.reads import ReadProcessor
+from bkctl.server.requests.v2 import RequestProcessor
+from bkctl.server.requests.v3 import RequestProcessorV3
+from bkctl.server.scrub.environment import ScrubEnvironment
+from bkctl.server.scrub.service import Scrubber
+from bkctl.server.store_guard import StoreGuard
+from bkctl.storage.checkpoint import Checkpointer
+from bkctl.storage.index import LOCATIONS_NAME
+from bkctl.storage.journal.writer import Journal
+from bkctl.storage.ledger_storage import LedgerStorage
+
+Flush = Callable[[], Awaitable[None]]
+
+
+def new_bookie(
+    settings: BookieSettings,
+    storage: LedgerStorage,
+    journals: Sequence[Journal],
+    guard: StoreGuard,
+    fence_lookup: FenceLookup,
+    markers: ReplicaMarkers,
+    checkpoint_wanted: asyncio.Event,
+) -> Bookie:
+    fence_check = None
+    if settings.check_first_adds:
+        fence_check = FenceCheck(fence_lookup, held_bytes_max=settings.queued_add_bytes_max)
+    return Bookie(
+        storage,
+        journals,
+        queued_bytes_max=settings.queued_add_bytes_max,
+        request_checkpoint=checkpoint_wanted.set,
+        was_handed_off=guard.history.was_handed_off,
+        on_new_ledger=guard.note_new_ledger,
+        on_offline_ledger=markers.watch,
+        explicit_lac_journaled=settings.journal_format >= journal_format.VERSION_EXPLICIT_LAC,
+        fence_check=fence_check,
+    )
+
+
+def new_read_processor(context: BookieContext, bookie: Bookie) -> ReadProcessor:
+    settings, denials = context.settings, None
+    if settings.check_first_adds:
+        denials = DenialCheck(context.store, context.bookie_id, context.tasks.spawn)
+    return ReadProcessor(bookie, settings.read_share_min, denials)
+
+
+def new_listener(
+    view: BookieView, bookie: Bookie, reads: ReadProcessor, credentials: Credentials
+) -> Listener:
+    def disk_space() -> tuple[int, int]:
+        space = view.disk_space()
+        return space.total_bytes, space.free_bytes
+
+    settings = view.settings
+    v3 = RequestProcessorV3(bookie, reads, disk_space, BookieIdentity(view.bookie_id, view.instance_id or ""))
+    requests = RequestProcessor(bookie, reads, v3, batch_read_bytes_max=settings.batch_read_bytes_max)
+    interval_s = coalescing_interval_s(settings)
+    coalescer = AddCoalescer(bookie, interval_s) if interval_s else None
+    return Listener(
+        requests, settings, AuthSetup.of(credentials.keys, credentials.authenticator, v3), coalescer
+    )
+
+
+def new_collector(
+    context: BookieContext,
+    bookie: Bookie,
+    guard: StoreGuard,
+    checkpointer: Checkpointer,
+    peers: ListingPeers | None,
+) -> GarbageCollector:
+    settings = context.settings
+    rate = GcRateLimits(
+        settings.gc_metadata_reads_per_s, settings.gc_over_replicated_at_once, settings.integrity_bytes_per_s
+    )
+    return GarbageCollector(
+        settings,
+        bookie,
+        GarbageLedgerFinder(guard, bookie.storage, rate, peers, bookie.pending_deletion),
+        checkpointer,
+        context.environment.fs,
+        open_metadata=context.environment.open_log_metadata,
+        shared_fs=context.threads.fs,
+    )
+
+
+def new_index_compaction(settings: BookieSettings, storage: LedgerStorage) -> IndexCompaction:
+    indexes = settings.index_directories or settings.ledger_directories
+    paths = [Path(index, "current", LOCATIONS_NAME) for index in indexes]
+    return IndexCompaction(storage, paths, settings.index_compaction_interval_s)
+
+
+def new_integrity_check(
+    context: BookieContext, bookie: Bookie, peers: ListingPeers | None, flush: Flush
+) -> IntegrityCheck | None:
+    """Return the integrity check, or None without peers."""
+    if peers is None:
+        return None
+    settings = context.settings
+    return IntegrityCheck(
+        bookie,
+        context.bookie_id,
+        context.store.ledgers,
+        peers,
+        flush=flush,
+        bytes_per_s=settings.integrity_bytes_per_s,
+        separate_indexes=bool({*settings.index_directories} - {*settings.ledger_directories}),
+    )
+
+
+def new_scrubber(
+    context: BookieContext,
+    bookie: Bookie,
+    directories: DirectorySet,
+    isolation: FailureIsolation,
+    peers: ListingPeers | None,
+    flush: Flush,
+) -> Scrubber | None:
+    """Return the scrubber, or None without peers or if scrubbing is disabled."""
+    settings = context.settings
+    if peers is None or not settings.scrub_enabled:
+        return None
+    environment = ScrubEnvironment(
+        bookie,
+        context.bookie_id,
+        context.store.ledgers,
+        peers,
+        context.environment.fs,
+        markers=context.store.underreplication,
+        period_s=settings.scrub_period_s,
+        hours=scrub_window(settings),
+        repair_bytes_per_s=settings.integrity_bytes_per_s,
+        repair_limiter=RateLimiter(settings.integrity_bytes_per_s),
+        flush=flush,
+        check_directory=directories.check_identity_of,
+        suspect_disk=isolation.suspect,
+    )
+    return Scrubber(environment)

@@ -1,0 +1,111 @@
+"""Schedules a bookie's checkpoints, and makes it read-only while they fail."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from functools import partial
+
+from bkctl.config.bookie import BookieSettings
+from bkctl.errors import CorruptDataError
+from bkctl.server.bookie import Bookie
+from bkctl.server.directories.isolation import FailureIsolation
+from bkctl.server.directories.labels import LabelWriter
+from bkctl.server.mode import BookieMode
+from bkctl.storage.checkpoint import Checkpointer
+from bkctl.storage.fs import NO_SPACE
+
+log = logging.getLogger(__name__)
+
+_RETRY_S = 1.0
+_SUBJECT = "checkpoint"
+
+
+class CheckpointSchedule:
+    """Takes a checkpoint every flushInterval, and whenever the event `wanted` is set."""
+
+    def __init__(
+        self,
+        settings: BookieSettings,
+        checkpointer: Checkpointer,
+        wanted: asyncio.Event,
+        *,
+        bookie: Bookie,
+        isolation: FailureIsolation,
+        labels: LabelWriter,
+        mode: BookieMode,
+    ) -> None:
+        self._interval_s = settings.flush_interval_ms / 1000
+        self._checkpointer = checkpointer
+        self._wanted = wanted
+        self._bookie = bookie
+        self._isolation = isolation
+        self._labels = labels
+        self._mode = mode
+
+    async def take_first(self) -> None:
+        """Advance the marks past the replayed records, so that repeated kills replay each record only once.
+
+        A full disk only makes the bookie read-only. Raises OSError or CorruptDataError for other failures.
+        """
+        try:
+            await self._isolation.checkpoint(self._checkpointer.checkpoint)
+            self._labels.note_checkpoint()
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
+            self._note_failure(error)
+            self._mode.apply()
+
+    async def run(self) -> None:
+        """Take checkpoints until cancelled."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._interval_s):
+                    await self._wanted.wait()
+            self._wanted.clear()
+            try:
+                await self.take()
+            except (OSError, CorruptDataError) as error:
+                self._note_failure(error)
+                await self._mode.publish()
+                await asyncio.sleep(_RETRY_S)
+            else:
+                self._mode.policy.set_reason(_SUBJECT, None)
+                await self._mode.publish()
+
+    async def take(self) -> None:
+        """Take a checkpoint, which durably writes all journaled data to the entry logs and indexes.
+
+        Raises:
+            OSError, CorruptDataError: The flush failed. No data is lost, and the next flush retries.
+        """
+        statistics = self._bookie.statistics
+        started_ns = statistics.now_ns()
+        try:
+            await self._isolation.checkpoint(
+                partial(self._checkpointer.checkpoint, self._bookie.resume_writers)
+            )
+        except (OSError, CorruptDataError):
+            statistics.failed_checkpoints += 1
+            raise
+        self._labels.note_checkpoint()
+        statistics.checkpoint.record(statistics.now_ns() - started_ns)
+
+    async def take_last(self, failed: asyncio.Future[BaseException]) -> bool:
+        """Take the final checkpoint and return whether it succeeded. It is abandoned if the bookie fails."""
+        checkpoint = asyncio.ensure_future(self._checkpointer.last_checkpoint())
+        try:
+            await asyncio.wait((checkpoint, failed), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            checkpoint.cancel()  # does nothing if it is done
+        (error,) = await asyncio.gather(checkpoint, return_exceptions=True)
+        if failed.done():
+            return False
+        if error is not None:
+            log.error("the last checkpoint failed, the next startup replays the journal: %s", error)
+        return error is None
+
+    def _note_failure(self, error: OSError | CorruptDataError) -> None:
+        """Make the bookie read-only. Nothing is lost, because the journal keeps all unflushed records."""
+        if self._mode.policy.set_reason(_SUBJECT, f"checkpoints fail: {error}"):
+            log.error("checkpoint failed and will be retried: %s", error)
