@@ -201,8 +201,10 @@ class BookieSettings(SecuritySettings):
     sets it for one startup.
     """
     directory_timeout_s: int = _setting("bkctl.directoryTimeoutSeconds", 120, low=1)
-    """The seconds after which a ledger directory whose flush, read or other access has not finished goes
-    offline. A shutdown is abandoned after this time plus 15 s."""
+    """The seconds after which a ledger directory whose flush, read or other access makes no progress goes
+    offline. If it cannot, the bookie is read-only until it has caught up. A shutdown is abandoned after this
+    time plus 15 s.
+    """
     journal_timeout_s: int = _setting("bkctl.journalTimeoutSeconds", 15, low=3)
     """The seconds after which a journal that syncs none of its waiting records is stuck. The bookie is then
     read-only until the journal has caught up.

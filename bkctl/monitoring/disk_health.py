@@ -36,12 +36,20 @@ def describe_slow(directories: Iterable[Directory], medians_ms: Mapping[str, flo
     )
 
 
-def describe_stuck(directories: Iterable[Directory]) -> str:
+def describe_stuck_journals(directories: Iterable[Directory]) -> str:
     return "; ".join(
         f"the journal in {each.path} is stuck: its oldest unsynced record is"
         f" {(each.unsynced_age_ms or 0) // 1000:,} s old"
         for each in directories
-        if each.stuck
+        if each.stuck and each.kind == "journal"
+    )
+
+
+def describe_stuck_ledger_directories(directories: Iterable[Directory]) -> str:
+    return "; ".join(
+        f"{each.path} is stuck: its disk or its index does not respond"
+        for each in directories
+        if each.stuck and each.kind != "journal"
     )
 
 

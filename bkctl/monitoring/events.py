@@ -270,6 +270,7 @@ _EVIDENCE: dict[str, Callable[[Snapshot, str], bool]] = {
     "CERTIFICATE_UNUSABLE": _has_statistics,
     "JOURNAL_SLOW": _has_statistics,
     "JOURNAL_STUCK": _has_statistics,
+    "DIRECTORY_STUCK": _has_statistics,
     "DISK_SLOW": _has_statistics,
     "DISK_UNRELIABLE": _has_statistics,
     "ENTRY_LOGS_KEPT": _has_statistics,

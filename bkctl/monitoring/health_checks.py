@@ -12,7 +12,13 @@ from dataclasses import replace
 from bkctl.errors import ConnectionFault
 from bkctl.formats.scrub import PAUSED, ScrubStatus
 from bkctl.formats.service_info import ADMIN_GRPC
-from bkctl.monitoring.disk_health import describe_slow, describe_stuck, describe_unreliable, median_syncs_ms
+from bkctl.monitoring.disk_health import (
+    describe_slow,
+    describe_stuck_journals,
+    describe_stuck_ledger_directories,
+    describe_unreliable,
+    median_syncs_ms,
+)
 from bkctl.monitoring.event_log import down_since_ms
 from bkctl.monitoring.snapshot import (
     Bookie,
@@ -307,7 +313,7 @@ def _describe_expiry(certificate: Certificate, now_ms: int) -> str:
     return f"its {certificate.name} expires in {format_days(certificate.ends_ms - now_ms)}"
 
 
-def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Severity, str]]:
+def _check_disks(statistics: BookieStatistics) -> Iterator[tuple[str, Severity, str]]:
     for directory in statistics.directories:
         if directory.state == "failed":
             yield "DIRECTORY_FAILED", Severity.ERROR, f"{directory.path} has failed"
@@ -316,12 +322,18 @@ def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Sever
     skew = _skew(statistics)
     if skew is not None:
         yield "DIR_SKEW", Severity.WARNING, skew
-    if stuck := describe_stuck(statistics.directories):
+    if stuck := describe_stuck_ledger_directories(statistics.directories):
+        yield "DIRECTORY_STUCK", Severity.ERROR, stuck
+    if stuck := describe_stuck_journals(statistics.directories):
         yield "JOURNAL_STUCK", Severity.ERROR, stuck
     elif slow := _describe_slow_journal(statistics):
         yield "JOURNAL_SLOW", Severity.WARNING, slow
     if unreliable := describe_unreliable(statistics.directories):
         yield "DISK_UNRELIABLE", Severity.WARNING, unreliable
+
+
+def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Severity, str]]:
+    yield from _check_disks(statistics)
     if statistics.gc.kept_logs:
         yield "ENTRY_LOGS_KEPT", Severity.WARNING, "; ".join(statistics.gc.kept_logs)
     if statistics.gc.error is not None:

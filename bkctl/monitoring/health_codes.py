@@ -284,6 +284,14 @@ _ALL = (
         "bkctl bookie why-readonly {subject}",
     ),
     Explanation(
+        "DIRECTORY_STUCK",
+        Severity.ERROR,
+        "A ledger directory or its index has made no progress for bkctl.directoryTimeoutSeconds, and it "
+        "cannot go offline, usually because it is the bookie's only one. The bookie is read-only, and reads "
+        "from that disk may fail. It becomes writable when the directory has flushed its write caches.",
+        "bkctl bookie why-readonly {subject}",
+    ),
+    Explanation(
         "DISK_SLOW",
         Severity.WARNING,
         "The recent syncs of a directory typically took at least five times the cluster's median for its "

@@ -185,7 +185,7 @@ class Directory:
     Attributes:
         sync_ms: the median latency of its recent syncs.
         unsynced_age_ms: the age of a journal's oldest unsynced record; 0 if there is none.
-        stuck: whether it is a journal that has stopped syncing.
+        stuck: whether it is a journal that has stopped syncing, or a ledger directory that hangs.
         corruption_incidents: how often its entries were found corrupt in the last 30 days.
         corrupt_entries: the number of those entries.
         retained_journal_files: the journal files that hold what it had not flushed when it went offline.

@@ -68,7 +68,7 @@ def new_read_processor(context: BookieContext, bookie: Bookie) -> ReadProcessor:
     settings, denials = context.settings, None
     if settings.check_first_adds:
         denials = DenialCheck(context.store, context.bookie_id, context.tasks.spawn)
-    return ReadProcessor(bookie, settings.read_share_min, denials)
+    return ReadProcessor(bookie, settings.read_share_min, denials, settings.directory_timeout_s)
 
 
 def new_listener(

@@ -9,7 +9,8 @@ Invariants:
 - After each startup, a ledger's first journal record is its master key, so a replay can always open it.
 - The response to a fencing read is sent only after the fence record is durable, even if the read fails.
 - A full write cache or journal queue causes backpressure, not rejection: the bookie stops reading from the
-  connection until there is capacity.
+  connection until there is capacity. Only a directory whose flush makes no progress rejects adds instead,
+  because a client uses one connection for the ledgers of all directories.
 - A ledger's first normal add after startup waits for the metadata store (see `fence_check`). So does every
   add to a fenced ledger, because some of its entries must still be stored.
 """
@@ -47,6 +48,7 @@ _NO_CAPACITY = "no capacity"  # pause reason
 _DIRECT_PEERS_MAX = 4  # sending to this many directly is cheaper than waking the event loop
 _RETAINED = "this bookie retains entries of a ledger {} that the metadata store does not know"
 _OFFLINE = "the directory of ledger {} is offline on this bookie"
+_UNRESPONSIVE = "the directory of ledger {} does not respond on this bookie"
 _SIZE_BYTES = 4  # the size field that precedes an entry in the write cache
 
 
@@ -437,6 +439,8 @@ class Bookie:
 
     def _wait_for_capacity(self, peer: Peer, descriptor: LedgerDescriptor, record_bytes: int) -> None:
         _check_record_size(record_bytes)
+        if descriptor.directory.rejects_when_full:
+            raise WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(descriptor.ledger_id))
         self._paused[peer] = None
         peer.pause(_NO_CAPACITY)
         # Otherwise the running flush will raise the limit.
@@ -604,9 +608,13 @@ class Bookie:
         Raises:
             LedgerFencedError: This bookie may have lost acknowledged entries of the ledger.
             WriteOnReadOnlyBookieError: The ledger's directory is offline.
+            WriteError: The ledger is unknown, and its directory does not respond. Stop checks force unused
+                ledger ids to learn that.
         """
         self.require_online(ledger_id)
         descriptor = self.storage.ledger(ledger_id)
+        if descriptor is None and self.storage.directory_for(ledger_id).unresponsive:
+            raise WriteError(_UNRESPONSIVE.format(ledger_id))
         if descriptor is not None and descriptor.limbo:
             raise LedgerFencedError(f"entries of ledger {ledger_id} may have been lost here")
         self._journal_of(ledger_id).append((), then)

@@ -329,7 +329,8 @@ _FREE_SPACE_ADVICE = (
     "delete ledgers and let 'bkctl gc run' free their space, remove foreign files, or grow the disk"
 )
 _REMEDIES = (
-    ("is stuck", "check the journal's disk (dmesg); the bookie becomes writable when that responds again"),
+    ("the ledger directory", "check that disk (dmesg); the bookie becomes writable when it has caught up"),
+    (" stuck", "check the journal's disk (dmesg); the bookie becomes writable when that responds again"),
     ("is gone", "remount its disk and restart the bookie, or decommission it"),
     ("is another one", "remount its disk and restart the bookie, or decommission it"),
     ("cannot be read", "check the disk (dmesg), the owner and the mode of the directory, and its mount"),

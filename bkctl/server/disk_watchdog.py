@@ -1,10 +1,11 @@
-"""Detects stuck journals, and tracks the sync latency of journal and ledger directories.
+"""Makes a bookie read-only while a disk is stuck, and tracks the sync latency of its directories.
 
 The watchdog samples counters once a second on the event loop, so it costs nothing per entry and never waits
 for a disk. Two rules prevent a cascade of read-only bookies:
 
 - A journal is *stuck* only if it syncs nothing at all while records wait. An overloaded one makes progress,
-  however long its queue is. Latencies are only reported; `monitoring.disk_health` compares them.
+  however long its queue is. `directories.slot` applies the same rule to ledger directories. Latencies are
+  only reported; `monitoring.disk_health` compares them.
 - Time is counted in samples, so a pause of the process or its machine counts as one second.
 
 Source: none. Upstream stays writable.
@@ -16,12 +17,12 @@ from collections.abc import Sequence
 from weakref import WeakKeyDictionary
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.disk_monitor import DirectoryRole
 from bkctl.server.mode import BookieMode
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.flush_throttle import STEP_BYTES_MAX
 from bkctl.storage.journal.writer import Journal
-from bkctl.storage.ledger_storage import LedgerStorage
 
 _SAMPLE_S = 1
 _REPUBLISH_S = 5
@@ -92,11 +93,13 @@ class DiskWatchdog:
         self,
         settings: BookieSettings,
         journals: Sequence[Journal],
-        storage: LedgerStorage,
+        directories: DirectorySet,
         mode: BookieMode,
     ) -> None:
         self._settings = settings
-        self._storage = storage
+        self._slots = directories.slots
+        self._storage = directories.disks.storage
+        self._marks_stalled_s = 0
         self._mode = mode
         self._now_s = 0
         # A replaced disk has a new storage object, and therefore inherits no samples.
@@ -124,11 +127,26 @@ class DiskWatchdog:
             self._sample_ledger_directories()
             for path, journal in self.journals.items():
                 journal.sample(self._now_s)
-                reason = f"the journal in {path} is stuck" if journal.stuck else None
-                changed = self._mode.policy.set_reason(f"stuck {path}", reason)
-                # The tasks that usually retry a failed publication may be waiting for the same disk.
-                if changed or (journal.stuck and self._now_s % _REPUBLISH_S == 0):
-                    self._mode.publish_soon()
+                self._set_stuck(f"the journal in {path} is stuck", journal.stuck)
+            for slot in self._slots:
+                self._set_stuck(f"the ledger directory {' or '.join(slot.paths)} is stuck", slot.stuck)
+            self._set_stuck("checkpoints are stuck in a journal directory", self._sample_marks())
+
+    def _set_stuck(self, reason: str, stuck: bool) -> None:
+        changed = self._mode.policy.set_reason(reason, reason if stuck else None)
+        # The tasks that usually retry a failed publication may be waiting for the same disk.
+        if changed or (stuck and self._now_s % _REPUBLISH_S == 0):
+            self._mode.publish_soon()
+
+    def _sample_marks(self) -> bool:
+        """Return whether a checkpoint has waited too long for a disk that is no ledger directory."""
+        thread = self._storage.mark_thread
+        thread.tick()
+        if any(slot.stalls for slot in self._slots):  # it may be waiting for that one
+            self._marks_stalled_s = 0
+        else:
+            self._marks_stalled_s = min(self._marks_stalled_s + _SAMPLE_S, thread.oldest_ticks * _SAMPLE_S)
+        return self._marks_stalled_s > self._settings.directory_timeout_s
 
     def _sample_ledger_directories(self) -> None:
         for directory in self._storage.directories:

@@ -29,6 +29,7 @@ _CONDITIONS = {
     "directory_failed": (Severity.ERROR, "is no longer reported as failed"),
     "directory_full": (Severity.WARNING, "is no longer full"),
     "journal_stuck": (Severity.ERROR, "syncs again"),
+    "directory_stuck": (Severity.ERROR, "has caught up"),
     "disk_slow": (Severity.WARNING, "is no longer slow"),
     "gc_failed": (Severity.WARNING, "works again"),
     "entries_unrepaired": (Severity.WARNING, "has no unrepaired entries"),
@@ -108,6 +109,9 @@ class EventReporter:
                 yield "directory_offline", status.paths[0], f"is offline: {status.reason}"
             elif status.state is ServiceState.RESTORING:
                 yield "directory_restoring", status.paths[0], "is being restored"
+        for slot in server.directories.slots:
+            if slot.stuck:
+                yield "directory_stuck", slot.path, "does not respond, and cannot go offline"
         if error := server.collector.status().error:
             yield "gc_failed", "garbage collection", f"fails: {error}"
         if scrub is not None and (unrepaired := scrub.unrepaired):

@@ -17,7 +17,6 @@ Source: upstream EmbeddedServer, BookieImpl.
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -205,14 +204,13 @@ class BookieServer:
 
         registration = RegistrationManager(store.tree, store.root, on_failure=tasks.fail)
         self.mode = BookieMode(settings, policy, self.bookie, StatePublisher(registration))
-        self.watchdog = DiskWatchdog(settings, self.journals, storage, self.mode)
-        self.isolation = FailureIsolation(settings, directories, tasks.spawn)
+        self.watchdog = DiskWatchdog(settings, self.journals, directories, self.mode)
+        self.isolation = FailureIsolation(settings, directories, tasks.spawn, self.bookie.resume_writers)
         self.checkpointer = Checkpointer(
             storage,
             self.journals,
             context.threads.fs,
             check_directories=directories.check_writable,
-            timeout_s=settings.directory_timeout_s if directories.has_several else math.inf,
             retain=directories.retention.retain,
             persisted=replayed.marks,
         )

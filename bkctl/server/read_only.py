@@ -4,8 +4,8 @@
   that disabled, only adds to that directory's ledgers are rejected as read-only, and their writers replace
   the bookie, because a ledger's id permanently determines its directory. The bookie then becomes read-only
   when all ledger directories are full.
-- A full journal or index directory always makes the bookie read-only. So do a failed directory, a journal
-  that is stuck or finds no space, and failing checkpoints; in these cases recovery adds are rejected too.
+- A full journal or index directory always makes the bookie read-only. So do a directory that has failed or
+  is stuck, a journal without space, and failing checkpoints; in these cases recovery adds are rejected too.
 - A directory that has gone offline rejects the adds of its own ledgers only; see `server.directories`.
 - Reads always continue, including reads from other directories when one has failed.
 

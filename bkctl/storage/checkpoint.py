@@ -14,11 +14,13 @@ Invariants:
 4. A crash between any two steps lengthens the replay but loses no data, because each step only duplicates
    data that the journal still holds, until lastMark releases that part of the journal.
 
+A checkpoint waits for a directory until that goes offline. The deadlines are those of the threads on which
+its steps run; see `server.directories.slot` and `server.disk_watchdog`.
+
 Source: upstream SyncThread, CheckpointSourceList.
 """
 
 import asyncio
-import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
@@ -80,20 +82,18 @@ class Checkpointer:
         journals: Sequence[CheckpointedJournal],
         fs: Fs,
         check_directories: Callable[[], None] = lambda: None,
-        timeout_s: float = math.inf,
         *,
         retain: Callable[[int, Sequence[LogMark]], Awaitable[None]] | None = None,
         persisted: Sequence[LogMark] = (),
     ) -> None:
         """`check_directories` must raise OSError if a directory has been replaced since startup, or if one is
-        offline and that is not durable yet. A flush that takes longer than `timeout_s` counts as failed.
+        offline and that is not durable yet.
 
         `retain` is required if a directory can go offline. It must keep the journal records of the directory
         at the given position from the given marks on. It needs the marks that are `persisted` so far.
         """
         self._retain = retain
         self._persisted = persisted
-        self._timeout_s = timeout_s
         self._storage = storage
         self.check_directories = check_directories
         self._journals = journals
@@ -147,9 +147,7 @@ class Checkpointer:
     async def _flush_meanwhile(self, resume_writers: Callable[[], None]) -> None:
         await asyncio.sleep(_SLOW_SECONDS)
         await self._await_journals()
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        done.set_result(None)
-        flushes = dict.fromkeys(self._storage.directories, done) | self._start_flushes()
+        flushes = self._start_flushes()
         try:
             while True:
                 await self._flush_others(flushes, resume_writers)
@@ -219,7 +217,7 @@ class Checkpointer:
 
     def _conclude(self, directory: DirectoryStorage, flush: asyncio.Future[None]) -> BaseException | None:
         """Release a directory if its flush succeeded. Return the error if it is in service and has one."""
-        error = flush.exception() if flush.done() else TimeoutError(f"no result in {self._timeout_s:g} s")
+        error = flush.exception() if flush.done() else None
         if directory.offline:
             return None
         if error is None:
@@ -230,18 +228,18 @@ class Checkpointer:
     async def _await_flushes(
         self, flushes: dict[DirectoryStorage, asyncio.Future[None]], resume_writers: Callable[[], None]
     ) -> None:
-        """Wait until each flush has finished or timed out, or its directory has gone offline.
+        """Wait until each flush has finished, or its directory has gone offline.
 
         Meanwhile the fill limit of the write caches rises linearly over the duration of the previous flush.
         """
         loop = asyncio.get_running_loop()
         began = now = loop.time()
-        first, waited_s = [*flushes.values()], dict.fromkeys(flushes, 0.0)
+        first = [*flushes.values()]
         try:
             while running := {
                 directory: flush
                 for directory, flush in flushes.items()
-                if not (flush.done() or directory.offline or waited_s[directory] >= self._timeout_s)
+                if not (flush.done() or directory.offline)
             }:
                 past = min(1.0, (now - began) / self._flush_seconds)
                 for directory in self._storage.directories:
@@ -249,11 +247,11 @@ class Checkpointer:
                 if all(directory.can_resume_adds for directory in self._storage.directories):
                     resume_writers()
                 await asyncio.wait(running.values(), timeout=self._next_poll_s(now - began))
-                before, now = now, loop.time()
-                for directory in running:
-                    waited_s[directory] += min(now - before, _STEP_SECONDS_MAX)
-                if now - began >= _SLOW_SECONDS and any(flush in first for flush in running.values()):
-                    waited_s |= dict.fromkeys(await self._flush_others(flushes, resume_writers), 0.0)
+                now = loop.time()
+                # A later flush starts no further ones unless it hangs, because the checkpoint must end.
+                is_delayed = any(flush in first or each.unresponsive for each, flush in running.items())
+                if now - began >= _SLOW_SECONDS and is_delayed:
+                    await self._flush_others(flushes, resume_writers)
         finally:
             for directory in self._storage.directories:
                 directory.fill_limit = 1.0
@@ -271,25 +269,28 @@ class Checkpointer:
 
     async def _flush_others(
         self, flushes: dict[DirectoryStorage, asyncio.Future[None]], resume_writers: Callable[[], None]
-    ) -> list[DirectoryStorage]:
+    ) -> None:
         """Flush the directories that have finished and are filling up again, while a slow one continues."""
+
+        def is_flushed(directory: DirectoryStorage) -> bool:
+            flush = flushes.get(directory)
+            return directory.flushing is None if flush is None else flush.done() and not flush.exception()
+
+        in_service = (directory for directory in self._storage.directories if not directory.offline)
         again = [
-            directory
-            for directory, flush in flushes.items()
-            if flush.done() and not flush.exception() and directory.active.half_full and not directory.offline
+            directory for directory in in_service if directory.active.half_full and is_flushed(directory)
         ]
         if not again:
-            return []
+            return
         self._appended = [journal.appended for journal in self._journals]
         for directory in again:
             directory.release()
             directory.rotate()
         resume_writers()
         await self._await_journals()
-        for directory in self._storage.directories:
-            if directory in again:
+        for directory in again:
+            if not directory.offline:
                 flushes[directory] = start_in(directory.thread, directory.flush)
-        return again
 
     async def _write_marks(self, marks: Sequence[LogMark]) -> None:
         """Write lastMark on each directory's own thread, so that a hung disk blocks no other directory."""
@@ -299,16 +300,8 @@ class Checkpointer:
             for directory in self._storage.directories
             if not directory.offline
         }
-        waited_s = 0.0
-        while (
-            hung := [d for d in writes if not (writes[d].done() or d.offline)]
-        ) and waited_s < self._timeout_s:
-            await asyncio.wait([writes[directory] for directory in hung], timeout=_STEP_SECONDS_MAX)
-            waited_s += _STEP_SECONDS_MAX
-        for directory in hung:
-            directory.flush_errors = [TimeoutError(f"no result in {self._timeout_s:g} s")]
-        if hung:
-            raise TimeoutError(f"writing the log mark to {hung[0].directory} timed out")
+        while pending := [write for each, write in writes.items() if not (write.done() or each.offline)]:
+            await asyncio.wait(pending, timeout=_STEP_SECONDS_MAX)
 
     def _write_marks_of(self, directory: DirectoryStorage, marks: Sequence[LogMark]) -> None:
         for number, mark in enumerate(marks):
@@ -327,5 +320,5 @@ class Checkpointer:
             )
             for directory in self._storage.directories:
                 if directory.journal_logs:
-                    directory.journal_logs.seal_before(mark)
+                    directory.thread.call(directory.journal_logs.seal_before, mark)
             journal.delete_before(mark)

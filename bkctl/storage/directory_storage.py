@@ -145,9 +145,13 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         accepts_adds: False while the directory is full or is going offline. Its ledgers cannot move to
             another directory.
         accepts_recovery_adds: Likewise for recovery adds, which need less free space.
+        unresponsive: Whether a flush or a short call has made no progress for some seconds, or the directory
+            is stuck.
+        rejects_when_full: Whether a full write cache rejects adds instead of pausing their connections,
+            because its flush makes no progress while another directory could serve those connections.
     """
 
-    offline = False
+    offline = unresponsive = rejects_when_full = False
     accepts_adds = accepts_recovery_adds = True
 
     def __init__(self, settings: DirectorySettings, files: DirectoryFiles, new_pool: NewPool) -> None:
@@ -453,8 +457,13 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
 
     @property
     def can_resume_adds(self) -> bool:
-        """Return whether the write cache has enough free capacity to resume paused adds (event loop)."""
-        return self.active.fill_ratio + _RESUME_FREE_MIN <= self.fill_limit
+        """Return whether paused adds would now find enough free capacity, or be rejected (event loop)."""
+        return self.rejects_when_full or self.active.fill_ratio + _RESUME_FREE_MIN <= self.fill_limit
+
+    @property
+    def has_backlog(self) -> bool:
+        """Return whether a flush of entries is unfinished, or another one is already due (event loop)."""
+        return self.active.half_full or (self.flushing is not None and self.flushing.used > 0)
 
     def rotate(self) -> bool:
         """Freeze all changes so far, and switch to the other write cache (event loop).
@@ -476,20 +485,24 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         frozen = self._frozen
         if frozen is None or frozen.durable:
             return
+        # A long flush does not count as a hang while it completes steps.
+        progress = self.thread.note_progress
         if frozen.entries is None:
             frozen.entries = self._write(frozen.cache)  # kept so that a retry does not write them again
+            progress()
         keys, locations = frozen.entries
         deleted = frozen.ledgers.deleted
         if deleted:
             # Delete first, so that a ledger that was deleted and recreated keeps its new entries.
-            self._locations.delete_ledgers(deleted)
-        self._locations.put(keys, locations)
+            self._locations.delete_ledgers(deleted, progress)
+        self._locations.put(keys, locations, progress)
         self.read_cache.discard(keys, deleted)
         self.read_cache.add_locations(keys, locations)
         if keys or deleted:
             self._locations.sync()
+            progress()
         if any(frozen.ledgers):
-            self._ledgers.write(*frozen.ledgers)
+            self._ledgers.write(*frozen.ledgers, progress)
             self._ledgers.sync()
         self._note_flushed(frozen.cache)
         # In `release`, 200,000 ledgers would block the loop for 40 ms.
@@ -511,9 +524,13 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             locations = self.journal_logs.locations(cache.placements, keys, positions, sizes)
             if locations is not None:  # the journal files that hold the entries become entry logs
                 return keys, locations
-        locations = self._writer.append(
-            cache.view, keys, positions, sizes, FlushThrottle(self.active).next_step_bytes
-        )
+        throttle = FlushThrottle(self.active)
+
+        def next_step_bytes(written_share: float) -> int:
+            self.thread.note_progress()
+            return throttle.next_step_bytes(written_share)
+
+        locations = self._writer.append(cache.view, keys, positions, sizes, next_step_bytes)
         self._writer.force()
         if self.journal_logs is not None:
             self.journal_logs.drop_copied_pages(cache.placements)

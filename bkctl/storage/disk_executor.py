@@ -108,6 +108,11 @@ class DiskExecutor(Executor):
             for future in self._unfinished:
                 self._unfinished[future] += future.running()
 
+    def note_progress(self) -> None:
+        """Restart the age of the running job of a pool with one thread, which has completed a step."""
+        with self._lock:
+            self._unfinished = dict.fromkeys(self._unfinished, 0)
+
     @property
     def oldest_ticks(self) -> int:
         """The age of the oldest running job, or 0."""

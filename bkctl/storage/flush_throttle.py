@@ -24,7 +24,7 @@ _FILL_AT_END = 0.3  # the active cache's fill ratio when the entry log should be
 _FILL_BEHIND = 0.1  # this much more means that the flush has fallen behind
 _PAUSE_RATIO = 4  # a pause is this many times as long as the step before it
 _PAUSE_S_MAX = 0.02
-_PAUSES_S_MAX = 0.5  # in one flush, because they count toward its timeout and also hold up compactions
+_PAUSES_S_MAX = 0.5  # in one flush, because they also hold up compactions
 
 
 class FlushThrottle:

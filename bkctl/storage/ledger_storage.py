@@ -74,7 +74,8 @@ class LedgerStorage:
 
     `directories` and `shared_pool` are valid between `open` and `close`. `directories` changes when one goes
     offline or online, so callers must not keep it. `shared_pool` runs work that spans directories, and must
-    leave each disk access to a thread of that directory.
+    leave each disk access to a thread of that directory. So must `mark_thread`, which completes checkpoints,
+    except for the journal directories.
 
     `open_indexes` opens the indexes of one directory. RocksDB does not use the file system interface `fs`, so
     tests that simulate disks replace both.
@@ -96,7 +97,7 @@ class LedgerStorage:
         self._open: dict[DirectoryStorage, ExitStack] = {}  # how to close each
         self.directories: tuple[DirectoryStorage, ...] = ()
         self.shared_pool = new_pool(_SHARED_THREADS, "shared")
-        self._mark_thread = new_pool(1, "log-marks")
+        self.mark_thread = new_pool(1, "log-marks")
         # The number of records per ledger that the replay skipped because the master key is unknown.
         self._keyless: Counter[int] = Counter()
 
@@ -108,11 +109,6 @@ class LedgerStorage:
     def online_directories(self) -> list[Path]:
         """The `current` directories that are in service."""
         return [directory.directory for directory in self.directories if not directory.offline]
-
-    @property
-    def mark_thread(self) -> DiskExecutor:
-        """The thread that completes checkpoints. It belongs to no directory that can go offline."""
-        return self.directories[0].thread if len(self.directories) == 1 else self._mark_thread
 
     def open(self, offline: Collection[int] = (), optional: Collection[int] = ()) -> dict[int, str]:
         """Open or create the directories, except at the positions `offline`, and load their ledgers. Blocks.
@@ -201,7 +197,7 @@ class LedgerStorage:
     def close(self) -> None:
         """Stop the threads and close all files without flushing. Unflushed data is still in the journal."""
         self.shared_pool.shutdown(cancel_futures=True)
-        self._mark_thread.shutdown()
+        self.mark_thread.shutdown()
         for directory in (*self.directories, *self._open):
             directory.thread.shutdown()
         self._close_directories()

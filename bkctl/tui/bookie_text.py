@@ -22,7 +22,8 @@ def maintenance_text(frame: Frame, maintenance: Maintenance) -> Text:
 def directory_state_text(directory: Directory, palette: Palette) -> Text:
     """Format the state of a directory with its reason, such as `✗ offline: Input/output error`."""
     if directory.stuck:
-        return Text(f"✗ stuck {numbers.span(directory.unsynced_age_ms)}", palette.error)
+        age = f" {numbers.span(directory.unsynced_age_ms)}" if directory.kind == "journal" else ""
+        return Text(f"✗ stuck{age}", palette.error)
     sign = "✗ " if directory.state in OUT_OF_SERVICE else ""
     reason = f": {directory.reason}" if directory.reason else ""
     return Text(f"{sign}{directory.state}{reason}", palette.of_directory(directory.state))
@@ -71,10 +72,12 @@ def note_text(frame: Frame, bookie: Bookie) -> Text:
         [directory.state for directory in statistics.directories],
     )
     offline, restoring = sum(state in OUT_OF_SERVICE for state in states), states.count("restoring")
-    stuck = any(directory.stuck for directory in statistics.directories)
+    stuck_kinds = {directory.kind for directory in statistics.directories if directory.stuck}
+    stuck = "journal" in stuck_kinds
     codes = {problem.code for problem in frame.snapshot.problems if problem.subject == bookie.bookie_id}
     notes = [
         Text(f"✗ journal stuck {numbers.span(statistics.unsynced_age_ms)}" if stuck else "", palette.error),
+        Text("✗ disk stuck" if stuck_kinds - {"journal"} else "", palette.error),
         Text(f"✗ {count_of(offline, 'directory')} offline" if offline else "", palette.error),
         Text(f"✗ {scrub.unrepaired_entries:,} unrepaired" if scrub.unrepaired_entries else "", palette.error),
         Text("✗ scrub failed" if scrub.error else "", palette.error),

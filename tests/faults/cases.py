@@ -173,9 +173,11 @@ SECTIONS = {
             "The bookie does not start. With `--accept-empty`, it copies its entries back.",
         ),
         "F50": (
-            "One of several ledger directories fails or hangs",
+            "A ledger directory fails or hangs",
             "It goes offline, and denies no entry. The others stay writable, and its replicas are restored."
-            " Garbage collection and a shutdown do not wait for it.",
+            " Garbage collection, a shutdown and the requests of other directories do not wait for it. If it"
+            " is the last one, the bookie is read-only until it has caught up, and stop checks count it as"
+            " down.",
         ),
         "F68": (
             "A journal hangs, or one disk is much slower than its peers",

@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from bkctl.client import BookKeeper
-from bkctl.errors import BkctlError, ReadError
+from bkctl.errors import BkctlError, ReadError, RequestTimeoutError
 from bkctl.operations import BookKeeperAdmin
+from bkctl.operations.bookies.probe import require_disk_progress
 from bkctl.types import Address
 from tests.support.http_client import http_request
 from tests.support.hung_disk import NAME, Disks, bookie_on, build_library
@@ -86,6 +87,11 @@ class Site:
         await self.writers[ledger_id].append_many([*map(payload, range(first, first + count))])
         self.acknowledged[ledger_id] = first + count
 
+    async def fill(self, ledger_id: int) -> None:
+        """Write more than the write caches of a directory hold."""
+        for _ in range(40):
+            await self.write(ledger_id, 100)
+
     async def verify(self, ledger_id: int) -> None:
         for entry_id in range(self.acknowledged[ledger_id]):
             assert (await self.channel.read_entry(ledger_id, entry_id)).endswith(payload(entry_id))
@@ -149,10 +155,10 @@ class Site:
 
 
 @asynccontextmanager
-async def loaded_site(disks: Disks, *settings: str) -> AsyncIterator[Site]:
+async def loaded_site(disks: Disks, *settings: str, count: int = 2) -> AsyncIterator[Site]:
     """Yield a bookie with flushed and unflushed entries. Afterwards, thaw its disks and verify them all."""
     http = Address("127.0.0.1", free_port())
-    with bookie_on(disks, f"httpServerPort={http.port}", *settings) as (uri, bookie):
+    with bookie_on(disks, f"httpServerPort={http.port}", *settings, count=count) as (uri, bookie):
         site = Site(disks, uri, bookie, http)
         await site.connect()
         try:
@@ -240,6 +246,40 @@ async def test_other_directories_serve_and_flush_before_the_timeout(disks: Disks
         assert not reads.done()
         disks.thaw()
         await reads
+
+
+@pytest.mark.parametrize("kind", ["ledgers", "index"])
+async def test_a_client_uses_the_other_directory_while_its_adds_fill_a_hung_one(
+    disks: Disks, kind: str
+) -> None:
+    async with loaded_site(disks, "bkctl.directoryTimeoutSeconds=3600") as site:
+        disks.hang(kind, "/ledgers/current/0.log" if kind == "ledgers" else "")
+        with pytest.raises(BkctlError):
+            await site.fill(6)
+        await site.verify(HEALTHY)
+        await site.write(7)
+        assert await site.has_states("online", "online")
+
+
+@pytest.mark.parametrize("kind", ["ledgers", "index"])
+async def test_a_bookie_with_one_directory_is_read_only_while_that_hangs(disks: Disks, kind: str) -> None:
+    async with loaded_site(disks, count=1) as site:
+        disks.hang(kind)
+        with pytest.raises(BkctlError):
+            await site.fill(6)
+        registration = site.client.metadata.registration
+
+        async def is_writable(expected: bool) -> bool:
+            return (NAME in await registration.writable()) is expected
+
+        await eventually_async(lambda: is_writable(False))
+        assert "DIRECTORY_STUCK" in [each.code for each in (await site.admin.health()).problems]
+        with pytest.raises(RequestTimeoutError, match="ledger directories does not respond"):
+            await require_disk_progress(site.client.metadata, site.channel)
+        disks.thaw()
+        await eventually_async(lambda: is_writable(True))
+        await require_disk_progress(site.client.metadata, site.channel)
+        await site.write(HEALTHY)
 
 
 async def test_a_read_that_hangs_in_an_open_log_fails_with_its_directory(disks: Disks) -> None:

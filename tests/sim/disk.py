@@ -323,12 +323,12 @@ class SimLocationsIndex:
         values = map(self._table.values.get, keys)
         return [None if value is None else fmt.unpack_location_value(value) for value in values]
 
-    def put(self, keys: Sequence[bytes], locations: Sequence[int]) -> None:
+    def put(self, keys: Sequence[bytes], locations: Sequence[int], on_batch: object = None) -> None:
         if keys:
             rows = dict(zip(keys, map(fmt.pack_location_value, locations), strict=True))
             self._table.write(lambda values: values.update(rows))
 
-    def delete_ledgers(self, ledger_ids: Collection[int]) -> None:
+    def delete_ledgers(self, ledger_ids: Collection[int], on_batch: object = None) -> None:
         ranges = [fmt.entry_key_range(ledger_id) for ledger_id in ledger_ids]
 
         def delete(values: dict[bytes, bytes]) -> None:
@@ -401,6 +401,7 @@ class SimLedgersIndex:
         deleted: Collection[int],
         new_tombstones: Collection[int] = (),
         old_tombstones: Collection[int] = (),
+        on_batch: object = None,
     ) -> None:
         rows = {fmt.ledger_key(ledger_id): fmt.pack_ledger_data(data) for ledger_id, data in changed.items()}
         rows |= {fmt.tombstone_key(ledger_id): fmt.TOMBSTONE for ledger_id in new_tombstones}

@@ -42,7 +42,7 @@ class InlineExecutor(Executor):
     busy, oldest_ticks = False, 0
 
     def __init__(self, _threads_max: int = 1, _name: str = "") -> None:
-        self.tick = self.abandon = lambda: None
+        self.tick = self.note_progress = self.abandon = lambda: None
 
     def submit(self, fn: Callable[..., Any], /, *arguments: Any, **named: Any) -> "Future[Any]":
         future: Future[Any] = Future()

@@ -28,6 +28,7 @@ LONG: Features = {
         "faults/test_hung_disk.py": [
             "test_a_hung_directory_affects_only_its_own_ledgers[ledgers-compaction]",
             "test_a_hung_directory_affects_only_its_own_ledgers[index-flush]",
+            "test_a_bookie_with_one_directory_is_read_only_while_that_hangs[ledgers]",
         ],
     },
     "Bookies that change their addresses": {"integration/test_pods.py": [ALL]},

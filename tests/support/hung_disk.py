@@ -76,16 +76,23 @@ class Disks:
 
 
 @contextmanager
-def bookie_on(disks: Disks, *settings: str) -> Iterator[tuple[str, BookieProcess]]:
+def bookie_on(disks: Disks, *settings: str, count: int = 2) -> Iterator[tuple[str, BookieProcess]]:
     """Yield a metadata URI and a bookie with the directories `journal`, `ledgers` and `index`.
 
     Those hold the ledgers with even ids, and `journal-2`, `ledgers-2` and `index-2` hold the others.
+    With a `count` of 1, the bookie has only the first three.
     """
     uri = f"sqlite://{disks.root.parent}/metadata.db"
     assert bkctl("cluster", "init", "-u", uri).returncode == 0
-    indexes = "indexDirectories=" + ",".join(map(str, numbered(disks.root, "index", 2)))
+    indexes = "indexDirectories=" + ",".join(map(str, numbered(disks.root, "index", count)))
     bookie = BookieProcess(
-        uri, disks.root, NAME, [*_SETTINGS, indexes, *settings], journals=2, ledgers=2, prefix=disks.prefix
+        uri,
+        disks.root,
+        NAME,
+        [*_SETTINGS, indexes, *settings],
+        journals=count,
+        ledgers=count,
+        prefix=disks.prefix,
     )
     try:
         bookie.start()

@@ -213,6 +213,8 @@ def _write_disk_figures(out: MetricsText, figures: DiskFigures, labels: dict[str
     if figures.unsynced_age_ms is not None:
         out.gauge("bkctl_journal_unsynced_age_seconds", figures.unsynced_age_ms / 1000, labels)
         out.gauge("bkctl_journal_stuck", bool(figures.stuck), labels)
+    elif figures.stuck is not None:
+        out.gauge("bkctl_directory_stuck", figures.stuck, labels)
     if figures.corruption_incidents is not None:
         out.gauge("bkctl_directory_corruption_incidents", figures.corruption_incidents, labels)
 

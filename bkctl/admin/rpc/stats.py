@@ -85,12 +85,15 @@ def disk_figures(server: RunningBookie, report: DirectoryReport) -> DiskFigures:
     if report.role is DirectoryRole.JOURNAL:
         journal = server.watchdog.journals[report.path]
         return DiskFigures(sync_ms, journal.unsynced_age_s * 1000, journal.stuck)
-    if report.role is DirectoryRole.LEDGERS and server.scrubber is not None:
-        incidents = server.scrubber.incidents(server.settings.ledger_directories.index(report.path))
-        if incidents is not None:
-            entries = sum(each.entries for each in incidents)
-            return DiskFigures(sync_ms, corruption_incidents=len(incidents), corrupt_entries=entries)
-    return DiskFigures(sync_ms)
+    if report.role is not DirectoryRole.LEDGERS:
+        return DiskFigures(sync_ms)
+    number = server.settings.ledger_directories.index(report.path)
+    figures = DiskFigures(sync_ms, stuck=server.directories.slots[number].stuck)
+    incidents = None if server.scrubber is None else server.scrubber.incidents(number)
+    if incidents is None:
+        return figures
+    entries = sum(each.entries for each in incidents)
+    return figures._replace(corruption_incidents=len(incidents), corrupt_entries=entries)
 
 
 class StatsFeed:

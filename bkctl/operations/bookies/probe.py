@@ -20,6 +20,7 @@ from bkctl.errors import (
     MetadataUnreachableError,
     NotFoundError,
     RequestTimeoutError,
+    WriteError,
     WriteOnReadOnlyBookieError,
 )
 from bkctl.formats.bookie_identity import BookieTarget
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from bkctl.config.security import AccessSettings
 
 _UNUSED_LEDGER_ID = (1 << 63) - 1  # any response about it shows that the bookie is alive
-_JOURNALS_PROBED = 8  # consecutive ledger ids use different journals
+_DIRECTORIES_PROBED = 32  # consecutive ledger ids use different journal and ledger directories
 _PAYLOAD = b"bkctl bookie probe"
 
 _UNREACHABLE = (
@@ -194,22 +195,26 @@ async def require_response(channel: "BookieChannel") -> None:
         return
 
 
-async def require_journal_progress(store: MetadataStore, channel: "BookieChannel") -> None:
-    """Wait until a bookie has synced the records that are in its journals now. Nothing is written.
+async def require_disk_progress(store: MetadataStore, channel: "BookieChannel") -> None:
+    """Require that a bookie syncs its journals, and that its ledger directories respond. Nothing is written.
 
     Only bookies with bkctl's admin service are checked, because others may leave a force unanswered although
-    they work. A rejection, as without the write permission, proves nothing and is ignored.
+    they work. Any other rejection, as without the write permission, proves nothing and is ignored.
 
-    Raises RequestTimeoutError if a journal is stuck, or the error of reading the registration.
+    Raises RequestTimeoutError if a disk makes no progress, or the error of reading the registration.
     """
     import asyncio
 
     if (await store.registration.service_info(channel.bookie_id)).address_of(ADMIN_GRPC) is None:
         return
-    forces = (channel.force_ledger(_UNUSED_LEDGER_ID - number) for number in range(_JOURNALS_PROBED))
+    forces = (channel.force_ledger(_UNUSED_LEDGER_ID - number) for number in range(_DIRECTORIES_PROBED))
     results = await asyncio.gather(*forces, return_exceptions=True)
     if any(isinstance(result, RequestTimeoutError) for result in results):
         raise RequestTimeoutError(f"bookie {channel.bookie_id}: its journal did not sync in time")
+    if any(isinstance(result, WriteError) for result in results):
+        raise RequestTimeoutError(
+            f"bookie {channel.bookie_id}: one of its ledger directories does not respond"
+        )
 
 
 async def _check_ready(

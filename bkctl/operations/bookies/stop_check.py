@@ -28,7 +28,7 @@ from bkctl.errors import (
 from bkctl.inspection.incomplete import LedgerSample, find_incomplete_bookies, may_lack_entries
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import notify_stray
-from bkctl.operations.bookies.probe import require_journal_progress, require_response
+from bkctl.operations.bookies.probe import require_disk_progress, require_response
 from bkctl.operations.bookies.stop_cache import SettledLedgers
 from bkctl.operations.bookies.stop_evidence import StopEvidence
 from bkctl.operations.progress import ProgressCallback, notify, report_step
@@ -342,7 +342,7 @@ async def _find_unresponsive(
         async with limit:
             try:
                 await require_response(pool.channel(bookie_id))
-                await require_journal_progress(store, pool.channel(bookie_id))
+                await require_disk_progress(store, pool.channel(bookie_id))
             except BkctlError as error:
                 return strip_bookie_prefix(str(error), bookie_id)
             return ""

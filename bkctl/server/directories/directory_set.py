@@ -96,7 +96,11 @@ class DirectorySet:
         self.lock = asyncio.Lock()
         self.started = self.stopped = False
         self.retention = JournalRetention(
-            disks.fs, disks.threads.control, settings.journal_directories, lambda: self.record
+            disks.fs,
+            disks.threads.control,
+            disks.storage.mark_thread,
+            settings.journal_directories,
+            lambda: self.record,
         )
         self._settings = settings
         self._control = disks.threads.control

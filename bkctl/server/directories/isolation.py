@@ -20,9 +20,16 @@ _PROBE_PAUSE_S = 1.0
 
 
 class FailureIsolation:
-    """Probes the directories of one bookie, on the event loop. With a single directory, it probes nothing."""
+    """Watches the directories of one bookie, on the event loop. It probes them only if there are several."""
 
-    def __init__(self, settings: BookieSettings, directories: DirectorySet, spawn: Spawn) -> None:
+    def __init__(
+        self,
+        settings: BookieSettings,
+        directories: DirectorySet,
+        spawn: Spawn,
+        resume_writers: Callable[[], None],
+    ) -> None:
+        self._resume_writers = resume_writers
         self._timeout_s = settings.directory_timeout_s
         self._directories = directories
         self._spawn = spawn
@@ -31,16 +38,26 @@ class FailureIsolation:
     async def watch(self) -> None:
         """Detect hung disks, until cancelled.
 
-        Reads and short calls have a timeout. A compaction has none, so the directories are also probed.
+        Flushes, reads and short calls have a deadline. A compaction has none, so the disks are also probed.
         """
         directories = self._directories
-        for ticks in count(1) if directories.has_several else ():
+        for ticks in count(1):
             await asyncio.sleep(TICK_S)
-            directories.disks.threads.tick()
-            for slot in directories.slots:
-                slot.tick()
-                if slot.hangs or ticks % self._timeout_s == 0:
-                    self._start_probing()
+            self._tick()
+            is_due = ticks % self._timeout_s == 0 or any(slot.hangs for slot in directories.slots)
+            if is_due and directories.has_several:
+                self._start_probing()
+
+    def _tick(self) -> None:
+        slots = self._directories.slots
+        self._directories.disks.threads.tick()
+        for slot in slots:
+            slot.tick()
+        responding = {slot for slot in slots if slot.in_service and not slot.stalls}
+        for slot in slots:
+            slot.judge(another_responds=bool(responding - {slot}))
+        if any(slot.storage.rejects_when_full for slot in slots):
+            self._resume_writers()  # their adds are now rejected, which unblocks their other requests
 
     def suspect(self) -> None:
         """Probe the directories soon, because an I/O error occurred."""
@@ -105,7 +122,7 @@ class FailureIsolation:
             if not slot.in_service:
                 continue
             errors = [*filter(is_disk_failure, slot.storage.flush_errors)]
-            if len(errors) >= _FLUSH_FAILURES_MAX or any(isinstance(e, TimeoutError) for e in errors):
+            if len(errors) >= _FLUSH_FAILURES_MAX:
                 reasons[slot] = f"flushing {slot.path} failed: {errors[-1]}"
             else:
                 probes[slot] = slot.probe()

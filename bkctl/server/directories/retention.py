@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from bkctl.errors import (
@@ -50,9 +51,16 @@ class JournalRetention:
     """Manages one bookie's retained journal files. `record` returns the current states of its directories."""
 
     def __init__(
-        self, fs: Fs, pool: Executor, journals: Sequence[str], record: Callable[[], DirectoryRecord]
+        self,
+        fs: Fs,
+        pool: Executor,
+        mark_thread: Executor,
+        journals: Sequence[str],
+        record: Callable[[], DirectoryRecord],
     ) -> None:
+        """`retain` is a step of a checkpoint, so it runs on `mark_thread`, which has a deadline."""
         self._pool = pool
+        self._mark_thread = mark_thread
         self._fs = fs
         self._journals = [Path(path, "current") for path in journals]
         self._record = record
@@ -65,16 +73,8 @@ class JournalRetention:
         """Durably retain an offline directory's records after these log marks. Raises OSError."""
         offline_ms = self._record().entries[number].since_ms
         for journal, mark in zip(self._journals, marks, strict=True):
-            await run_in(
-                self._pool,
-                retain_files,
-                self._fs,
-                journal,
-                mark,
-                number,
-                offline_ms,
-                on_cancel=Cancel.ABANDON,
-            )
+            link = partial(retain_files, self._fs, journal, mark, number, offline_ms)
+            await run_in(self._mark_thread, link, on_cancel=Cancel.ABANDON)
         self.request_release()
 
     # -- applying ----------------------------------------------------------------------------------

@@ -18,6 +18,9 @@ from bkctl.storage.fs import Fs
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.pools import Cancel, run_in
 
+_STALL_TICKS = 2  # so that the requests behind a hung flush are still served within a client's timeout of 5 s
+_OFFLINE_GRACE_TICKS = 5  # in which a hung directory normally goes offline, without affecting the bookie
+
 _Arguments = TypeVarTuple("_Arguments")
 _Result = TypeVar("_Result")
 
@@ -81,6 +84,13 @@ class DirectorySlot:
     monitor and the lock. `DirectorySet` makes the new state durable. The methods run on the event loop unless
     they block.
 
+    In service, the slot also measures for how long its threads have made no progress. An overloaded disk
+    completes steps, so it reaches none of these limits, however long its queue is:
+
+    1. After 2 to 3 s it `stalls`. Stop checks no longer count on it, and its adds block no other directory.
+    2. After bkctl.directoryTimeoutSeconds it `hangs`, and goes offline if it can.
+    3. Otherwise it is `stuck`, and the bookie is read-only until it has flushed its write caches.
+
     Attributes:
         separable: Whether the directory can go offline without another one.
         mounts: The mount points of `paths` while the directory was last in service, if they are known.
@@ -100,6 +110,8 @@ class DirectorySlot:
         self._disks = disks
         self._state = SlotState(recorded)
         self._after_drain = SlotState.ONLINE
+        self._hung_ticks = 0
+        self._stuck = False
         self._space: DirectoryReport | None = None
         self._probe: asyncio.Future[str | None] | None = None
         if not self.in_service:  # the startup learns of a corrupt index only after it has locked the disk
@@ -148,6 +160,7 @@ class DirectorySlot:
         """
         self.retired = RetiredStorage(self.storage, self.hangs or self.probing, complete)
         self._move(_IN_SERVICE, SlotState.CLOSING)
+        self._stuck = False
         self.storage.read_pool.abandon()
         self._disks.storage.install_stand_in(self.number)
         self._update_storage()
@@ -247,20 +260,41 @@ class DirectorySlot:
     # -- hangs -------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Note that `TICK_S` has passed, and stop waiting for a joining disk that hangs."""
-        self.storage.read_pool.tick()
-        if not self.in_service and self.number in self._disks.threads.hung:
+        """Note that `TICK_S` has passed. Call `DirectoryThreads.tick` first, and `judge` afterwards."""
+        if self.in_service:
+            self.storage.read_pool.tick()
+            self.storage.thread.tick()
+        elif self.number in self._disks.threads.hung:  # it was about to come online
             self._disks.threads.abandon(self.number)
+
+    def judge(self, *, another_responds: bool) -> None:
+        """Decide whether the directory is stuck, and how it applies backpressure."""
+        storage = self.storage
+        self._hung_ticks = self._hung_ticks + 1 if self.hangs else 0
+        if self._hung_ticks > (_OFFLINE_GRACE_TICKS if self.separable else 0):
+            self._stuck = True
+        elif not self._hung_ticks and not self.stalls and (storage.flush_errors or not storage.has_backlog):
+            self._stuck = False  # a flush that fails has its own reason for being read-only
+        storage.unresponsive = self._stuck or self.stalls
+        storage.rejects_when_full = another_responds and storage.thread.oldest_ticks > _STALL_TICKS
+
+    @property
+    def stalls(self) -> bool:
+        """Whether a flush or a short call has made no progress for some seconds. Reads may take longer."""
+        ticks = max(self.storage.thread.oldest_ticks, self._disks.threads.oldest_ticks(self.number))
+        return self.in_service and ticks > _STALL_TICKS
 
     @property
     def hangs(self) -> bool:
-        """Whether a call has exceeded the timeout."""
-        threads = self._disks.threads
-        return (
-            self.number in threads.hung
-            or threads.is_overdue(self.storage.read_pool)
-            or any(isinstance(error, TimeoutError) for error in self.storage.flush_errors)
-        )
+        """Whether a flush, a read or a short call has made no progress for the whole timeout."""
+        threads, storage = self._disks.threads, self.storage
+        pools = storage.read_pool, storage.thread
+        return self.in_service and (self.number in threads.hung or any(map(threads.is_overdue, pools)))
+
+    @property
+    def stuck(self) -> bool:
+        """Whether the directory has hung without going offline, and has not caught up yet."""
+        return self._stuck
 
     def probe(self) -> asyncio.Future[str | None]:
         """Test the disks, unless a test is still running. The result is why they have failed, or None."""
@@ -287,5 +321,5 @@ class DirectorySlot:
         return (
             (closing is not None and (closing.cancelled() or not closing.done()))
             or self.probing
-            or any(isinstance(error, TimeoutError) for error in self.storage.flush_errors[-1:])
+            or self.hangs
         )

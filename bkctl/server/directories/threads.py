@@ -1,7 +1,8 @@
 """Lets work that spans directories continue when one of their disks hangs.
 
 Such work leaves each disk access to a thread of that ledger directory, and waits for the result. When the
-directory goes offline, the wait ends with OSError, so the caller treats a hung disk like a failed one.
+directory goes offline, the wait ends with OSError, so the caller treats a hung disk like a failed one. A
+directory that cannot go offline has such threads too, because their age shows which disk hangs.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from bkctl.config.bookie import BookieSettings
-from bkctl.server.directories.probe import is_separable, paths_of
+from bkctl.server.directories.probe import paths_of
 from bkctl.storage.disk_executor import DiskExecutor, NewPool
 from bkctl.storage.fs import Fs
 from bkctl.storage.pools import start_in
@@ -36,25 +37,25 @@ class _Disk:
 
 
 class DirectoryThreads:
-    """Runs short calls on the threads of the directory that they access, if that directory can go offline.
+    """Runs short calls on the threads of the ledger directory that they access.
 
     A path must be a configured directory, its `current` directory or a file in that. `fs` passes every call
     to `run`. A call that already runs on these threads must use neither.
 
-    `control` is the pool for the steps of a start or a shutdown, and for the small files of all other
+    `control` is the pool for the steps of a start or a shutdown, and for the small files of journal
     directories. Its owner shuts it down after `close`, which runs on it.
     """
 
     def __init__(self, settings: BookieSettings, fs: Fs, new_pool: NewPool) -> None:
         self.control = new_pool(_CONTROL_THREADS_MAX, "control")
         self._new_pool = new_pool
-        numbers = [n for n in range(len(settings.ledger_directories)) if is_separable(settings, n)]
+        numbers = range(len(settings.ledger_directories))
         self._disks = {number: self._new_disk() for number in numbers}
         self._roots = {Path(path): number for number in numbers for path in paths_of(settings, number)}
         self._currents = {path / "current": number for path, number in self._roots.items()}
         self._timeout_s = settings.directory_timeout_s
         self._fs = fs
-        self.fs = cast(Fs, _DelegatingFs(fs, self._find)) if numbers else fs
+        self.fs = cast(Fs, _DelegatingFs(fs, self._find))
 
     def run(self, path: str | Path, call: Callable[..., _Result], *arguments: object) -> _Result:
         """Run a call that accesses `path`, and block. Raises OSError once its directory is abandoned."""
@@ -77,6 +78,10 @@ class DirectoryThreads:
         """The directories with a call that has exceeded the timeout, except those already abandoned."""
         return [n for n, disk in self._disks.items() if not disk.abandoned and self.is_overdue(disk.executor)]
 
+    def oldest_ticks(self, number: int) -> int:
+        """Return the age of a directory's oldest running call, or 0."""
+        return self._disks[number].executor.oldest_ticks
+
     def is_overdue(self, executor: DiskExecutor) -> bool:
         """Return whether a job of an executor has exceeded the timeout."""
         return executor.oldest_ticks * TICK_S > self._timeout_s
@@ -88,8 +93,8 @@ class DirectoryThreads:
 
     def is_blocked(self, number: int) -> bool:
         """Return whether an abandoned call of this directory has not returned yet."""
-        disk = self._disks.get(number)
-        return disk is not None and disk.abandoned and disk.executor.busy
+        disk = self._disks[number]
+        return disk.abandoned and disk.executor.busy
 
     def release(self, number: int) -> None:
         """Wait for a directory's threads, and close the files of abandoned work. Blocks."""
@@ -101,7 +106,7 @@ class DirectoryThreads:
 
     def reset(self, number: int) -> None:
         """Accept calls again for a directory that is about to come online. Blocks."""
-        if number in self._disks and self._disks[number].abandoned:
+        if self._disks[number].abandoned:
             self.release(number)
             self._disks[number] = self._new_disk()
 

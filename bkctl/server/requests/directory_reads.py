@@ -2,7 +2,8 @@
 
 Each directory has its own threads and queues, but a connection and the memory budget are shared. A request
 that waits for a hung disk counts against their limits. If such a limit is reached while a read is overdue,
-all disk reads of the directory fail until that read returns, and the clients try other bookies.
+all disk reads of the directory fail until that read returns, and the clients try other bookies. The same
+happens without such a limit if a read exceeds bkctl.directoryTimeoutSeconds.
 """
 
 import asyncio
@@ -11,10 +12,12 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from bkctl.errors import CorruptDataError
+from bkctl.server.directories.threads import TICK_S
 from bkctl.storage.disk_executor import CompiledJob, DiskExecutor, offline_error
+from bkctl.storage.pools import Cancel, run_in
 
 log = logging.getLogger(__name__)
 
@@ -22,7 +25,10 @@ _BATCHES_MAX = 4  # concurrent batch reads on the general path; the event loop c
 _CHECK_S = 0.5
 # After 2 s, the Java client asks another bookie anyway. Counting checks ignores a pause of the whole process.
 _OVERDUE_CHECKS = 4
+_LONG_OVERDUE_S = 4  # likewise for a call that takes seconds on a healthy disk
 _WATCH_S = 5.0  # an idle pool is no longer watched after this time, so that a closed directory can be freed
+
+_Result = TypeVar("_Result")
 
 Completion = Callable[[Any, BaseException | None], None]
 """Receives a job's result or its error, on the event loop."""
@@ -83,13 +89,14 @@ class _CompiledJob(_Job):
 class DirectoryReads:
     """The disk reads in flight for one ledger directory. All methods run on the event loop.
 
-    `is_blocked` returns whether a limit keeps a peer's further requests waiting. It is None on a bookie with
-    one directory, where those requests need the same disk.
+    `is_blocked` returns whether a limit keeps a peer's further requests waiting. On a bookie with one
+    directory it returns False, because those requests need the same disk.
     """
 
-    def __init__(self, pool: DiskExecutor, is_blocked: Callable[[Any], bool] | None) -> None:
+    def __init__(self, pool: DiskExecutor, is_blocked: Callable[[Any], bool], timeout_s: float) -> None:
         self.batch_slots = asyncio.Semaphore(_BATCHES_MAX)
-        self.listing = asyncio.Lock()  # entry lists can be long, so only one is built at a time
+        self._long_turn = asyncio.Lock()
+        self._timeout_s = timeout_s
         self._pool = pool
         self._is_blocked = is_blocked
         self._loop = asyncio.get_running_loop()
@@ -116,6 +123,24 @@ class DirectoryReads:
         job.compiled = compiled
         self._enqueue(peer, then, job, compiled)
 
+    async def run_long(self, peer: object, load: Callable[[], _Result]) -> _Result:
+        """Run a call that may take seconds, such as an entry list, after all earlier ones. Raises OSError."""
+        work = asyncio.ensure_future(self._run_in_turn(load))
+        try:
+            while not work.done():
+                await asyncio.wait([work], timeout=_CHECK_S)
+                limit_s = _LONG_OVERDUE_S if self._is_blocked(peer) else self._timeout_s
+                if not work.done() and self._pool.oldest_ticks * TICK_S > limit_s:
+                    raise _timeout_error()
+            return work.result()
+        finally:
+            work.cancel()
+            del work  # its error would form a cycle with this frame
+
+    async def _run_in_turn(self, load: Callable[[], _Result]) -> _Result:
+        async with self._long_turn:
+            return await run_in(self._pool, load, on_cancel=Cancel.WAIT)
+
     def _stop_watching_if_idle(self) -> None:
         self._watching = self._pool.busy
         if self._watching:
@@ -138,9 +163,9 @@ class DirectoryReads:
             return
         self._jobs[job] = peer, then
         self._pool.enqueue(job, call)
-        if self._is_blocked is not None and not self._checking:
+        if not self._checking:
             self._checking = True
-            self._loop.call_later(_CHECK_S, self._check, self._is_blocked)
+            self._loop.call_later(_CHECK_S, self._check)
 
     def _complete(self, job: _Job, result: object, error: BaseException | None) -> None:
         if job is self._overdue:
@@ -152,17 +177,20 @@ class DirectoryReads:
         _, then = self._jobs.pop(job)
         then(result, error)
 
-    def _check(self, is_blocked: Callable[[Any], bool]) -> None:
+    def _check(self) -> None:
         self._checking = bool(self._jobs)
         if not self._checking:
             return
-        self._loop.call_later(_CHECK_S, self._check, is_blocked)
+        self._loop.call_later(_CHECK_S, self._check)
         self._oldest_checks += 1
-        if self._oldest_checks > _OVERDUE_CHECKS and any(is_blocked(peer) for peer, _ in self._jobs.values()):
+        if self._oldest_checks <= _OVERDUE_CHECKS:
+            return
+        timed_out = self._oldest_checks * _CHECK_S > self._timeout_s
+        if timed_out or any(self._is_blocked(peer) for peer, _ in self._jobs.values()):
             self._fail_all()
 
     def _fail_all(self) -> None:
-        log.warning("a disk read is overdue and blocks other requests; its directory rejects reads meanwhile")
+        log.warning("a disk read is overdue, so its directory rejects reads until that one returns")
         jobs, self._jobs, self._oldest_checks = self._jobs, {}, 0
         self._overdue = next(iter(jobs))
         for job, (_, then) in jobs.items():

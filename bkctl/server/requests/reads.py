@@ -7,6 +7,7 @@ memory for it.
 
 import asyncio
 import logging
+import math
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Coroutine
 from copy import copy
@@ -38,7 +39,6 @@ from bkctl.server.requests.missing_entry import check_not_limbo, missing_entry_e
 from bkctl.server.requests.read_throttle import ReadThrottle, ThrottleState
 from bkctl.storage.directory_storage import UNBOUNDED, DirectoryStorage, LedgerDescriptor, NotLoadedError
 from bkctl.storage.gc.source_check import detect_digest
-from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import LedgerId
 
 log = logging.getLogger(__name__)
@@ -92,10 +92,18 @@ class ReadPeer(Peer, Protocol):
 class ReadProcessor:
     """Serves read requests of all protocol versions. `share` configures the `ReadThrottle`.
 
-    Without `denials`, a fencing read is denied an entry whatever the ledger's metadata says.
+    Without `denials`, a fencing read is denied an entry whatever the ledger's metadata says. A disk read
+    fails after `timeout_s`.
     """
 
-    def __init__(self, bookie: Bookie, share: float = 1, denials: DenialCheck | None = None) -> None:
+    def __init__(
+        self,
+        bookie: Bookie,
+        share: float = 1,
+        denials: DenialCheck | None = None,
+        timeout_s: float = math.inf,
+    ) -> None:
+        self._timeout_s = timeout_s
         self._bookie = bookie
         self._denials = denials
         self.throttle = ReadThrottle(bookie.statistics, share)
@@ -202,9 +210,12 @@ class ReadProcessor:
         """Return the disk reads of a directory."""
         found = self._directories.get(directory)
         if found is None:
-            is_blocked = self._is_blocked if len(self._bookie.storage.directories) > 1 else None
-            found = self._directories[directory] = DirectoryReads(directory.read_pool, is_blocked)
+            found = DirectoryReads(directory.read_pool, self._blocks_other_directories, self._timeout_s)
+            self._directories[directory] = found
         return found
+
+    def _blocks_other_directories(self, peer: ReadPeer | None) -> bool:
+        return len(self._bookie.storage.directories) > 1 and self._is_blocked(peer)
 
     @property
     def waiting(self) -> int:
@@ -228,9 +239,13 @@ class ReadProcessor:
     ) -> Awaitable[_Result]:
         """Run `load` on a thread of the directory. Raises OSError if that is offline or unresponsive."""
         result: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
-        task = asyncio.current_task()
-        self.of(directory).submit(task and self._tasks.get(task), partial(_settle, result), load, *arguments)
+        self.of(directory).submit(self._current_peer(), partial(_settle, result), load, *arguments)
         return result
+
+    def _current_peer(self) -> ReadPeer | None:
+        """Return the peer for which the running task prepares a response."""
+        task = asyncio.current_task()
+        return None if task is None else self._tasks.get(task)
 
     def note_queued(self, peer: ReadPeer, count: int) -> None:
         """Charge memory for reads that wait for a disk, and pause the peer if it has too many."""
@@ -449,16 +464,14 @@ class ReadProcessor:
         descriptor = self._bookie.ledger(ledger_id)
         check_not_limbo(descriptor)
         self._bookie.pending_deletion.discard(ledger_id)
-        async with self.of(descriptor.directory).listing:
-            try:  # not through `run`, because a long list takes seconds on a healthy disk
-                found = await run_in(
-                    descriptor.directory.read_pool, _load_availability, descriptor, on_cancel=Cancel.ABANDON
-                )
-            except (OSError, CorruptDataError) as error:
-                if descriptor.directory.corruption.report_index(error, ledger_id):
-                    # As for an offline directory, so that replication workers replace this bookie.
-                    raise WriteOnReadOnlyBookieError(f"entries of ledger {ledger_id}: {error}") from error
-                raise ReadError(f"entries of ledger {ledger_id}: {error}") from error
+        load = partial(_load_availability, descriptor)
+        try:
+            found = await self.of(descriptor.directory).run_long(self._current_peer(), load)
+        except (OSError, CorruptDataError) as error:
+            if descriptor.directory.corruption.report_index(error, ledger_id):
+                # As for an offline directory, so that replication workers replace this bookie.
+                raise WriteOnReadOnlyBookieError(f"entries of ledger {ledger_id}: {error}") from error
+            raise ReadError(f"entries of ledger {ledger_id}: {error}") from error
         synced = asyncio.Event()
         self._bookie.force(ledger_id, synced.set)
         await synced.wait()

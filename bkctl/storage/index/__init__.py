@@ -60,6 +60,14 @@ LOCATIONS_NAME = "locations"
 ENTRY_LOG_METADATA_NAME = "metadata-cache"  # a directory below `current` of the ledger directory
 
 
+OnBatch = Callable[[], None]
+"""Is called after each batch of a long write, which shows that the index still responds."""
+
+
+def _nothing() -> None:
+    """The default `OnBatch`."""
+
+
 class LocationsIndex:
     """Maps 16-byte entry keys to the locations of entries."""
 
@@ -83,7 +91,12 @@ class LocationsIndex:
             values = self._database.get(list(keys))
         return [None if value is None else fmt.unpack_location_value(value) for value in values]
 
-    def put(self, keys: Sequence[bytes], locations: Sequence[int] | NDArray[np.int64]) -> None:
+    def put(
+        self,
+        keys: Sequence[bytes],
+        locations: Sequence[int] | NDArray[np.int64],
+        on_batch: OnBatch = _nothing,
+    ) -> None:
         """Store locations, which are durable only after `sync`. Raises OSError."""
         assert len(keys) == len(locations), (len(keys), len(locations))
         for first in range(0, len(keys), _KEYS_PER_PUT):
@@ -93,14 +106,16 @@ class LocationsIndex:
             records["location"] = locations[first : first + _KEYS_PER_PUT]
             with translate_errors(self._path):
                 self._database.put_packed(records.tobytes(), fmt.ENTRY_KEY_BYTES, _LOCATION.itemsize)
+            on_batch()
 
-    def delete_ledgers(self, ledger_ids: Collection[int]) -> None:
+    def delete_ledgers(self, ledger_ids: Collection[int], on_batch: OnBatch = _nothing) -> None:
         """Delete every entry of these ledgers. Durable only after `sync`. Raises OSError."""
         for part in _parts(ledger_ids):
             batch: list[Operation] = [("delete", _OVERLAP_KEY)]
             batch += [("delete_range", *fmt.entry_key_range(ledger_id)) for ledger_id in part]
             with translate_errors(self._path):
                 self._database.write(batch)
+            on_batch()
         self._deleted += len(ledger_ids)
         if self._deleted >= _DELETED_MAX:
             with translate_errors(self._path):
@@ -227,6 +242,7 @@ class LedgersIndex:
         deleted: Collection[int],
         new_tombstones: Collection[int] = (),
         old_tombstones: Collection[int] = (),
+        on_batch: OnBatch = _nothing,
     ) -> None:
         """Store and delete ledger states, which is durable only after `sync`. Raises OSError.
 
@@ -254,10 +270,12 @@ class LedgersIndex:
             with translate_errors(self._path):
                 self._database.write(batch)
             self._rebuilt.difference_update(renewed)
+            on_batch()
         for part in _parts(old_tombstones):
             batch = [("delete", fmt.tombstone_key(ledger_id)) for ledger_id in part]
             with translate_errors(self._path):
                 self._database.write(batch)
+            on_batch()
 
     def sync(self) -> None:
         """Make all changes durable. Raises OSError, after which none may be treated as durable."""

@@ -84,6 +84,8 @@ class _Pool(InlineExecutor):
     def tick(self) -> None:
         """Do nothing, because no job lasts as long as a tick."""
 
+    note_progress = tick
+
     def abandon(self) -> None:
         self._closed = True
         for future in self._awaited:

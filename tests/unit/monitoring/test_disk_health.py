@@ -45,7 +45,8 @@ def test_top_marks_the_bookies():
         Directory("/j", "journal", sync_ms=300),
         Directory("/j", "journal", sync_ms=1, stuck=True, unsynced_age_ms=45_000),
         Directory("/l", sync_ms=300, corruption_incidents=3),
+        Directory("/l", sync_ms=300, stuck=True),
     )
     frame = Frame(found, History(), found.taken_ms, PALETTES[0])
     notes = [note_text(frame, each).plain for each in found.bookies]
-    assert notes == ["slow disk", "✗ journal stuck 45s", "unreliable disk"]
+    assert notes == ["slow disk", "✗ journal stuck 45s", "unreliable disk", "✗ disk stuck"]

@@ -104,7 +104,7 @@ async def test_the_entries_of_a_hung_flush_are_retained(site):
     async with site.bookie() as server:
         await write(server)
         site.fs.hung.add("disk-1/current/0.log")
-        server.checkpointer._timeout_s = 2
+        server.view.threads._timeout_s = 2
         try:
             await server.flush()
         finally:
@@ -266,8 +266,9 @@ async def test_files_are_kept_while_their_use_cannot_be_determined(site, cause):
         await write(server)
         await fail(site, server)
         await server.flush()
+    pool = DiskExecutor(1, "test")
     retention = JournalRetention(
-        site.fs, DiskExecutor(1, "test"), [site.root / "journal"], lambda: server.directories.record
+        site.fs, pool, pool, [site.root / "journal"], lambda: server.directories.record
     )
     guard = AsyncMock(may_delete=cause != "deletion disabled")
     guard.history.record.restore_ids = ()

@@ -81,7 +81,7 @@ async def test_a_hung_directory_does_not_block_a_connection(tmp_path, monkeypatc
             assert (await wire.ask(add(ledger_id, 0))).rc == 0
         await server.checkpointer.checkpoint()
         hung, healthy = server.storage.directories
-        server.reads.of(healthy)._is_blocked = None  # its reads may take longer than these short checks
+        server.reads.of(healthy)._is_blocked = lambda _: False  # its reads may outlast these short checks
         watch(monkeypatch, hung, thawed.wait)
         try:
             wire.send(request_for(0, 0).encode() * count + request_for(1, 0).encode())

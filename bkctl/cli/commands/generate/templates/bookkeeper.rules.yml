@@ -100,6 +100,13 @@ groups:
         annotations:
           summary: The journal {{ $labels.path }} of {{ $labels.instance }} syncs nothing, so the bookie is read-only.
           next: bkctl explain JOURNAL_STUCK
+      - alert: BookieDirectoryStuck
+        expr: bkctl_directory_stuck == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The ledger directory {{ $labels.path }} of {{ $labels.instance }} hangs, so the bookie is read-only.
+          next: bkctl explain DIRECTORY_STUCK
       # The comparison with 0 drops idle disks, which report NaN.
       - alert: BookieDiskSlow
         expr: >-
