@@ -403,3 +403,28 @@ async def test_a_creation_that_is_reported_as_a_modification_fires_the_child_wat
         await tree.children("/dir", events := Events())
         server.put("/dir/new", times=2)
         assert await events.first() == WatchEvent(EventKind.CHILDREN, "/dir")
+
+
+# --- Shards that go back in time
+
+
+@pytest.mark.parametrize("fault", ["restored", "emptied", "split and restored"])
+async def test_a_shard_that_goes_back_fires_the_watches_and_ends_a_newer_session(
+    server: OxiaServer, fault: str
+) -> None:
+    populate(server)
+    shard_id, keys = server.shard_id_of("/node"), server.keys()
+    elsewhere = [key for key in keys if server.shard_id_of(key) != shard_id]
+    snapshot = server.snapshot_shard(shard_id)
+    if fault == "split and restored":
+        server.split("/node")
+    async with opened(server, SHORT_MS) as tree:
+        await tree.create("/node", ephemeral=True)
+        await tree.get("/node", events := Events())
+        if fault == "emptied":
+            server.empty_shard(shard_id)
+        else:
+            server.restore_shard(snapshot)
+        await events.first()
+        await until(lambda: tree.session_state is SessionState.LOST, "the session is lost")
+        assert server.keys() == (elsewhere if fault == "emptied" else keys)

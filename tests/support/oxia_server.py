@@ -129,8 +129,9 @@ class OxiaServer:
         self._shards: dict[int, ShardData] = {}
         self._next_shard_id = 0
         self._stale: dict[tuple[int, int], ShardData] = {}  # by node and shard
+        self._snapshots: list[tuple[str, ShardData]] = []  # with their namespaces
         self._announcements = 0
-        self._streams: set[Any] = set()
+        self._streams: dict[Any, int | None] = {}  # with the shard that each one belongs to
         self._faults: list[_Fault] = []
         self._is_available, self._is_frozen, self._holds_notifications = True, False, False
         self._is_electing = False
@@ -221,6 +222,56 @@ class OxiaServer:
     def _shard_of(self, key: str, namespace: str) -> ShardData:
         return next(shard for shard in self._namespaces[namespace] if oxia.key_hash(key) <= shard.max_hash)
 
+    def shard_ids(self, namespace: str = "default") -> list[int]:
+        """Return the ids of the shards, in the order of their hash ranges."""
+        with self._changed:
+            return [shard.id for shard in self._namespaces[namespace]]
+
+    def shard_id_of(self, key: str, namespace: str = "default") -> int:
+        with self._changed:
+            return self._shard_of(key, namespace).id
+
+    # -- shards that go back in time -------------------------------------------------------------
+
+    def snapshot_shard(self, shard_id: int) -> int:
+        """Copy a shard's keys, sessions and counters, and return the number for `restore_shard`."""
+        with self._changed:
+            shard = self._shards[shard_id]
+            copy = shard.part(shard.id, shard.min_hash, shard.max_hash)
+            self._snapshots.append((self._namespace_of(shard), copy))
+            return len(self._snapshots) - 1
+
+    def restore_shard(self, snapshot: int) -> None:
+        """Restart a shard from a snapshot, which can be used again. No response reveals that.
+
+        The shard's streams break, and the changes are not notified. It has the snapshot's sessions, each with
+        a full timeout, and issues the later version ids and session ids again. If the shard has been split
+        since, each part gets its range of the snapshot.
+        """
+        with self._changed:
+            self._restart(*self._snapshots[snapshot])
+
+    def empty_shard(self, shard_id: int) -> None:
+        """Restart a shard without its data, as after the loss of its volumes. See `restore_shard`."""
+        with self._changed:
+            shard = self._shards[shard_id]
+            empty = ShardData(shard.id, shard.min_hash, shard.max_hash, shard.node, shard.natural_order)
+            self._restart(self._namespace_of(shard), empty)
+
+    def _namespace_of(self, shard: ShardData) -> str:
+        return next(name for name, shards in self._namespaces.items() if shard in shards)
+
+    def _restart(self, namespace: str, data: ShardData) -> None:
+        shards = self._namespaces[namespace]
+        for at, old in enumerate(shards):
+            if data.min_hash <= old.min_hash <= data.max_hash:
+                new = shards[at] = self._shards[old.id] = data.part(old.id, old.min_hash, old.max_hash)
+                new.node = old.node
+                new.renew_sessions()
+                for context in [each for each, shard_id in self._streams.items() if shard_id == old.id]:
+                    context.cancel()
+        self._changed.notify_all()
+
     # -- faults ----------------------------------------------------------------------------------
 
     def expire_sessions(self, namespace: str = "default", *, owner_of: str | None = None) -> None:
@@ -296,8 +347,7 @@ class OxiaServer:
                 if stale:
                     self._stale[shard.node, shard.id] = shard.part(shard.id, shard.min_hash, shard.max_hash)
                 shard.node = (shard.node + 1) % _NODES
-                for session in shard.sessions.values():
-                    session.deadline_s = time.monotonic() + session.timeout_s
+                shard.renew_sessions()
             if not stale:
                 self._announce()
 
@@ -415,9 +465,11 @@ class OxiaServer:
         assert shard is not None
         return shard
 
-    def _follow(self, context: Any, poll: Callable[[], list[Message]]) -> Iterator[Message]:
+    def _follow(
+        self, context: Any, poll: Callable[[], list[Message]], shard_id: int | None = None
+    ) -> Iterator[Message]:
         """Yield what `poll` returns after each change of the state, until the stream ends."""
-        self._track(context)
+        self._track(context, shard_id)
         while context.is_active():
             with self._changed:
                 while context.is_active() and not (messages := poll()):
@@ -425,15 +477,15 @@ class OxiaServer:
             if context.is_active():
                 yield from messages
 
-    def _track(self, context: Any) -> None:
+    def _track(self, context: Any, shard_id: int | None) -> None:
         def ended() -> None:
             with self._changed:
-                self._streams.discard(context)
+                self._streams.pop(context, None)
                 self._changed.notify_all()
 
         with self._changed:
             if context.add_callback(ended):
-                self._streams.add(context)
+                self._streams[context] = shard_id
 
     def _assignments(self, _node: int, request: Message, context: Any) -> Iterator[Message]:
         name, sent = request.get("namespace") or "default", -1
@@ -498,7 +550,7 @@ class OxiaServer:
         headers = dict(context.invocation_metadata())
         if "shard-id" not in headers or headers.get("namespace") not in self._namespaces:
             context.abort(grpc.StatusCode.INVALID_ARGUMENT, "the headers must name a shard and a namespace")
-        self._track(context)
+        self._track(context, int(headers["shard-id"]))
         for request in requests:
             yield self._write(node, request | {"shard": int(headers["shard-id"])}, context)
 
@@ -510,6 +562,7 @@ class OxiaServer:
                 self._fail(context, grpc.StatusCode.FAILED_PRECONDITION, text)
             shard = self._led(node, request, context)
             offset = request.get("start_offset_exclusive", len(shard.log) - 1)
+            self._track(context, shard.id)
         if "start_offset_exclusive" not in request:
             yield {"shard": shard.id, "offset": offset}
 
@@ -521,7 +574,7 @@ class OxiaServer:
             offset += len(batches)
             return [batch for batch in batches if batch["changes"]]
 
-        yield from self._follow(context, poll)
+        yield from self._follow(context, poll, shard.id)
 
     def _sequence(self, node: int, request: Message, context: Any) -> Iterator[Message]:
         sent = None

@@ -31,7 +31,7 @@ class Session:
     deadline_s: float
 
 
-@dataclass
+@dataclass(eq=False)
 class ShardData:
     """One shard. The caller holds the server's lock."""
 
@@ -173,6 +173,11 @@ class ShardData:
         self.sessions[session_id] = Session(identity, timeout_s, time.monotonic() + timeout_s)
         self.write({})
         return session_id
+
+    def renew_sessions(self) -> None:
+        """Give each session a full timeout, as a new leader does."""
+        for session in self.sessions.values():
+            session.deadline_s = time.monotonic() + session.timeout_s
 
     def end_session(self, session_id: int) -> None:
         del self.sessions[session_id]
