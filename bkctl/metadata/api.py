@@ -124,6 +124,19 @@ class DeleteOp(NamedTuple):
 Op = CreateOp | SetOp | DeleteOp
 
 
+class Sharding(NamedTuple):
+    """The shards of a store, each of which can go back in time alone.
+
+    Attributes:
+        ranges: The key hashes (`formats.oxia.key_hash`) of each shard, ascending.
+        interruptions: Changes whenever the session loses its connection to a shard's leader. If it is the
+            same after two writes to a shard, that shard has not gone back in between.
+    """
+
+    ranges: tuple[range, ...]
+    interruptions: int
+
+
 class MetadataTree(abc.ABC):
     """One session with a store. Every coroutine may raise MetadataUnreachableError or MetadataLostError.
 
@@ -145,6 +158,11 @@ class MetadataTree(abc.ABC):
         - A watch can fire without a change, and after a read has already shown the change.
         """
         return False
+
+    @property
+    def sharding(self) -> Sharding | None:
+        """The shards as an open session last saw them, or None if the store is one database."""
+        return None
 
     @property
     @abc.abstractmethod

@@ -6,7 +6,9 @@ They are stored below `ROOT/underreplication/bkctl`, because Apache BookKeeper i
     incarnations/BOOKIE             changes when the bookie starts with an empty directory
     labels/BOOKIE                   the generation of its directories (`formats.directory_label`)
     timeline/generations/BOOKIE/N   only the bookie raises N, and it keeps the number on its disk, too
+    timeline/witnesses/BOOKIE/NAME  in a sharded store, N on every shard (`formats.shard_witnesses`)
     timeline/restored               changes when an operator restores the store or accepts an older one
+    timeline/accepted/BOOKIE        its newest witness when an operator accepted that some shards are older
     timeline/lost-ids/FIRST-END     ids that were skipped after a rollback, so this store never generated them
     timeline/refused/BOOKIE         the bookie found the store older; holds the id counter that it last saw
 
@@ -16,16 +18,23 @@ They are stored below `ROOT/underreplication/bkctl`, because Apache BookKeeper i
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from bkctl.errors import CorruptDataError, NodeExistsError, NoNodeError
 from bkctl.formats.directory_label import PublishedLabels, decode_published, encode_published
 from bkctl.formats.ledger_id import HOB_PREFIX, SEQUENCE_END, high_order_bits, hob_name
 from bkctl.formats.ledger_path import ManagerType
-from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree
+from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Sharding
 from bkctl.types import BookieId
+
+if TYPE_CHECKING:  # only a sharded store needs the hash function
+    from bkctl.formats.shard_witnesses import Witness
+    from bkctl.metadata.shard_witnesses import ShardWitnesses, Testimony
 
 _SKIPPED_SINGLY_MAX = 100_000  # skipping this many ids takes about ten seconds
 _DIGITS_MAX = 20
+_CONFIRMATIONS = 3  # reads of a generation that its bookie may be raising at that moment
 
 
 def timeline_path(root: str) -> str:
@@ -37,6 +46,39 @@ async def mark_restored(tree: MetadataTree, root: str) -> None:
     """Record that the store is older on purpose, so that bookies start on it. Raises MetadataStoreError."""
     path = f"{timeline_path(root)}/restored"
     await _put(tree, path, max(time.time_ns(), (await _number(tree, path) or 0) + 1))
+
+
+@dataclass(frozen=True, slots=True)
+class StoredGeneration:
+    """A bookie's generation in the store. The last two attributes are None unless the store is sharded.
+
+    Attributes:
+        number: That of its node, or 0 if it has none.
+        sharding: The shards before the witnesses were read.
+    """
+
+    number: int
+    sharding: Sharding | None = None
+    testimony: "Testimony | None" = None
+
+    @property
+    def oldest(self) -> int:
+        """The generation of the oldest shard."""
+        return self.number if self.testimony is None else self.testimony.oldest
+
+    @property
+    def newest(self) -> int:
+        """The highest number that was ever written, as far as the store shows."""
+        return self.number if self.testimony is None else max(self.number, self.testimony.newest)
+
+    @property
+    def unproven(self) -> tuple[range, ...]:
+        """The hashes of the shards whose age is unknown, because splits have left them without a witness."""
+        return () if self.testimony is None else self.testimony.unproven
+
+    def is_behind(self, expected: int) -> bool:
+        """Return whether any part of the store is older than generation `expected`, or than another part."""
+        return self.oldest < max(expected, self.number)
 
 
 class Generations:
@@ -55,33 +97,92 @@ class Generations:
         path = f"{self._timeline}/generations/{bookie_id}"
         return max((_parse(name.encode(), path) for name in await self._children(path)), default=0)
 
-    async def replace(self, bookie_id: BookieId, old: int, new: int) -> int:
+    async def read(self, bookie_id: BookieId) -> StoredGeneration:
+        """Return the bookie's generation, and in a sharded store also what each shard shows of it."""
+        number = await self.generation(bookie_id)
+        if (sharding := self._tree.sharding) is None:
+            return StoredGeneration(number)
+        from bkctl.formats.shard_witnesses import decode_layout
+
+        path = f"{self._timeline}/generations/{bookie_id}/{number}"
+        (node,) = await self._tree.get_many([path])
+        try:
+            layout = decode_layout(b"" if node is None else node.data)
+        except CorruptDataError as error:
+            raise CorruptDataError(f"{path} is corrupt ({error}); delete that node") from error
+        number = 0 if node is None else number
+        testimony = await self._witnesses(bookie_id).read(number, layout, sharding.ranges)
+        return StoredGeneration(number, sharding, testimony)
+
+    async def replace(self, bookie_id: BookieId, old: StoredGeneration, new: int, incarnation: int) -> int:
         """Replace generation `old`, and return the time of the change on the store's clock, in ms.
 
-        Raises NoNodeError or NodeExistsError if the generation is no longer `old`.
+        Raises NoNodeError, NodeExistsError or BadVersionError if the generation is no longer `old`.
         """
         path = f"{self._timeline}/generations/{bookie_id}"
-        if old and self._tree.is_flat:
-            await self._replace_in_steps(path, old, new)
-        elif old:
-            await self._tree.multi([DeleteOp(f"{path}/{old}"), CreateOp(f"{path}/{new}")])
+        if old.sharding is not None and old.testimony is not None:
+            from bkctl.formats.shard_witnesses import Witness, encode_layout
+
+            witnesses = self._witnesses(bookie_id)
+            witness = Witness(new, old.number, incarnation)
+            layout = await witnesses.write(old.testimony, witness, old.sharding.ranges)
+            await self._replace_in_steps(path, old.number, new, encode_layout(layout))
+            if layout != old.testimony.layout:
+                await witnesses.delete_others(layout)
+        elif old.number:
+            await self._tree.multi([DeleteOp(f"{path}/{old.number}"), CreateOp(f"{path}/{new}")])
         else:
             await self._tree.create(f"{path}/{new}", parents=True)
         return (await self._tree.get(f"{path}/{new}")).stat.ctime_ms
 
-    async def _replace_in_steps(self, path: str, old: int, new: int) -> None:
+    async def _replace_in_steps(self, path: str, old: int, new: int, data: bytes) -> None:
         """Create the new node first, so that an interruption never makes the store look older."""
         names = await self._children(path)
-        if str(old) not in names:
+        if old and str(old) not in names:
             raise NoNodeError(f"no metadata node {path}/{old}")
-        await self._tree.create(f"{path}/{new}")
+        await self._tree.create(f"{path}/{new}", data, parents=True)
         try:
-            await self._tree.delete(f"{path}/{old}", ANY_VERSION)
+            if old:
+                await self._tree.delete(f"{path}/{old}", ANY_VERSION)
         except NoNodeError:  # the store has gone back meanwhile, which the new node would hide
             await self._tree.delete(f"{path}/{new}", ANY_VERSION)
             raise
         for name in set(names) - {str(old)}:  # left by earlier interruptions
             await self._tree.delete(f"{path}/{name}", ANY_VERSION)
+
+    def _witnesses(self, bookie_id: BookieId) -> "ShardWitnesses":
+        from bkctl.metadata.shard_witnesses import ShardWitnesses
+
+        return ShardWitnesses(self._tree, f"{self._timeline}/witnesses/{bookie_id}")
+
+    async def witnesses_by_shard(self, bookie_id: BookieId) -> "dict[range, Witness]":
+        """Return the bookie's newest witness on each shard that has one, by the shard's hashes."""
+        if (sharding := self._tree.sharding) is None:
+            return {}
+        return await self._witnesses(bookie_id).newest_by_shard(sharding.ranges)
+
+    async def bookies_with_older_shards(self) -> list[BookieId]:
+        """Return the bookies whose generation shows that some shards are older, unless that was accepted.
+
+        This needs no running bookie. It misses a rollback of all shards, which only their disks reveal.
+        """
+        if self._tree.sharding is None:
+            return []
+        await self._tree.sync(self._root)
+        paths = [
+            *await self._tree.descendants(f"{self._timeline}/generations", 2),
+            *await self._tree.descendants(f"{self._timeline}/witnesses", 2),
+        ]
+        bookie_ids = sorted({BookieId(path.split("/")[-2]) for path in paths})
+        return [bookie_id for bookie_id in bookie_ids if await self._has_older_shards(bookie_id)]
+
+    async def _has_older_shards(self, bookie_id: BookieId) -> bool:
+        for _ in range(_CONFIRMATIONS):
+            witnesses = (await self.witnesses_by_shard(bookie_id)).values()
+            stored = await self.read(bookie_id)
+            if not stored.is_behind(max((witness.replaces for witness in witnesses), default=0)):
+                return False
+        return await _number(self._tree, self._accepted_path(bookie_id)) != stored.newest
 
     async def incarnation(self, bookie_id: BookieId) -> int | None:
         """Return the number that changes when the bookie starts with an empty directory, or None."""
@@ -136,6 +237,8 @@ class Generations:
         for bookie_id in refusing:
             await self.skip_lost_ids(await _number(self._tree, f"{self._timeline}/refused/{bookie_id}") or 0)
         await mark_restored(self._tree, self._root)
+        for bookie_id in await self.bookies_with_older_shards():  # one of them may never start again
+            await _put(self._tree, self._accepted_path(bookie_id), (await self.read(bookie_id)).newest)
         for bookie_id in refusing:
             await self.clear_refusal(bookie_id)
 
@@ -182,6 +285,9 @@ class Generations:
 
     def _counter_path(self, high: int) -> str:
         return f"{self._long_ids}/{hob_name(high)}" if high else self._short_ids
+
+    def _accepted_path(self, bookie_id: BookieId) -> str:
+        return f"{self._timeline}/accepted/{bookie_id}"
 
     def _labels_path(self, bookie_id: BookieId) -> str:
         return f"{self._root}/underreplication/bkctl/labels/{bookie_id}"

@@ -4,7 +4,7 @@ Source: upstream AbstractZkLedgerManager.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -119,6 +119,13 @@ class LedgerManager:
     async def exists(self, ledger_id: LedgerId) -> bool:
         """Return whether the ledger exists, even if its metadata is corrupt."""
         return await self._tree.exists(self._path(ledger_id)) is not None
+
+    def is_in(self, ledger_id: LedgerId, shards: Iterable[range]) -> bool:
+        """Return whether one of these shards of a sharded store holds the ledger's key."""
+        from bkctl.formats.oxia import key_hash
+
+        hashed = key_hash(self._path(ledger_id))
+        return any(hashed in shard for shard in shards)
 
     async def may_have_changed(self, ledger_id: LedgerId, since_ms: float) -> bool:
         """Return whether the ledger exists and may have been written since a time on the store's clock."""

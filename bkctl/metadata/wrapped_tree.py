@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from bkctl.metadata.api import MetadataTree, Node, Op, SessionState, Stat, Watcher
+from bkctl.metadata.api import MetadataTree, Node, Op, SessionState, Sharding, Stat, Watcher
 
 if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
@@ -22,6 +22,10 @@ class WrappedTree(MetadataTree):
     @property
     def is_flat(self) -> bool:
         return self._tree.is_flat
+
+    @property
+    def sharding(self) -> Sharding | None:
+        return self._tree.sharding
 
     @property
     def session_id(self) -> int:

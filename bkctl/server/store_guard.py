@@ -14,6 +14,9 @@ such a store, unless an operator has restored or accepted it. In that case, befo
 Raising the generation for new ledgers is rate-limited, so a copy of the store that is only seconds older than
 a crash can have the current generation. The id counter covers that case: see `_retain_unconfirmed`.
 
+In a sharded store, the generation is on every shard, and the store counts as older if any shard is; see
+`formats.shard_witnesses`.
+
 Source: none. Upstream trusts any store that has its cookie and instance id.
 """
 
@@ -39,9 +42,9 @@ from bkctl.errors import (
 )
 from bkctl.formats.bookie_history import RESTORE_IDS_MAX, GenerationRecord, owner_of
 from bkctl.formats.service_uri import Driver
-from bkctl.metadata.api import SessionState
+from bkctl.metadata.api import SessionState, Sharding
 from bkctl.metadata.cluster import read_instance_id
-from bkctl.metadata.generations import Generations
+from bkctl.metadata.generations import Generations, StoredGeneration
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
@@ -57,7 +60,7 @@ from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.storage.store_history import LedgerIdArray, StoreHistory
-from bkctl.types import BookieId, LedgerMetadata
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +68,7 @@ _RAISE_INTERVAL_S = 5.0  # minimum interval for new ledgers, after a burst of _R
 _RAISE_BURST = 20
 _RETRY_S = 1.0
 _CLOSE_TIMEOUT_S = 5.0
-_SQLITE_POLL_S = 0.25  # unlike ZooKeeper, SQLite can go back in time without a reconnect
+_POLL_S = 0.25  # unlike ZooKeeper, SQLite and a shard can go back in time without a reconnect
 _NEAR_COUNTER = 50_000  # an id that is further above the store's counter was chosen by a client
 _ID_MARGIN = 1_000  # ids that the store may have generated since the bookie last read its counter
 _LEDGERS_AT_ONCE = 256  # before yielding to the event loop
@@ -121,12 +124,12 @@ async def check_store(
     if record.owner != owner:  # the bookie was renamed
         record = replace(record, owner=owner, generation=0)
     restored = missed_a_restore = False
-    if not record.generation:
+    stored = await generations.read(bookie_id)
+    is_behind = stored.is_behind(record.generation)
+    if is_behind or not record.generation:
         restored = await _is_restored(generations, record)
-    elif (generation := await generations.generation(bookie_id)) < record.generation:
-        restored = await _is_restored(generations, record)
-        if not restored:
-            raise await _refuse(generations, bookie_id, record, generation)
+    if is_behind and not restored:
+        raise await _refuse(generations, bookie_id, record, stored)
     if empty:
         missed_a_restore = await _is_restored(generations, record)
         record = replace(record, began_empty=True, incarnation=time.time_ns())
@@ -141,14 +144,16 @@ async def _is_restored(generations: Generations, record: GenerationRecord) -> bo
 
 
 async def _refuse(
-    generations: Generations, bookie_id: BookieId, record: GenerationRecord, generation: int
+    generations: Generations, bookie_id: BookieId, record: GenerationRecord, stored: StoredGeneration
 ) -> OlderStoreError:
     """Record the rejection for `health` and `gc accept-store`, and return the error for the operator."""
     with suppress(BkctlError):
         await generations.refuse(bookie_id, record.next_ledger_id + _ID_MARGIN)
+    expected = max(record.generation, stored.number)
+    what = "the metadata store" if stored.sharding is None else "a shard of the metadata store"
     return OlderStoreError(
-        f"the metadata store is older than the data of {bookie_id} (generation {generation},"
-        f" expected {record.generation}), so it may lack ledgers and reuse their ids; nothing was"
+        f"{what} is older than the data of {bookie_id} (generation {stored.oldest},"
+        f" expected {expected}), so it may lack ledgers and reuse their ids; nothing was"
         " deleted; bring back the current store, or run 'bkctl gc accept-store' and start the bookie"
     )
 
@@ -198,6 +203,8 @@ class StoreGuard:
         self._reconnected = False
         self._older: OlderStoreError | None = None
         self._newest_ledger_id = -1
+        self._sharding: Sharding | None = None  # at the last generation
+        self._new_ledgers: set[int] = set()  # since then, in a sharded store
 
     # -- start -------------------------------------------------------------------------------------
 
@@ -209,15 +216,17 @@ class StoreGuard:
         self._newest_ledger_id = int(local[local < near].max(initial=-1))
         if self._checked.restored:
             await self._adopt_restored_store(local)
-            generation = await self.generations.generation(self.bookie_id)
+            stored = await self.generations.read(self.bookie_id)
         else:
-            generation = await self._verified_generation()
+            stored = await self._verified_generation()
             await self._retain(await self._still_retained(local))
             await self._retain_unconfirmed()
+            await self._retain_unproven(stored)
             if self._checked.missed_a_restore:
                 known = [ledger_id async for ledger_id, _ in read_all_ledgers(self.store.ledgers)]
                 await self.add_retained(np.setdiff1d(local, known))
-        await self._raise_generation(generation)
+        if not await self._raise_generation(stored):
+            await self._advance()
         # Last, because a crash before the new generation must find the store's old incarnation again.
         await self._publish_incarnation()
         await self.generations.clear_refusal(self.bookie_id)
@@ -237,8 +246,7 @@ class StoreGuard:
 
     async def _adopt_restored_store(self, local: LedgerIdArray) -> None:
         record, history = self._record, self.history
-        incarnation = await self.generations.incarnation(self.bookie_id)
-        lost_directory = record.began_empty and incarnation != record.incarnation
+        predates_a_loss = await self._loss_test()
         # A restore writes the cookies after the ledgers. Without a generation, no time is known.
         cookie = await self.store.tree.get(f"{self.store.root}/cookies/{self.bookie_id}")
         restored_ms = cookie.stat.ctime_ms if record.generation else np.iinfo(np.int64).max
@@ -253,7 +261,7 @@ class StoreGuard:
             known.append(ledger_id)
             if metadata is None or metadata.closed or self.bookie_id not in metadata.last_segment.ensemble:
                 continue
-            if lost_directory or history.was_handed_off(ledger_id) or history.deleted(ledger_id):
+            if predates_a_loss(ledger_id) or history.was_handed_off(ledger_id) or history.deleted(ledger_id):
                 apply_loss_action(self._storage, ledger_id, LossAction.FENCED, master_key_of(metadata))
                 in_limbo += 1
         log.warning("the metadata store was restored; %d unclosed ledgers are in limbo here", in_limbo)
@@ -265,28 +273,62 @@ class StoreGuard:
         await self._retain(np.setdiff1d(local, known, assume_unique=True))
         await self.generations.skip_lost_ids(max(record.next_ledger_id, self._newest_ledger_id + 1))
 
+    async def _loss_test(self) -> Callable[[LedgerId], bool]:
+        """Return a test for whether a ledger's metadata may be from before the bookie lost a directory."""
+        record = self._record
+        if not record.began_empty:
+            return lambda _ledger_id: False
+        if witnesses := await self.generations.witnesses_by_shard(self.bookie_id):
+            later = [shard for shard, each in witnesses.items() if each.incarnation == record.incarnation]
+            return lambda ledger_id: not self.store.ledgers.is_in(ledger_id, later)
+        is_earlier = await self.generations.incarnation(self.bookie_id) != record.incarnation
+        return lambda _ledger_id: is_earlier
+
     async def _retain_unconfirmed(self) -> None:
         """Retain the ledgers that arrived after the last generation, if the store never generated their ids.
 
         Either the store has gone back by a few seconds, or a client chose the id and deleted the ledger.
         A bookie that does not check first adds cannot tell, because its ledgers need not have had metadata.
+        In a sharded store, the counter says nothing about other shards, so every such ledger that is missing
+        is retained, even if a client has deleted it.
         """
         first, next_id = self._record.newest_ledger_id + 1, await self.generations.next_ledger_id()
-        if not self._checks_first_adds or not self._record.generation or first > self._newest_ledger_id:
+        newest, is_sharded = self._newest_ledger_id, self.store.tree.sharding is not None
+        if not self._checks_first_adds or not self._record.generation:
+            return
+        if first > newest and not self._new_ledgers:
             return
         local = await run_in(self._pool, self._storage.ledger_ids, on_cancel=Cancel.WAIT)
         lost = await self.generations.lost_ids()  # another process may have advanced the counter already
-        recent = local[(local >= first) & (local <= self._newest_ledger_id)].tolist()
-        unknown = [
+        recent = sorted(self._new_ledgers.union(local[(local >= first) & (local <= newest)].tolist()))
+        ungenerated = {each for each in recent if each >= next_id or any(each in ids for ids in lost)}
+        unknown = await self._retain_missing(recent if is_sharded else sorted(ungenerated))
+        # The counter's shard can also go back alone, and would then repeat the ids of existing ledgers.
+        if in_use := [each for each in (ungenerated if is_sharded else unknown) if each <= newest]:
+            await self.generations.skip_lost_ids(max(in_use) + 1)
+
+    async def _retain_unproven(self, stored: StoredGeneration) -> None:
+        """Retain the missing ledgers of the shards that have no witness, because those may have lost keys."""
+
+        def in_those_shards() -> list[int]:
+            local = self._storage.ledger_ids().tolist()
+            return [each for each in local if self.store.ledgers.is_in(each, stored.unproven)]
+
+        if stored.unproven:
+            await self._retain_missing(await run_in(self._pool, in_those_shards, on_cancel=Cancel.WAIT))
+
+    async def _retain_missing(self, ledger_ids: Sequence[int]) -> list[int]:
+        """Retain and return those of the ledgers that have entries here, and that the store does not have."""
+        missing = [
             ledger_id
-            for ledger_id in recent
-            if (ledger_id >= next_id or any(ledger_id in each for each in lost))
+            for ledger_id in map(LedgerId, ledger_ids)
+            if self._storage.ledger(ledger_id) is not None
             and not await self.store.ledgers.exists(ledger_id)
             and (await held_entries(self._storage, ledger_id)).size
         ]
-        if unknown:
-            await self.add_retained(np.array(unknown, np.int64))
-            await self.generations.skip_lost_ids(unknown[-1] + 1)
+        if missing:
+            await self.add_retained(np.array(missing, np.int64))
+        return [*missing]
 
     async def add_retained(self, ledger_ids: LedgerIdArray) -> None:
         """Retain these ledgers too."""
@@ -317,22 +359,24 @@ class StoreGuard:
     # -- while the bookie runs ---------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Check the store after each reconnect, and raise the generation for new ledgers.
+        """Check the store after each interruption, and raise the generation for new ledgers.
 
         It ends only with OlderStoreError, on which the bookie must stop.
         """
         loop = asyncio.get_running_loop()
-        poll_s = _SQLITE_POLL_S if self.store.uri.driver is Driver.SQLITE else None
+        is_sqlite = self.store.uri.driver is Driver.SQLITE
         next_raise_s = -float("inf")
         while True:
             self._wake.clear()
-            wait_s = poll_s
+            sharding = self.store.tree.sharding
+            wait_s = poll_s = _POLL_S if is_sqlite or sharding is not None else None
+            is_interrupted = self._reconnected or sharding != self._sharding
             try:
-                if self._reconnected or (self._raise_wanted and loop.time() >= next_raise_s):
+                if is_interrupted or (self._raise_wanted and loop.time() >= next_raise_s):
                     burst_start_s = loop.time() - _RAISE_BURST * _RAISE_INTERVAL_S
                     next_raise_s = max(next_raise_s, burst_start_s) + _RAISE_INTERVAL_S
                     await self.advance()
-                elif poll_s is not None or self._older is not None:
+                elif is_sqlite or self._older is not None:
                     await self._poll()
             except OlderStoreError:
                 raise
@@ -361,6 +405,8 @@ class StoreGuard:
         """Raise the generation soon, because a request is creating this ledger."""
         if self._newest_ledger_id < ledger_id < self._record.next_ledger_id + _NEAR_COUNTER:
             self._newest_ledger_id = ledger_id
+        if self._sharding is not None:
+            self._new_ledgers.add(ledger_id)
         if not self._raise_wanted:
             self._raise_wanted = True
             self._wake.set()
@@ -389,18 +435,27 @@ class StoreGuard:
             await self._advance()
 
     async def _advance(self) -> None:
+        while True:
+            new_ledgers = set(self._new_ledgers)
+            if await self._raise_generation(await self._reconciled_generation()):
+                self._new_ledgers -= new_ledgers
+                return
+
+    async def _reconciled_generation(self) -> StoredGeneration:
+        """Verify the store, and retain the ledgers whose loss its generation could not reveal."""
         reconnected, self._reconnected = self._reconnected, False
         try:
-            generation = await self._verified_generation()
-            if reconnected:
+            stored = await self._verified_generation()
+            if reconnected or stored.sharding != self._sharding:
                 await self._retain_unconfirmed()
                 await self._publish_incarnation()
+            await self._retain_unproven(stored)
         except BaseException:
             self._reconnected |= reconnected
             raise
-        await self._raise_generation(generation)
+        return stored
 
-    async def _verified_generation(self) -> int:
+    async def _verified_generation(self) -> StoredGeneration:
         if self._older is not None:
             raise OlderStoreError(str(self._older))
         store = self.store
@@ -417,29 +472,34 @@ class StoreGuard:
                 f" {cookie.value.instance_id}, and the bookie to {self.instance_id}; check"
                 " metadataServiceUri"
             )
-        generation = await self.generations.generation(self.bookie_id)
+        stored = await self.generations.read(self.bookie_id)
         await store.migration.require_authoritative()  # after the reads that a deletion rests on
-        if generation < self._record.generation:
+        if stored.is_behind(self._record.generation):
             if await _is_restored(self.generations, self._record):
                 self._older = OlderStoreError(
                     "the metadata store was replaced by an older one while the bookie ran; start it again"
                 )
             else:
-                self._older = await _refuse(self.generations, self.bookie_id, self._record, generation)
+                self._older = await _refuse(self.generations, self.bookie_id, self._record, stored)
             self._wake.set()
             raise OlderStoreError(str(self._older))
-        return generation
+        return stored
 
-    async def _raise_generation(self, stored: int) -> None:
+    async def _raise_generation(self, stored: StoredGeneration) -> bool:
+        """Raise the generation. Return False, and record nothing, if a shard has changed meanwhile."""
         record, newest_ledger_id, self._raise_wanted = self._record, self._newest_ledger_id, False
-        generation = max(stored, record.generation) + 1
+        generation = max(stored.newest, record.generation) + 1
         try:
             next_ledger_id = await self.generations.next_ledger_id()
             restore_id = await self.generations.restore_id()
-            raised_ms = await self.generations.replace(self.bookie_id, stored, generation)
+            raised_ms = await self.generations.replace(self.bookie_id, stored, generation, record.incarnation)
         except BaseException:
             self._raise_wanted = True
             raise
+        if self.store.tree.sharding != stored.sharding:
+            self._raise_wanted = True
+            return False
+        self._sharding = stored.sharding
         self._on_raised()
         restore_ids = record.restore_ids
         if restore_id is not None and restore_id not in restore_ids:
@@ -456,6 +516,7 @@ class StoreGuard:
             await run_in(self._pool, self.history.save_record, self._record, on_cancel=Cancel.WAIT)
         except OSError as error:  # a bookie with a full disk must still start and serve reads
             log.warning("cannot record the generation of the metadata store: %s", error)
+        return True
 
     # -- directories that go offline or online -----------------------------------------------------
 
@@ -528,8 +589,8 @@ class StoreGuard:
     ) -> None:
         if not self.may_delete:
             raise RefusedError(
-                f"the entries of {count_of(len(ledger_ids), 'unused ledger')} are kept, because the Oxia"
-                " driver is experimental; set bkctl.oxiaDeleteLedgers=true to delete them"
+                f"the entries of {count_of(len(ledger_ids), 'unused ledger')} are kept, because of"
+                " bkctl.oxiaDeleteLedgers=false; set bkctl.oxiaDeleteLedgers=true to delete them"
             )
         ledger_ids = await self._without_empty(ledger_ids)
         async with self._lock:

@@ -130,6 +130,10 @@ SECTIONS = {
             "Oxia elects new leaders",
             "Sessions survive an election within their timeout. After a longer one, bookies register again.",
         ),
+        "F80": (
+            "A shard of Oxia loses its data or goes back in time",
+            "Bookies with newer data exit and delete nothing. A split raises no alarm.",
+        ),
         "F33": ("A bookie is formatted after a writer was fenced", "The writer stays fenced."),
         "F34": (
             "A fenced ledger is deleted, and its old writer continues",

@@ -1,4 +1,4 @@
-"""The Oxia metadata driver, which stores the same keys as Pulsar's driver. It is experimental.
+"""The Oxia metadata driver, which stores the same keys as Pulsar's driver.
 
 Oxia is a flat, sharded key-value store without transactions; `MetadataTree.is_flat` lists the consequences.
 
@@ -31,7 +31,18 @@ from bkctl.errors import (
 from bkctl.formats import oxia
 from bkctl.formats.message import Message, Schema, encode
 from bkctl.formats.oxia import MUST_NOT_EXIST, Shard, Status
-from bkctl.metadata.api import ANY_VERSION, UNKNOWN, CreateOp, DeleteOp, Node, Op, SetOp, Stat, Watcher
+from bkctl.metadata.api import (
+    ANY_VERSION,
+    UNKNOWN,
+    CreateOp,
+    DeleteOp,
+    Node,
+    Op,
+    SetOp,
+    Sharding,
+    Stat,
+    Watcher,
+)
 from bkctl.metadata.drivers.oxia_session import OxiaSession, owner_of
 from bkctl.metadata.drivers.oxia_watches import Record
 from bkctl.metadata.drivers.validation import ancestors, check_path, check_write, parent_and_name
@@ -83,6 +94,11 @@ class OxiaTree(OxiaSession):
     @property
     def is_flat(self) -> bool:
         return True
+
+    @property
+    def sharding(self) -> Sharding:
+        ranges = (range(shard.min_hash, shard.max_hash + 1) for shard in self._connection.shards.shards)
+        return Sharding(tuple(ranges), self._connection.ended_write_streams)
 
     # -- reads -----------------------------------------------------------------------------------
 

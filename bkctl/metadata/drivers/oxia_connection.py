@@ -64,12 +64,14 @@ class OxiaConnection:
     Attributes:
         shards: the latest assignments. They exist once `open` has returned.
         is_current: whether the stream of assignments is intact. `on_change` is called when that changes.
+        ended_write_streams: a count that reveals every restart and every change of a leader that was used.
     """
 
     def __init__(self, address: str, namespace: str, access: OxiaAccess, timeout_ms: int) -> None:
         self.address, self.namespace = address, namespace
         self.shards: ShardMap
         self.is_current = False
+        self.ended_write_streams = 0
         self.on_change: Callable[[], None] | None = None
         self._access = access
         self._timeout_s = timeout_ms / 1000
@@ -229,6 +231,7 @@ class OxiaConnection:
             send = channel.stream_stream(f"/{self._service}/WriteStream")
             headers = (*self._headers(), ("namespace", self.namespace), ("shard-id", str(shard.id)))
             stream = self._write_streams[shard] = _WriteStream(send, headers)
+            stream.reader.add_done_callback(self._count_ended_stream)
         try:
             async with asyncio.timeout(self._timeout_s):
                 outcome = await stream.send(encode(oxia.WRITE_REQUEST, request | {"shard": shard.id}))
@@ -243,6 +246,9 @@ class OxiaConnection:
             )
         with self._translated():
             return decode(oxia.WRITE_RESPONSE, outcome)
+
+    def _count_ended_stream(self, _reader: object) -> None:
+        self.ended_write_streams += 1
 
     async def sync(self, shard: Shard) -> None:
         """Prove that the shard's leader is current, with a write that changes nothing."""

@@ -8,10 +8,10 @@ from functools import partial
 import pytest
 
 from bkctl.errors import (
+    BadVersionError,
     CorruptDataError,
     MetadataLostError,
     MetadataUnreachableError,
-    NoNodeError,
     UnsupportedByStoreError,
 )
 from bkctl.formats.maintenance import Reservation
@@ -137,23 +137,24 @@ async def test_format_and_nuke_also_delete_ledgers_without_parents(server: OxiaS
 
 
 @pytest.mark.parametrize("applied", [False, True])
-@pytest.mark.parametrize("step", range(2))
+@pytest.mark.parametrize("step", range(8))
 async def test_an_interrupted_generation_never_goes_back(
     server: OxiaServer, step: int, applied: bool
 ) -> None:
     async with opened(server) as store:
         nodes = generations(store)
-        await nodes.replace(A, 0, 1)
+        await nodes.replace(A, await nodes.read(A), 1, 0)
+        first = await nodes.read(A)
         server.fail_next("Write", skip=step, applied=applied)
         with pytest.raises(MetadataUnreachableError):
-            await nodes.replace(A, 1, 2)
-        stored = await nodes.generation(A)
-        assert stored == (2 if step or applied else 1)
-        await nodes.replace(A, stored, 3)
+            await nodes.replace(A, first, 2, 0)
+        assert not (await nodes.read(A)).is_behind(1)
+        assert await nodes.bookies_with_older_shards() == []
+        await nodes.replace(A, await nodes.read(A), 3, 0)
         assert (await store.tree.children(f"{timeline_path(ROOT)}/generations/{A}"))[0] == ["3"]
-        with pytest.raises(NoNodeError):
-            await nodes.replace(A, 7, 8)
-        assert await nodes.generation(A) == 3
+        with pytest.raises(BadVersionError):
+            await nodes.replace(A, first, 8, 0)
+        assert (await nodes.read(A)).oldest == 3
 
 
 @pytest.mark.parametrize("step", range(12))
