@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from tests.sim.operator.mutants import MUTANTS, seeds_needed
-from tests.sim.operator.plans import PROFILES, Plan, plan_of
+from tests.sim.operator.plans import PROFILES, SHARDS, Plan, plan_of
 from tests.sim.operator.runner import run
 from tests.sim.runner import Batch, Simulator, run_each
 from tests.sim.simulation import SimulationError, ViolationError
@@ -39,4 +39,6 @@ def _replay(seeds: range, profile: str | None) -> bool:
     return all(_replay_plan(plan_of(seed, profile)) for seed in seeds)
 
 
-SIMULATOR = Simulator("tests.sim.operator", run_batch, 100, _replay, MUTANTS, seeds_needed, PROFILES)
+SIMULATOR = Simulator(
+    "tests.sim.operator", run_batch, 100, _replay, MUTANTS, seeds_needed, [*PROFILES, SHARDS]
+)

@@ -8,8 +8,9 @@ from bkctl.autorecovery.gap_check.backlog import Backlog
 from bkctl.autorecovery.gap_check.check import GapCheck
 from bkctl.autorecovery.worker import fragment_replicator
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
+from bkctl.formats import shard_witnesses
 from bkctl.inspection import restorable
-from bkctl.metadata.generations import Generations
+from bkctl.metadata.generations import Generations, StoredGeneration
 from bkctl.metadata.maintenance import MaintenanceManager
 from bkctl.operations.api.directories import DirectoryOperations
 from bkctl.operations.bookies import decommission
@@ -18,7 +19,6 @@ from bkctl.operations.bookies.stop_evidence import StopEvidence
 from bkctl.operations.metadata import steps
 from bkctl.quorum.failed_bookies import FailedBookies
 from bkctl.replicas.checker import LedgerChecker
-from bkctl.server import phases
 from bkctl.server.gc.replica_check import ReplicaCheck
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.store_history import StoreHistory
@@ -69,8 +69,7 @@ MUTANTS = [
         "O4",
         "a bookie believes a store that has gone back in time",
         together(
-            lambda: edited(phases, "check_store", ("< record.generation", "< 0")),
-            lambda: edited(StoreGuard, "_verified_generation", ("< self._record.generation", "< 0")),
+            lambda: patch.object(StoredGeneration, "is_behind", lambda *_: False),
             lambda: patch.object(StoreGuard, "_retain_unconfirmed", AsyncMock()),
         ),
         "older store",
@@ -223,6 +222,41 @@ MUTANTS = [
         lambda: patch.object(GapCheck, "_check_idle", AsyncMock()),
         "unobserved gaps",
         200,
+    ),
+    Mutant(
+        "O24",
+        "one generation key stands for all shards",
+        lambda: patch.object(shard_witnesses, "oldest_generation", lambda number, *_: number),
+        "older shards",
+        200,
+    ),
+    Mutant(
+        "O25",
+        "a shard that splits have left without an edge is trusted, although it has lost everything",
+        lambda: patch.object(shard_witnesses, "needed_witnesses", lambda *_: ([], ())),
+        "splits during a stop",
+        400,
+    ),
+    Mutant(
+        "O26",
+        "a shard without any witness is trusted",
+        lambda: patch.object(StoreGuard, "_retain_unproven", AsyncMock()),
+        "splits during a stop",
+        400,
+    ),
+    Mutant(
+        "O27",
+        "a shard that goes back to just before a new ledger is trusted, because the id counter is current",
+        lambda: edited(StoreGuard, "_retain_unconfirmed", ("recent if is_sharded else sorted", "sorted")),
+        "shards just behind",
+        200,
+    ),
+    Mutant(
+        "O28",
+        "the incarnation in one shard shows whether the ledgers of all shards are older than a lost disk",
+        lambda: edited(StoreGuard, "_loss_test", ("if witnesses := await", "if witnesses := {} and await")),
+        "shards before a new disk",
+        400,
     ),
 ]
 

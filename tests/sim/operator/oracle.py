@@ -6,7 +6,7 @@ unless the metadata has gone back in time: then a read may fail, but it never re
 ledger is never closed before an entry that was acknowledged when the backup or snapshot was taken.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 from bkctl.formats import ledger_metadata
@@ -182,9 +182,19 @@ class Oracle:
         """Return what `went_back` needs to know about a backup or snapshot that begins now."""
         return {name: ledger.acknowledged for name, ledger in self.ledgers.items()}
 
-    def went_back(self, acknowledged: dict[str, int], *, versions_too: bool) -> None:
-        """Record that the store was replaced by a snapshot (`versions_too`), or emptied for a restore."""
-        for ledger in self.ledgers.values():
+    def went_back(
+        self,
+        acknowledged: dict[str, int],
+        *,
+        versions_too: bool,
+        concerns: Callable[[str], bool] = lambda _path: True,
+    ) -> None:
+        """Record that the store was replaced by a snapshot (`versions_too`), or emptied for a restore.
+
+        `concerns` selects the ledgers by their paths, if only some shards were.
+        """
+        ledgers = [ledger for ledger in self.ledgers.values() if concerns(ledger.path)]
+        for ledger in ledgers:
             then = acknowledged.get(ledger.name, 0)
             ledger.required = then if ledger.required is None else min(then, ledger.required)
             ledger.metadata, ledger.exists = None, False
@@ -194,7 +204,7 @@ class Oracle:
                 ledger.version >= VERSION_MARGIN
             ):  # an earlier restore gave it that, and only the lost store knew
                 ledger.version = ledger.open_version
-        for path in dict.fromkeys(ledger.path for ledger in self.ledgers.values()):
+        for path in dict.fromkeys(ledger.path for ledger in ledgers):
             if self._store.find(path) is not None:
                 self._ledger_changed(path)
 

@@ -45,7 +45,7 @@ class Plan:
     """The steps of one simulation.
 
     `lost_replies` is the share of metadata writes whose response is lost. With `maintenance`, the steps are
-    those of `MaintenanceSimulation`.
+    those of `MaintenanceSimulation`, and with a number of `shards`, those of `ShardSimulation`.
     """
 
     seed: int
@@ -54,6 +54,7 @@ class Plan:
     steps: tuple[Step, ...]
     profile: str = "scenario"
     maintenance: bool = False
+    shards: int = 0
 
     @classmethod
     def parse(cls, text: str) -> "Plan":
@@ -66,14 +67,18 @@ class Plan:
             float(lost_replies),
             tuple(map(Step.parse, lines)),
             maintenance="maintenance" in flags,
+            shards=int(flags[-1]) if "shards" in flags else 0,
         )
 
     def __str__(self) -> str:
         head = f"seed {self.seed} bookies {self.bookies} lost-replies {self.lost_replies}"
-        return "\n".join([head + " maintenance" * self.maintenance, *map(str, self.steps)])
+        flags = " maintenance" * self.maintenance + f" shards {self.shards}" * bool(self.shards)
+        return "\n".join([head + flags, *map(str, self.steps)])
 
 
 class _Generator:
+    shards = 0
+
     def __init__(self, seed: int) -> None:
         self.random = random.Random(f"{seed}/operator")
         self.one = lambda *choices: self.random.choice(choices)
@@ -275,6 +280,69 @@ class _MaintenanceGenerator(_Generator):
         return [Step.parse(lines[0]), *super().varied(lines[1:])]
 
 
+class _ShardGenerator(_Generator):
+    """Its store has shards, of which any subset goes back in time or loses everything."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.shards = self.one(1, 2, 2, 3, 3, 4)
+
+    def subset(self) -> str:
+        bits = str(self.random.randrange(1, 16))
+        return self.one("A", "A", "B", "counter", "all", bits, bits, bits)
+
+    def going_back(self) -> str:
+        verb = self.one("rollback", "rollback", "rollback", "empty")
+        return f"{verb} {self.subset()} {self.one('lost', 'kept')}"
+
+    def split(self) -> str:
+        shards = self.one("A", "A", "B", "counter", self.random.randrange(1, 8))
+        return f"split {shards} {self.one(50, 50, 50, 1, 30, 99)}"
+
+    def anything(self) -> str:
+        return self.one(*[super().anything()] * 3, self.going_back(), self.split(), "move_leaders")
+
+    def afterwards(self) -> list[str]:
+        accept = self.one([], ["accept_store", "start"], ["accept_store", "start"])
+        last = self.one("release_retained", "autorecovery", "recover B", "gc")
+        return ["start", "gc", *accept, self.write("D"), "gc", last]
+
+    def older_shards(self) -> list[str]:
+        before = self.one([], [self.write("C")], [self.write("C"), "delete C"])
+        lost = [self.write(), self.write("B"), self.one("close A", "add A 1", "delete B", self.some_move())]
+        meanwhile = self.one([], ["crash all"], [self.gc_hold()])
+        return [*before, "snapshot", *lost, *meanwhile, self.going_back(), "release", *self.afterwards()]
+
+    def shards_just_behind(self) -> list[str]:
+        """Go back while the bookies are held in the generation that follows a new ledger."""
+        new = [f"hold_bookies {self.random.randrange(2, 30)}", self.write(), self.one("close A", "add A 1")]
+        back = f"rollback {self.one('A', 'A', self.subset())} {self.one('lost', 'kept')}"
+        return [
+            self.write("B"),
+            "snapshot",
+            *new,
+            *self.one([], ["crash all"]),
+            back,
+            "release",
+            *self.afterwards(),
+        ]
+
+    def splits_during_a_stop(self) -> list[str]:
+        splits = [self.one("split A 50", self.split()) for _ in range(self.random.randint(1, 6))]
+        splits.insert(self.random.randrange(len(splits) + 1), "snapshot")
+        fault = self.one("empty A", "empty A", self.going_back(), "delete A", "delete B")
+        return [self.write(), self.write("B"), "close A", "crash all", *splits, fault, *self.afterwards()]
+
+    def shards_before_a_new_disk(self) -> list[str]:
+        moved = [self.one("recover A", "close A"), f"move {(member := self.member())}"]
+        lost = ["crash all", f"replace_disks {self.one(member, self.bookie())}", "start"]
+        return [self.write(), "snapshot", *moved, *lost, "rollback A", *self.afterwards(), "recover A"]
+
+    def random_commands_on_shards(self) -> list[str]:
+        dangerous = self.one(self.undo_during_gc, self.moves_back_and_forth, self.restore_after_a_move)
+        return self.one(self.random_commands, self.random_commands, dangerous)()
+
+
 PROFILES: dict[str, Callable[..., list[str]]] = {
     make.__name__.replace("_", " "): make
     for make in (
@@ -292,14 +360,35 @@ PROFILES: dict[str, Callable[..., list[str]]] = {
         _MaintenanceGenerator.missed_entries,
         _MaintenanceGenerator.obstructed_repair,
         _MaintenanceGenerator.unobserved_gaps,
+        _ShardGenerator.older_shards,
+        _ShardGenerator.shards_just_behind,
+        _ShardGenerator.splits_during_a_stop,
+        _ShardGenerator.shards_before_a_new_disk,
+        _ShardGenerator.random_commands_on_shards,
     )
 }
 
 
+SHARDS = "shards"
+"""In place of a profile, this lets the seed select one of those with a sharded store."""
+
+_SHARD_PROFILES = [name for name, make in PROFILES.items() if make in vars(_ShardGenerator).values()]
+
+
 def plan_of(seed: int, profile: str | None = None) -> Plan:
     """Generate the plan of a seed. Without `profile`, the seed selects one."""
-    profile = profile or list(PROFILES)[seed % len(PROFILES)]
+    if profile is None or profile == SHARDS:
+        choices = _SHARD_PROFILES if profile else list(PROFILES)
+        profile = choices[seed % len(choices)]
     maintenance = PROFILES[profile] in vars(_MaintenanceGenerator).values()
-    generator = (_MaintenanceGenerator if maintenance else _Generator)(seed)
+    kind = (
+        _MaintenanceGenerator
+        if maintenance
+        else _ShardGenerator
+        if profile in _SHARD_PROFILES
+        else _Generator
+    )
+    generator = kind(seed)
     steps = generator.varied(PROFILES[profile](generator))
-    return Plan(seed, generator.bookies, generator.one(0, 0, 0, 0.05), tuple(steps), profile, maintenance)
+    lost_replies = generator.one(0, 0, 0, 0.05)
+    return Plan(seed, generator.bookies, lost_replies, tuple(steps), profile, maintenance, generator.shards)

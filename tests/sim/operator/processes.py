@@ -41,9 +41,9 @@ class Store(MemoryStore):
 class Machines:
     """What all processes of a simulation share: the store, the listening ports and the random delays."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, store: Store | None = None) -> None:
         self.world = world
-        self.store = Store()
+        self.store = store or Store()
         self.listening: dict[str, tuple[Process, Callable[[], Any]]] = {}
         self.processes: list[Process] = []
         self.random = world.stream("delays").random

@@ -18,6 +18,7 @@ from bkctl.operations.metadata import undo_log
 from bkctl.operations.metadata.changes import RecordedChange
 from tests.sim.operator.maintenance import MaintenanceSimulation
 from tests.sim.operator.plans import Plan
+from tests.sim.operator.shard_simulation import ShardSimulation
 from tests.sim.operator.simulation import Command, Simulation, simulated_surroundings
 from tests.sim.simulation import raise_failure
 from tests.sim.world import World
@@ -45,7 +46,7 @@ class _UndoRecord:
 def _simulated(world: World, simulation: Simulation) -> Iterator[None]:
     """Also replace what commands and bookies take from their surroundings."""
     with (
-        simulated_surroundings(world),
+        simulated_surroundings(world, simulation.session),
         patch.object(undo_log, "UndoLogWriter", _UndoRecord),
         patch.object(decommission, "_make_read_only", simulation.make_read_only),
         click.Context(click.Command("operator"), obj=GlobalOptions(quiet=True)),
@@ -57,7 +58,8 @@ def run(plan: Plan, *, trace: bool = False) -> Simulation:
     """Run `plan`. Raises ViolationError for a violation, and SimulationError for any other failure."""
     world = World(plan.seed, trace=trace)
     directory = Path(tempfile.mkdtemp(prefix="bkctl-sim-", dir=_MEMORY_DIRECTORY))
-    simulation = (MaintenanceSimulation if plan.maintenance else Simulation)(plan, world, directory)
+    kind = MaintenanceSimulation if plan.maintenance else ShardSimulation if plan.shards else Simulation
+    simulation = kind(plan, world, directory)
     failures: list[BaseException] = []
     with _simulated(world, simulation):
         try:

@@ -75,12 +75,13 @@ class Simulation:
     grace_s = 0.2  # after which an idle writer may be fenced
     check_interval_s = BookieSettings().check_interval_s  # of the all-ledgers check, which first runs at once
     ledger_directories = 1
+    session: type[Session] = Session
 
     def __init__(self, plan: Plan, world: World, directory: Path) -> None:
         self.plan = plan
         self.world = world
         self._directory = directory
-        self.machines = Machines(world)
+        self.machines = Machines(world, self._new_store())
         self.bookies = [
             SimBookie(self.machines, f"b{number}", directory, self.ledger_directories)
             for number in range(plan.bookies)
@@ -94,6 +95,9 @@ class Simulation:
         self._decommissioned: list[SimBookie] = []
         self._started: list[Process] = []  # by the current step
         self._hold_at: int | None = None
+
+    def _new_store(self) -> Store:
+        return Store()
 
     def run(self) -> None:
         """Run from the first step to the last check. Raises AssertionError when an invariant is broken."""
@@ -540,7 +544,7 @@ class Simulation:
 
 
 @contextmanager
-def simulated_surroundings(world: World) -> Iterator[None]:
+def simulated_surroundings(world: World, session: type[Session] = Session) -> Iterator[None]:
     """Replace the clocks, the random sources and the store's driver."""
     rng = random.getstate()
     random.seed(world.seed)
@@ -557,7 +561,7 @@ def simulated_surroundings(world: World) -> Iterator[None]:
             patch.object(os, "urandom", world.stream("urandom").randbytes),
             patch.object(copying, "_IDS_MIN", _IDS_SKIPPED_MIN),
             patch.object(store_guard, "_ID_MARGIN", _IDS_SKIPPED_MIN),
-            patch.multiple(memory, MemoryTree=Session, check_path=_check_path),
+            patch.multiple(memory, MemoryTree=session, check_path=_check_path),
             patch.object(cookie, "decode", _decode_cookie),
             # Each bookie is a host, and lookups would shift every recorded seed.
             patch.object(bookkeeper, "client_settings", partial(client_settings, allow_shared_hosts=True)),

@@ -1,0 +1,110 @@
+"""The operator's world on a sharded store, in which any subset of the shards can go back in time."""
+
+from bkctl.cli.context import metadata_store
+from bkctl.metadata.generations import Generations
+from tests.sim.operator.plans import Step
+from tests.sim.operator.processes import URI, Snapshot
+from tests.sim.operator.shards import ShardedSession, ShardedStore
+from tests.sim.operator.simulation import Simulation
+
+_STRUCTURE = (
+    "/ledgers",
+    *(f"/ledgers/{name}" for name in ("LAYOUT", "INSTANCEID", "cookies", "available", "available/readonly")),
+)
+
+
+class ShardSimulation(Simulation):
+    """Adds steps for single shards. No bookie may reject a store that has not gone back."""
+
+    session = ShardedSession
+    _snapshot_shards: tuple[range, ...] = ()
+    _has_gone_back = False
+    _structure: Snapshot | None = None  # the store before its first fault
+
+    def _new_store(self) -> ShardedStore:
+        self._store = ShardedStore(self.plan.shards)
+        return self._store
+
+    def _shards(self, word: str) -> list[range]:
+        """Resolve `all`, a ledger's name, `counter`, or a number whose bits select shards."""
+        shards = self._store.shards
+        if word.isdigit():
+            return [shard for number, shard in enumerate(shards) if int(word) >> number & 1]
+        if word in ("all", "counter"):
+            return [*shards] if word == "all" else [self._store.shard_of("/ledgers/idgen")]
+        return [self._store.shard_of(ledger.path)] if (ledger := self._ledger(word)) else []
+
+    def do_split(self, word: str, percent: str) -> None:
+        for shard in self._shards(word):
+            self._store.split(shard, int(percent) / 100)
+            self.world.covered["shard split"] += 1
+
+    def do_move_leaders(self) -> None:
+        self._store.interruptions += 1
+
+    def do_hold_bookies(self, messages: str) -> None:
+        for bookie in self.bookies:
+            if bookie.process is not None:
+                bookie.process.hold_at = int(messages)
+
+    def do_snapshot(self) -> None:
+        super().do_snapshot()
+        self._snapshot_shards = self._store.shards
+
+    def do_restore(self) -> None:
+        self._has_gone_back |= self._backup is not None
+        super().do_restore()
+
+    def do_rollback(self, word: str = "all", sessions: str = "lost") -> None:
+        """Restore these shards from the snapshot, as far as they existed then."""
+        if self._snapshot is not None:
+            shards = [shard for shard in self._shards(word) if shard in self._snapshot_shards]
+            self._go_back(shards, *self._snapshot, sessions)
+
+    def do_empty(self, word: str, sessions: str = "lost") -> None:
+        """Let these shards return without their volumes."""
+        self._go_back(self._shards(word), {}, {}, sessions)
+
+    def _go_back(self, shards, snapshot, acknowledged, sessions: str) -> None:
+        if not shards:
+            return
+        self._has_gone_back = True
+        self._structure = self._structure or self._store.snapshot()
+        self._stop_clients()
+        for process in self.machines.processes if sessions == "lost" else ():
+            process.expire()
+        self._store.load_shards(shards, snapshot)
+        self.oracle.went_back(
+            acknowledged, versions_too=True, concerns=lambda path: self._store.shard_of(path) in shards
+        )
+        self.world.covered["shards rolled back"] += 1
+        self.do_sleep("300")
+
+    def _run(self, step: Step) -> None:
+        super()._run(step)
+        refused = self._store.names.get("/ledgers/underreplication/bkctl/timeline/refused")
+        assert self._has_gone_back or not refused, f"expect that no bookie rejects a current store: {refused}"
+
+    def _end(self) -> None:
+        if not self._has_gone_back:
+            self._finish("check", self._check_no_alarm())
+        self._restore_structure()
+        super()._end()
+
+    def _restore_structure(self) -> None:
+        """Put back what an operator can: the cluster's own nodes, and the cookies of existing bookies."""
+        cookies = [
+            f"/ledgers/cookies/{each.bookie_id}"
+            for each in self.bookies
+            if each not in self._decommissioned and not each.retired
+        ]
+        saved = self._structure or {}
+        lost = {path: saved[path] for path in (*_STRUCTURE, *cookies) if path in saved}
+        self._store.load_shards(self._store.shards, lost | self._store.snapshot())
+
+    async def _check_no_alarm(self) -> None:
+        async with metadata_store(URI) as store:
+            found = await Generations(
+                store.tree, store.root, store.layout.manager
+            ).bookies_with_older_shards()
+        assert not found, f"expect that the witnesses of a current store agree: {found}"
