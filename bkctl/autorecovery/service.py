@@ -67,7 +67,6 @@ async def run_autorecovery(
     async with AsyncExitStack() as opened:
         client = await opened.enter_async_context(client_over(store))
         client.chooser.require_policy()
-        store.warn_if_experimental()
         store.migration.join(f"autorecovery {name}")
         await store.migration.wait_until_writable(f"autorecovery {name}")
         placement, throttle = Placement(client.chooser), ReplicationThrottle(settings.replication_bytes_per_s)

@@ -269,10 +269,8 @@ class BookieSettings(SecuritySettings):
     """
     gc_over_replicated_at_once: int = _setting("gcOverreplicatedLedgerMaxConcurrentRequests", 1000, low=1)
     """The maximum number of concurrent metadata reads by the garbage collector."""
-    oxia_delete_ledgers: bool = _setting("bkctl.oxiaDeleteLedgers", False)
-    """Delete the entries of unused ledgers although the metadata is in Oxia, whose driver is experimental.
-    `false`: such a bookie never frees their space.
-    """
+    oxia_delete_ledgers: bool = _setting("bkctl.oxiaDeleteLedgers", True)
+    """Delete the entries of unused ledgers if the metadata is in Oxia. `false`: never free their space."""
     gc_forced_when_full: bool = _setting("isForceGCAllowWhenNoSpace", False)
     """Force garbage collection on disks above `diskUsageWarnThreshold`, instead of pausing compactions."""
     minor_compaction_ratio: float = _setting("minorCompactionThreshold", 0.2, high=1)

@@ -151,7 +151,7 @@ def _access(settings: BookieSettings) -> list[Check]:
 
 
 def _oxia(settings: BookieSettings) -> list[Check]:
-    """Warn that the Oxia driver is experimental, and check its credentials without connecting."""
+    """Check the credentials for Oxia without connecting, and warn if the bookie deletes no ledgers."""
     try:
         uri = service_uri.parse(settings.metadata_uri)
     except BadInputError:  # `check_conflicts` reports it
@@ -166,14 +166,9 @@ def _oxia(settings: BookieSettings) -> list[Check]:
     except BadInputError as error:
         return [Check(CheckArea.CONF, "access", CheckState.PROBLEM, "credentials for Oxia", str(error))]
     if settings.oxia_delete_ledgers:
-        effect, fix = "a fault in it could delete ledger data", "test it against your Oxia server first"
-    else:
-        effect, fix = (
-            "the bookie never frees disk space",
-            "set bkctl.oxiaDeleteLedgers=true to accept the risk",
-        )
-    detail = f"the Oxia driver is experimental, and {effect}"
-    return [Check(CheckArea.CONF, "oxia", CheckState.WARNING, "metadataServiceUri", detail, fix)]
+        return []
+    detail, fix = "the bookie never frees disk space", "remove the setting, or set it to true"
+    return [Check(CheckArea.CONF, "oxia", CheckState.WARNING, "bkctl.oxiaDeleteLedgers=false", detail, fix)]
 
 
 def _durability(settings: BookieSettings) -> list[Check]:

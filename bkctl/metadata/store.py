@@ -32,11 +32,6 @@ if TYPE_CHECKING:
 
 SESSION_TIMEOUT_MS = 10_000  # upstream's zkTimeout
 
-OXIA_IS_EXPERIMENTAL = (
-    "the Oxia metadata driver is experimental: it has been tested against a test double, not a real"
-    " Oxia server; a bookie deletes no ledger data unless bkctl.oxiaDeleteLedgers=true"
-)
-
 _REOPEN_DELAY_MS = 1_000
 
 log = logging.getLogger(__name__)
@@ -62,7 +57,6 @@ class MetadataStore:
         self.maintenance = MaintenanceManager(tree, uri.root)
         self.migration = PulsarMigration(tree, uri.root)
         self._reopening: asyncio.Task[None] | None = None
-        self._owes_warning = False
         tree.on_session(self._session_changed)
 
     @property
@@ -122,12 +116,6 @@ class MetadataStore:
         await self.maintenance.close()
         await self.tree.close()
 
-    def warn_if_experimental(self) -> None:
-        """Log a warning if the store's driver is experimental, or becomes so. Services call this at start."""
-        self._owes_warning = not self.tree.is_flat
-        if self.tree.is_flat:
-            log.warning(OXIA_IS_EXPERIMENTAL)
-
     def _session_changed(self, state: SessionState) -> None:
         if state is SessionState.LOST and (self._reopening is None or self._reopening.done()):
             self._reopening = asyncio.create_task(self._reopen(), name="reopen metadata session")
@@ -139,8 +127,6 @@ class MetadataStore:
             except BkctlError as exc:  # it includes credentials that cannot be read at the moment
                 log.debug("no new session with the metadata store yet: %s", exc)
                 await asyncio.sleep(_REOPEN_DELAY_MS / 1000)
-        if self._owes_warning:
-            self.warn_if_experimental()
 
 
 session_cache: SessionCache | None = None

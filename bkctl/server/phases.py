@@ -131,7 +131,6 @@ async def check_disks(context: BookieContext) -> CheckedDisks:
     usable, locked = without_offline(settings, plan.record), ExitStack()
     context.close_on_exit(locked.close)
     locks = await context.run_step(lambda: locked.enter_context(context.environment.lock_directories(usable)))
-    store.warn_if_experimental()
     store.migration.join(f"bookie {context.bookie_id}")
     await store.migration.wait_until_writable(f"bookie {context.bookie_id}")
     validation = await check_cookies(settings, usable, context.bookie_id, store, threads.control)

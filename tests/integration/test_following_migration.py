@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.zookeeper]
 
 NAME = BookieId("bookie-1")
 ONE_REPLICA = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
-SETTINGS = ["gcWaitTime=200", "zkTimeout=40000", "bkctl.oxiaDeleteLedgers=true"]
+SETTINGS = ["gcWaitTime=200", "zkTimeout=40000"]
 
 
 @pytest.fixture

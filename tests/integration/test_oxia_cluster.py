@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 SETTINGS = ("zkTimeout=30000", "autoRecoveryDaemonEnabled=true", "lostBookieRecoveryDelay=0")
 CLOSED = METADATA.with_closed(EntryId(0), 1)
 REPAIR_S = 300.0
-DELETING = "bkctl.oxiaDeleteLedgers=true"
+KEEPING = "bkctl.oxiaDeleteLedgers=false"
 
 
 class Result(NamedTuple):
@@ -63,7 +63,7 @@ class Cluster(NamedTuple):
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     home = tmp_path_factory.mktemp("oxia")
     with OxiaServer(["default", "copy"]) as server, bookies(server.uri(), home, 0) as started:
-        for number, more in enumerate([[DELETING], [], []], 1):
+        for number, more in enumerate([[], [KEEPING], [KEEPING]], 1):
             started.append(BookieProcess(server.uri(), home / f"b{number}", f"b{number}", [*SETTINGS, *more]))
             started[-1].start(wait=False)
         for bookie in started:
@@ -71,10 +71,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield Cluster(server, started)
         assert server.misrouted == []
         assert not any("Traceback" in bookie.log.read_text() for bookie in started)
-
-
-def test_a_bookie_warns_that_the_driver_is_experimental(cluster: Cluster) -> None:
-    assert "the Oxia metadata driver is experimental" in cluster.bookies[0].log.read_text()
 
 
 def test_a_deleted_ledger_comes_back_with_undo(cluster: Cluster) -> None:
@@ -110,14 +106,14 @@ def test_formatting_is_undone(cluster: Cluster) -> None:
     assert server.record("/ledgers/INSTANCEID", "small")["value"] == instance_id.encode()
 
 
-def test_only_a_bookie_with_the_setting_deletes_entries(cluster: Cluster) -> None:
+def test_a_bookie_deletes_entries_unless_the_setting_forbids_it(cluster: Cluster) -> None:
     cluster.run("ledger", "delete", cluster.write(), "--confirm", "1")
     for bookie in cluster.bookies[:2]:
         cluster.run("gc", "run", bookie.name, "--yes")
     eventually(lambda: "deleted 1 ledger" in cluster.bookies[0].log.read_text(), "b1 deletes the ledger")
     kept = eventually(lambda: cluster.problems().get("GC_FAILED"), "health reports the kept ledger")
     assert "b2" in str(kept)
-    assert DELETING in str(kept)
+    assert KEEPING in str(kept)
     assert "deleted 1 ledger" not in cluster.bookies[1].log.read_text()
 
 

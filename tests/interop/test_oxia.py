@@ -62,7 +62,7 @@ def cluster(apache: Apache, tmp_path_factory: pytest.TempPathFactory) -> Iterato
             java_bookie = JavaBookie(
                 pulsar, uri, home / "j1", "j1", {"gcWaitTime": 1_000, "flushInterval": 1_000}
             )
-            settings = ["gcWaitTime=1000", "bkctl.oxiaDeleteLedgers=true"]
+            settings = ["gcWaitTime=1000"]
             with running([java_bookie]), bkctl_bookies(uri, home, 2, settings) as our_bookies:
                 java, ours = JavaSide(driver, uri, "v3"), BkctlSide(uri, add_timeout_ms=60_000)
                 try:

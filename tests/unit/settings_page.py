@@ -62,7 +62,7 @@ The rules are those of an Apache bookie, except where noted.
 | `zk://h1:2181;h2:2181/ledgers` | ZooKeeper, with the layout of the existing cluster |
 | `zk://h1:2181/ledgers,zk://h2:2181/ledgers` | The same, with one URI for each server |
 | `metadata-store:zk:h1:2181,h2:2181` | ZooKeeper, in Pulsar's notation |
-| `metadata-store:oxia://host:6648/namespace` | [Oxia](../admin/oxia.md) (experimental) |
+| `metadata-store:oxia://host:6648/namespace` | [Oxia](../admin/oxia.md) |
 | `sqlite:///var/lib/bookkeeper/metadata.db` | A file, shared by the processes and containers of one machine |
 
 ## Bookie settings

@@ -108,7 +108,7 @@ class ClearanceCheck:
         if history.record and history.record.restore_ids and not history.was_handed_off(ledger_id):
             self._guard.unindexed.add(ledger_id)
             return "the metadata store may have lost it in a restore, so only 'bkctl gc release' deletes it"
-        return "" if self._guard.may_delete else "bkctl.oxiaDeleteLedgers is not set"
+        return "" if self._guard.may_delete else "bkctl.oxiaDeleteLedgers is false"
 
     async def _if_present(self, ledger_id: LedgerId) -> str:
         guard = self._guard

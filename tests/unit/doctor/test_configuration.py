@@ -55,9 +55,12 @@ def test_a_bookie_without_a_metadata_store_is_a_problem() -> None:
     assert found(metadataServiceUri="") == {"metadataServiceUri": CheckState.PROBLEM}
 
 
-def test_oxia_is_a_warning_and_its_unusable_token_a_problem() -> None:
+def test_oxia_without_deletions_is_a_warning_and_its_unusable_token_a_problem() -> None:
     uri = "metadata-store:oxia://oxia:6648/bookkeeper"
-    assert found(metadataServiceUri=uri) == {"metadataServiceUri": CheckState.WARNING}
+    assert found(metadataServiceUri=uri) == {"configuration": CheckState.OK}
+    assert found(metadataServiceUri=uri, bkctl__oxiaDeleteLedgers="false") == {
+        "bkctl.oxiaDeleteLedgers=false": CheckState.WARNING
+    }
     assert found(metadataServiceUri=uri, bkctl__oxiaToken="/missing") == {
         "credentials for Oxia": CheckState.PROBLEM
     }
