@@ -148,7 +148,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' pulsar topics') options='--also= --no-headers --query= -w --watch --refresh= -h --help' places='-' ;;
     ' pulsar show') options='--also= --no-headers --query= -h --help' places='-' ;;
     ' pulsar why') options='--also= --no-headers --query= -h --help' places='-' ;;
-    ' pulsar orphans') options='--wait= --older= --also= --no-others --no-headers --query= -h --help' ;;
+    ' pulsar orphans') options='--wait= --older= --also= --no-others --trust-shards --no-headers --query= -h --help' ;;
     ' pulsar missing') options='--wait= --also= --no-headers --query= -h --help' ;;
     ' bench') verbs='write read tail bookie journal smoke compare' aliases='cat=read' options='-h --help' ;;
     ' bench write') options='--size= -n= --entries= --seconds= --rate= --outstanding= --batch= --ledgers= --warmup= --hdr-out=@files -E= --ensemble= -Q= --write-quorum= -A= -a= --ack-quorum= --digest=crc32c|crc32|mac|dummy --keep --password-file=@files --no-headers --query= -h --help' ;;

@@ -1138,6 +1138,7 @@ complete -c bkctl -n '__bkctl_at pulsar orphans' -l wait -x -d 'Time between the
 complete -c bkctl -n '__bkctl_at pulsar orphans' -l older -x -d 'Skip newer ledgers and topics; at least 1m.'
 complete -c bkctl -n '__bkctl_at pulsar orphans' -l also -x -d 'The metadata store of a Pulsar cluster on these bookies if it is not that of the bookies, as in its broker.conf. Repeatable.'
 complete -c bkctl -n '__bkctl_at pulsar orphans' -l no-others -d 'Assert that no other Pulsar cluster uses these bookies, and also list ledgers of deleted topics.'
+complete -c bkctl -n '__bkctl_at pulsar orphans' -l trust-shards -d 'Assert that no shard of the brokers\' Oxia namespace has lost data or gone back in time.'
 complete -c bkctl -n '__bkctl_at pulsar orphans' -l no-headers -d 'Omit the header of a table or of CSV.'
 complete -c bkctl -n '__bkctl_at pulsar orphans' -l query -x -d 'Print the result of this expression on the JSON output, such as \'items[].state\'.'
 complete -c bkctl -n '__bkctl_at pulsar orphans' -s h -l help -d 'Show this message and exit.'

@@ -5,11 +5,13 @@ Source: upstream ZKRegistrationManager, BookKeeperAdmin.
 
 import asyncio
 import uuid
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
 from bkctl.errors import (
     BadInputError,
+    BkctlError,
     CorruptDataError,
     NodeExistsError,
     NoNodeError,
@@ -18,10 +20,11 @@ from bkctl.errors import (
 )
 from bkctl.formats import layout as layout_format
 from bkctl.formats.layout import Layout
-from bkctl.formats.ledger_path import is_ledger_child, is_special_child
+from bkctl.formats.ledger_path import ManagerType, is_ledger_child, is_special_child
 from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree
 from bkctl.metadata.bookie_nodes import list_bookies, no_cluster
 from bkctl.metadata.flat_store import DEPTH_IN_USE, read_outline
+from bkctl.metadata.generations import timeline_path
 from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
 
@@ -65,8 +68,10 @@ async def read_instance_id(tree: MetadataTree, root: str) -> str | None:
 async def init_cluster(tree: MetadataTree, root: str, layout: Layout) -> InitResult:
     """Create a cluster, or those of its nodes that are missing. Idempotent.
 
-    Raises BadInputError if the cluster exists with another ledger manager.
+    Raises BadInputError if the cluster exists with another ledger manager, and RefusedError if it has lost
+    its instance id together with a shard.
     """
+    await require_no_remains(tree, root, "INSTANCEID", RefusedError)
     instance_id = str(uuid.uuid4())
     parent = root.rpartition("/")[0]
     if parent:
@@ -87,6 +92,30 @@ async def init_cluster(tree: MetadataTree, root: str, layout: Layout) -> InitRes
         require_same_manager(found, layout, root)
     created = [await _create_if_missing(tree, path, data) for path, data in nodes.items()]
     return InitResult(await read_instance_id(tree, root) or instance_id, created=any(created))
+
+
+async def require_no_remains(
+    tree: MetadataTree, root: str, name: str, error: Callable[[str], BkctlError]
+) -> None:
+    """Raise `error` if a sharded store lacks the key `name` below `root`, but has other keys of a cluster.
+
+    An empty `name` stands for `root` itself.
+    """
+    path = f"{root}/{name}" if name else root
+    if tree.sharding is None or await tree.exists(path) is not None:
+        return
+    outline = await read_outline(tree, root)
+    has_remains = (
+        outline.has_children(f"{root}/cookies")
+        or outline.has_children(f"{timeline_path(root)}/witnesses")
+        or any(is_ledger_child(ManagerType.HIERARCHICAL, child) for child in outline.children(root))
+    )
+    if has_remains and await tree.exists(path) is None:  # a cluster may have been created meanwhile
+        raise error(
+            f"the metadata store has ledgers or bookies of a cluster, but no {path}, so one of its shards may"
+            " have lost its data; bring back that shard, or restore a backup into a new namespace; if"
+            " 'bkctl metadata restore' or 'format' was interrupted, run it again"
+        )
 
 
 def require_same_manager(found: Layout, wanted: Layout, root: str) -> None:

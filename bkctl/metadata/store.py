@@ -16,7 +16,7 @@ from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.metadata.addresses import BookieAddresses
 from bkctl.metadata.api import MetadataTree, SessionState
 from bkctl.metadata.bookie_nodes import no_cluster
-from bkctl.metadata.cluster import init_cluster, read_layout, require_same_manager
+from bkctl.metadata.cluster import init_cluster, read_layout, require_no_remains, require_same_manager
 from bkctl.metadata.cookies import CookieManager
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.maintenance import MaintenanceManager
@@ -24,6 +24,7 @@ from bkctl.metadata.migration import PulsarMigration
 from bkctl.metadata.migration_guard import MigrationGuard, guard_of
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.session_cache import SessionCache
+from bkctl.metadata.shard_check import ShardCheck
 from bkctl.metadata.underreplication import Underreplication
 from bkctl.security.credentials import process_access
 
@@ -56,6 +57,7 @@ class MetadataStore:
         self.underreplication = Underreplication(tree, uri.root)
         self.maintenance = MaintenanceManager(tree, uri.root)
         self.migration = PulsarMigration(tree, uri.root)
+        self.shards = ShardCheck(tree, uri.root)
         self._reopening: asyncio.Task[None] | None = None
         tree.on_session(self._session_changed)
 
@@ -212,6 +214,7 @@ async def _layout_of_pulsar(tree: MetadataTree, uri: ServiceUri, wanted: Layout 
     instance id is only partly restored, and is rejected.
     """
     if await tree.exists(f"{uri.root}/INSTANCEID") is None:
+        await require_no_remains(tree, uri.root, "INSTANCEID", NoClusterError)
         raise no_cluster(uri.root)
     if wanted != DEFAULT_LAYOUT:
         raise NoClusterError(

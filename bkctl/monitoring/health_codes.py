@@ -61,7 +61,8 @@ _ALL = (
         Severity.ERROR,
         "The metadata store has gone back in time, for example to a snapshot, and lacks ledgers that bookies "
         "have. These bookies refuse to start, so that they delete nothing. Do not decommission them. Bring "
-        "back the current store if it still exists. Otherwise run `bkctl gc accept-store` and start them.",
+        "back the current store if it still exists. Otherwise run `bkctl gc accept-store` and start them. "
+        "On Oxia, a single shard that is older or empty has this effect.",
         "bkctl health --explain METADATA_STORE_OLDER",
     ),
     Explanation(

@@ -86,9 +86,9 @@ class StoreState:
 
     `migration_phase` and `migration_target` come from Pulsar's migration flag, and `migration_text` describes
     a migration that is running or completed. `migration_blockers` are the bkctl processes that cannot follow
-    one. `refusing_bookies` do not start because the store is older than their data. `followed_uri` is the
-    store in use, if the configured URI names the one that Pulsar has abandoned. `missing_parents` are the
-    gaps in the ledger hierarchy, which only Oxia can have.
+    one. `refusing_bookies` do not start because the store or one of its shards is older than their data.
+    `followed_uri` is the store in use, if the configured URI names the one that Pulsar has abandoned.
+    `missing_parents` are the gaps in the ledger hierarchy, which only Oxia can have.
     """
 
     migration_phase: str = "NOT_STARTED"

@@ -167,6 +167,11 @@ class Catalogue:
         """The paths below which topics are read."""
         return [f"{root.path}/{_TOPICS}" for root in self._roots]
 
+    @property
+    def trees(self) -> list[MetadataTree]:
+        """The stores from which topics are read."""
+        return [root.tree for root in self._roots]
+
     async def has(self, topic: str) -> bool:
         """Return whether any cluster has the topic, or a partition or segment of it."""
         return bool(await self.named(topic) or await self.segments(topic) or await self._partitions(topic))

@@ -149,6 +149,25 @@ class OrphanSearch:
         is_known = dict(zip(one_per_topic, results, strict=True))
         return {ledger_id: each for ledger_id, each in found.items() if is_known[each.owner.topic]}
 
+    async def trimmed(self, found: Mapping[int, UnreferencedLedger]) -> dict[int, UnreferencedLedger]:
+        """Return the ledgers in `found` that are orphans even if a shard of Pulsar's store is older or empty.
+
+        A topic drops its oldest ledgers first, whereas an older key lacks the newest ones. A key that is
+        younger than the ledger may have been lost and created again. Cursors and schemas offer no such proof.
+        """
+
+        async def is_trimmed(ledger_id: int, each: UnreferencedLedger) -> bool:
+            topics = await self._catalogue.named(str(each.owner.topic)) if each.has_messages else []
+            created_ms = each.metadata.ctime_ms or each.metadata.created_ms or 0
+            return bool(topics) and all(
+                topic.created_ms <= created_ms
+                and ledger_id < min((ledger.ledger_id for ledger in topic.ledger.ledgers), default=0)
+                for topic in topics
+            )
+
+        results = await self._in_batches(is_trimmed, found)
+        return {i: each for (i, each), is_kept in zip(found.items(), results, strict=True) if is_kept}
+
     async def _listed(self) -> "array[int]":
         """List all ledgers. A stray node among them aborts the search."""
         listed = array("q")

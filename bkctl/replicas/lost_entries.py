@@ -81,9 +81,14 @@ async def find_unreadable(
 async def bookies_that_may_return(
     store: MetadataStore, bookie_ids: Collection[BookieId], registered: Collection[BookieId]
 ) -> list[BookieId]:
-    """Return the bookies that are not registered but have a cookie, and so may return with their data."""
+    """Return the bookies that are not registered but have a cookie, and so may return with their data.
+
+    Raises RefusedError if a shard is older, because it may lack cookies or the ledger's current ensembles.
+    """
     absent = sorted(set(bookie_ids).difference(registered))
-    return [bookie_id for bookie_id in absent if await store.cookies.read_bytes(bookie_id) is not None]
+    found = [bookie_id for bookie_id in absent if await store.cookies.read_bytes(bookie_id) is not None]
+    await store.shards.require_current("cannot determine whether entries are lost")
+    return found
 
 
 async def bookies_with_offline_directory(

@@ -18,12 +18,12 @@ from functools import partial
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings, configured_cookie
-from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, CorruptDataError
+from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, CorruptDataError, RefusedError
 from bkctl.formats import bookie_id as bookie_id_format
 from bkctl.formats import cookie as cookie_format
 from bkctl.formats.cookie import Cookie
 from bkctl.formats.directory_label import LABEL_NAME
-from bkctl.metadata.cluster import read_instance_id
+from bkctl.metadata.cluster import read_instance_id, require_no_remains
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.connection_errors import reason
 from bkctl.server.advertised_address import UnresolvedHostError, detect_host, ip_of, listening_ip
@@ -266,10 +266,17 @@ async def check_cookies(
     directories that `usable` lists are checked, which excludes those that are offline.
 
     Raises:
-        BookieStartError: A cookie or directory does not match.
+        BookieStartError: A cookie or directory does not match, or a key may have been lost with a shard.
     """
     master = configured_cookie(settings, bookie_id, await read_instance_id(store.tree, store.root))
     stored = await store.cookies.read(bookie_id)
+    try:
+        if not master.instance_id:
+            await require_no_remains(store.tree, store.root, "INSTANCEID", RefusedError)
+        if stored is None:  # with empty disks, a bookie that counts as new would deny its entries
+            await store.shards.require_current(f"{bookie_id} has no cookie, but may not be new")
+    except RefusedError as error:
+        raise BookieStartError(str(error), BookieExitCode.METADATA) from error
     if stored is not None:
         _verify(master, stored.value, f"the cookie of {bookie_id} in the metadata store")
     check = partial(_check_directories, settings, usable, bookie_id, master, known=stored is not None)
@@ -289,8 +296,9 @@ def _check_directories(
         if len(stamped) < len(everywhere) or not all(map(is_bare, everywhere)):
             raise BookieStartError(
                 f"the directories belong to {bookie_id} but the metadata store has no cookie of it: wrong"
-                " metadata store, or the cookie was deleted while the data is still here. To restore the"
-                f" cookie: bkctl cookie create {bookie_id} --file {stamped[0] / _VERSION}"
+                " metadata store, or the cookie was deleted, or lost with a shard of Oxia, while the data is"
+                " still here. To restore the cookie:"
+                f" bkctl cookie create {bookie_id} --file {stamped[0] / _VERSION}"
             )
         empty = everywhere  # the first startup was interrupted
     for current in empty:

@@ -192,6 +192,8 @@ class BookieCheck:
         try:
             metadata = (await self._ledgers.read(ledger_id)).value
         except NoSuchLedgerOnMetadataServerError:
+            shards = self._client.metadata.shards
+            await shards.require_current("cannot determine whether the ledger was deleted", polling=True)
             await self._underreplication.unmark(ledger_id, mark.version)
             return None
         found = await self.checker.check(ledger_id, metadata, registered, seed=mark.value.ctime_ms or 0)

@@ -19,7 +19,6 @@ from bkctl.formats.service_info import ADMIN_GRPC, HTTP, BookieServiceInfo
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.event_history import EventHistory
 from bkctl.metadata.flat_store import missing_parents
-from bkctl.metadata.generations import Generations
 from bkctl.metadata.ledgers import LedgerResult
 from bkctl.metadata.rack_mapping import read_racks
 from bkctl.metadata.store import MetadataStore
@@ -38,6 +37,7 @@ from bkctl.monitoring.snapshot import (
 from bkctl.monitoring.sources.api import Member
 from bkctl.monitoring.sources.replication import ObstacleFinder, read_replication
 from bkctl.quorum.lac import NEGATIVE, lac_of_response
+from bkctl.runtime.tasks import cancel
 from bkctl.streams.owners import StreamOwner, stream_owners
 from bkctl.types import INVALID_ENTRY_ID, BookieId, LedgerId, LedgerMetadata, Versioned
 
@@ -83,6 +83,7 @@ class LiveSource:
         self._admin: AdminStatistics | None = None
         self._http: HttpStatistics | None = None
         self._streams: StreamRows | None = None
+        self._shard_check: asyncio.Task[list[BookieId]] | None = None
 
     async def identity(self) -> ClusterIdentity:
         store = self._store
@@ -97,7 +98,7 @@ class LiveSource:
             return StoreState(migration.phase.value, migration.target, text)
         holders, refusing, gaps = await asyncio.gather(
             store.migration.holders(),
-            Generations(store.tree, store.root, store.layout.manager).refusing_bookies(),
+            self._newer_bookies(),
             missing_parents(store.tree, store.root, thorough=False),
         )
         blockers = tuple(holder.name for holder in holders if not holder.follows)
@@ -106,6 +107,14 @@ class LiveSource:
         return StoreState(
             migration.phase.value, migration.target, text, blockers, tuple(refusing), new_uri, tuple(gaps)
         )
+
+    async def _newer_bookies(self) -> list[BookieId]:
+        """Check the shards in a task that outlives a poll's timeout, so that a slow check still finishes."""
+        check = self._shard_check or asyncio.create_task(self._store.shards.newer_bookies(polling=True))
+        self._shard_check = check
+        await asyncio.wait([check])
+        self._shard_check = None
+        return check.result()
 
     async def history(self) -> list[Event]:
         return await self._history.read()
@@ -233,6 +242,8 @@ class LiveSource:
             return Availability()
 
     async def close(self) -> None:
+        if self._shard_check is not None:
+            await cancel([self._shard_check])
         if self._admin is not None:
             await self._admin.close()
         if self._streams is not None:

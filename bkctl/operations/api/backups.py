@@ -69,6 +69,7 @@ class BackupOperations(AdminBase):
         Raises:
             BadInputError: `keep` is less than 1, or a file cannot be created or deleted.
             CorruptDataError: The new backup cannot be read back, so nothing was deleted.
+            RefusedError: A shard of the metadata store is older, so nothing was written or deleted.
         """
         from bkctl.operations.metadata.backup_rotation import rotate_backups
 

@@ -29,12 +29,13 @@ async def update_cookie(store: "MetadataStore", bookie_id: BookieId, cookie: "Co
 
 
 async def delete_cookie(store: "MetadataStore", bookie_id: BookieId) -> None:
-    """Delete a cookie. Raises NotFoundError, or RefusedError if the bookie is running."""
+    """Delete a cookie. Raises NotFoundError, or RefusedError if the bookie may be running."""
     stored = await store.cookies.read_bytes(bookie_id)
     if stored is None:
         raise NotFoundError(f"bookie {bookie_id} has no cookie; see 'bkctl cookie list'")
     if bookie_id in (await store.registration.sets()).registered:
         raise RefusedError(f"bookie {bookie_id} is registered and running; stop it first")
+    await store.shards.require_current(f"the cookie of {bookie_id} is kept")
     await store.cookies.delete(bookie_id, stored.version)
 
 

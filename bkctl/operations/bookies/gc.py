@@ -66,11 +66,11 @@ async def release_ledgers(store: "MetadataStore", bookie_id: BookieId, count: in
 
 
 async def accept_older_store(store: "MetadataStore", *, dry_run: bool = False) -> tuple[list[BookieId], int]:
-    """Accept a rolled-back store. Return the bookies that have refused it, and the next ledger id."""
+    """Accept a rolled-back store. Return the bookies whose data is newer, and the next ledger id."""
     from bkctl.metadata.generations import Generations
 
     generations = Generations(store.tree, store.root, store.layout.manager)
-    refusing = await generations.refusing_bookies()
+    refusing = await store.shards.newer_bookies()
     if not dry_run:
         await generations.accept_older_store()
     return refusing, await generations.next_ledger_id()

@@ -188,7 +188,8 @@ async def find_affected_ledgers(
 ) -> AffectedLedgers:
     """Scan the ledgers `only`, or all ledgers. `others` are the bookies that may receive replicas.
 
-    Raises NoSuchLedgerOnMetadataServerError if one of `only` does not exist.
+    Raises NoSuchLedgerOnMetadataServerError if one of `only` does not exist, and RefusedError if a scan of
+    all ledgers may have missed those of an older shard.
     """
     found, scanned = AffectedLedgers(), 0
     with report_step(progress, "ledgers", None) as update:
@@ -213,6 +214,8 @@ async def find_affected_ledgers(
                     raise metadata
             scanned += len(group)
             update(scanned, f"{scanned:,} scanned, {found.count:,} affected")
+    if only is None:
+        await store.shards.require_current(f"cannot find all ledgers of {', '.join(sorted(evacuating))}")
     return found
 
 

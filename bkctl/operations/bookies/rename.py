@@ -221,6 +221,7 @@ async def _find_ledgers(
                     _check_end(ledger_id, metadata, old)
                     found.append(ledger_id)
             update(len(found), f"{len(found):,} name it")
+    await store.shards.require_current(f"cannot find all ledgers of {old}")
     return found
 
 

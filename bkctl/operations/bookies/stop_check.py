@@ -292,6 +292,7 @@ async def check_stop(
             return _summarize(scan, ensemble_size, complete=False, problem=str(error))
         except MetadataStoreError as error:
             raise MetadataUnreachableError(f"not every ledger could be checked: {error}") from error
+    await store.shards.require_current(f"cannot determine whether {', '.join(sorted(stopping))} may stop")
     if left_meanwhile:
         scan.reasons["changed", True] = 1
         return _summarize(scan, ensemble_size, problem=f"left: {', '.join(sorted(left_meanwhile))}")

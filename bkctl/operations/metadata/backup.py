@@ -9,6 +9,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Container, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from typing import NamedTuple
 
 from bkctl.formats.ledger_path import ManagerType
@@ -19,6 +20,7 @@ from bkctl.metadata.api import MetadataTree, Node
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.copying import relocate_node
 from bkctl.metadata.maintenance import MaintenanceManager, delay_path
+from bkctl.metadata.shard_check import ShardCheck
 from bkctl.metadata.tree_walk import walk_nodes
 from bkctl.operations.metadata.nodes import NodeSubject
 from bkctl.runtime.batches import batched
@@ -33,13 +35,14 @@ class BackupSource(NamedTuple):
 
     `unsearched` lists the nodes that could not be searched for namespaces, for lack of permission.
     `stream_ledgers` contains the ledgers of all log segments once `nodes` has yielded its first node. It is
-    None for a file, in which the ledgers precede the streams.
+    None for a file, in which the ledgers precede the streams. Only a live cluster has `shards`.
     """
 
     head: Head
     nodes: Callable[[], AsyncIterator[StoredNode]]
     unsearched: tuple[str, ...] = ()
     stream_ledgers: Container[int] | None = None
+    shards: ShardCheck | None = None
 
     async def nodes_at(self, root: str) -> AsyncIterator[StoredNode]:
         """Yield the nodes as they would be in a cluster at `root`."""
@@ -55,9 +58,8 @@ async def read_live_backup(tree: MetadataTree, uri: ServiceUri, manager: Manager
     now = datetime.fromtimestamp(time.time(), UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     head = Head(now, uri.root, manager, instance_id, uri.text, namespaces)
     in_streams: set[int] = set()
-    return BackupSource(
-        head, lambda: _walk(tree, uri.root, manager, namespaces, in_streams), unsearched, in_streams
-    )
+    nodes = partial(_walk, tree, uri.root, manager, namespaces, in_streams)
+    return BackupSource(head, nodes, unsearched, in_streams, ShardCheck(tree, uri.root))
 
 
 async def _walk(

@@ -10,18 +10,21 @@ Invariants:
 4. Only backups older than the new one count or are deleted, so concurrent runs cannot delete each other's.
 5. A new backup is younger than all that exist, whatever the clock shows. If its time is not the latest, its
    header states its position.
+6. A store with an older shard gets no backup here, because that would displace a complete one.
 """
 
 import asyncio
 import re
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
-from bkctl.formats.metadata_backup import Head
+from bkctl.formats.metadata_backup import Head, StoredNode
 from bkctl.operations.files import sync_directory
 from bkctl.operations.metadata.backup import BackupSource
 from bkctl.operations.metadata.backup_file import (
@@ -62,7 +65,7 @@ async def rotate_backups(
         raise BadInputError(f"cannot create {directory}: {error.strerror}") from error
     source = _as_newest(source, directory)
     file = directory / backup_name(source.head)
-    result = await write_backup(source, file, progress)
+    result = await write_backup(source._replace(nodes=partial(_current_nodes, source)), file, progress)
     try:
         with report_step(progress, "verifying", result.nodes) as update:
             for count, _ in enumerate(read_nodes(file), 1):
@@ -82,6 +85,20 @@ async def rotate_backups(
     return replace(result, deleted=expired)
 
 
+async def _current_nodes(source: BackupSource) -> AsyncIterator[StoredNode]:
+    """Yield the nodes, and then fail if a shard is older, so that the file never gets its name."""
+    async for node in source.nodes():
+        yield node
+    await _require_current_shards(source)
+
+
+async def _require_current_shards(source: BackupSource) -> None:
+    if source.shards is not None:
+        await source.shards.require_current(
+            "no backup is written or deleted ('bkctl metadata backup FILE' still saves what is left)"
+        )
+
+
 def _check_arguments(directory: Path, keep: int | None) -> None:
     if keep is not None and keep < 1:
         raise BadInputError(f"the number of backups to keep must be at least 1, not {keep}")
@@ -96,6 +113,7 @@ async def find_expired(
 ) -> tuple[Path, ...]:
     """Return the backups to delete once `new` is written, oldest first."""
     _check_arguments(directory, keep)
+    await _require_current_shards(new)
     return await _expired(_as_newest(new, directory), directory, keep, progress)
 
 

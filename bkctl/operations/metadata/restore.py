@@ -27,7 +27,7 @@ from bkctl.formats.metadata_backup import STREAMS, StoredNode, in_namespace, ord
 from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node
-from bkctl.metadata.cluster import require_no_live_bookies
+from bkctl.metadata.cluster import require_no_live_bookies, require_no_remains
 from bkctl.metadata.copying import AT_ONCE, compare_nodes, estimate_issued_ids, put_node
 from bkctl.metadata.generations import Generations, mark_restored
 from bkctl.metadata.recreation import VERSION_MARGIN, create_at_version, record_full_restore, versions_path
@@ -139,6 +139,7 @@ async def count_missing_nodes(
     root, manager = uri.root, backup.head.manager
     missing = await _count_missing_in_namespaces(tree, uri, backup, contents)
     if await tree.exists(root) is None:
+        await require_no_remains(tree, root, "", ConflictError)
         return contents.kinds.total()
     await require_no_live_bookies(tree, root)
     saved = (node async for node in backup.nodes_at(root) if not in_namespace(root, node.path))

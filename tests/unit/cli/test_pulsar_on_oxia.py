@@ -2,11 +2,14 @@
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
 from bkctl.cli.commands.pulsar import orphans
 from bkctl.formats.oxia import key_hash
+from bkctl.runtime.timestamps import now_ms
+from bkctl.types import DigestType, LedgerMetadata, MetadataState, Segment
 from tests.support.oxia_server import OxiaServer
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.inspection.scripted_cluster import scripted_cluster
@@ -45,7 +48,6 @@ def server(bkctl: Bkctl, monkeypatch: pytest.MonkeyPatch) -> Iterator[OxiaServer
     async def pause(wait_ms: int, found: str) -> None:
         pass
 
-    now_ms = orphans.now_ms
     monkeypatch.setattr(orphans, "_pause", pause)
     monkeypatch.setattr(orphans, "now_ms", lambda: now_ms() + 7_200_000)
     with OxiaServer(["broker", "bookkeeper"]) as server:
@@ -75,7 +77,7 @@ def test_the_commands_see_every_topic(bkctl: Bkctl, server: OxiaServer, lacking:
     for namespace in ([], ["a/b"]):
         listed = bkctl("pulsar", "topics", *namespace, *also, "-o", "name")
         assert names(listed) == ["persistent://a/b/plain", SEGMENT]
-    assert names(bkctl("pulsar", "orphans", *also, "-o", "name")) == ["14"]
+    assert names(bkctl("pulsar", "orphans", *also, "--trust-shards", "-o", "name")) == ["14"]
     assert names(bkctl("pulsar", "missing", *also, "-o", "name"), 7) == ["404", "405"]
     owners = json.loads(bkctl("ledger", "owner", *map(str, LEDGERS), *also, "-o", "json").out)["items"]
     assert [row["in_use"] for row in owners] == [True, True, True, True, False]
@@ -96,7 +98,16 @@ def test_the_namespace_of_the_brokers_must_be_named_and_have_its_top_key(
 
 
 def test_a_listing_that_breaks_off_adds_no_orphan(bkctl: Bkctl, server: OxiaServer) -> None:
-    words = ("pulsar", "orphans", "--no-others", "--also", server.url("broker"), "-o", "name")
+    words = (
+        "pulsar",
+        "orphans",
+        "--no-others",
+        "--trust-shards",
+        "--also",
+        server.url("broker"),
+        "-o",
+        "name",
+    )
     before = server.calls["List"]
     assert names(bkctl(*words)) == ["14"]
     requests = server.calls["List"] - before
@@ -104,6 +115,31 @@ def test_a_listing_that_breaks_off_adds_no_orphan(bkctl: Bkctl, server: OxiaServ
         server.fail_next("List", skip=requests // 6, applied=True)
     assert names(bkctl(*words)) == ["14"]
     assert server.calls["List"] - before >= 2 * requests + 5  # each broken listing was repeated
+
+
+@pytest.mark.fault("F80")
+def test_only_trimmed_ledgers_are_listed_if_a_shard_of_the_brokers_may_be_older(
+    bkctl: Bkctl, server: OxiaServer
+) -> None:
+    plain = "a/b/persistent/plain"
+    with scripted_cluster(server.uri("bookkeeper")) as cluster:
+        for ledger_id, ctime_ms, custom_metadata in [
+            (2, 1, LEDGERS[12]),  # older than the topic's key, which may have been lost and created again
+            (3, now_ms(), LEDGERS[12]),  # trimmed
+            (4, now_ms(), made_for("managed-ledger", managed_ledger=plain, cursor="lost")),
+            (5, now_ms(), made_for("managed-ledger", managed_ledger="a/b/persistent/lost")),
+            (20, now_ms(), LEDGERS[12]),  # between two referenced ledgers
+        ]:
+            segments = (Segment(0, ("a",)),)
+            closed = LedgerMetadata(1, 1, 1, segments, state=MetadataState.CLOSED, length=0, last_entry_id=-1)
+            closed = replace(closed, digest_type=DigestType.CRC32C, password=b"")
+            cluster.write_metadata(
+                ledger_id, replace(closed, ctime_ms=ctime_ms, custom_metadata=custom_metadata)
+            )
+    words = ("pulsar", "orphans", "--no-others", "--also", server.url("broker"), "-o", "name")
+    result = bkctl(*words)
+    assert (names(result, 9), "--trust-shards" in result.err) == (["3"], True)
+    assert names(bkctl(*words, "--trust-shards")) == ["2", "3", "4", "5", "14", "20"]
 
 
 def test_a_topic_that_is_listed_but_cannot_be_read_is_not_deleted(bkctl: Bkctl, server: OxiaServer) -> None:

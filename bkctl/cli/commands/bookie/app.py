@@ -373,6 +373,7 @@ async def _check_unknown(uri: str, bookie_id: BookieId) -> None:
             raise ConflictError(f"bookie {bookie_id} is registered and running")
         if await store.cookies.read(bookie_id) is not None:
             raise ConflictError(f"bookie {bookie_id} has a cookie: it is not new, or its id was used before")
+        await store.shards.require_current(f"cannot determine whether bookie {bookie_id} is new")
 
 
 async def check_stopped(uri: str, bookie_id: BookieId, session_timeout_ms: int = 0) -> None:
@@ -386,6 +387,7 @@ async def check_stopped(uri: str, bookie_id: BookieId, session_timeout_ms: int =
     async with metadata_store(uri) as store:
         if await is_running(store, bookie_id, session_timeout_ms, show_notice):
             raise RefusedError(f"bookie {bookie_id} is registered and running; stop it first")
+        await store.shards.require_current(f"the directories of bookie {bookie_id} are left unchanged")
 
 
 async def _state(store: "MetadataStore", bookie_id: BookieId) -> str:

@@ -47,9 +47,17 @@ NoOthers = Annotated[
         " topics.",
     ),
 ]
+TrustShards = Annotated[
+    bool,
+    typer.Option(
+        "--trust-shards",
+        help="Assert that no shard of the brokers' Oxia namespace has lost data or gone back in time.",
+    ),
+]
 
 _SHORTEST_MS = 60_000  # a broker's timeout for metadata requests
 _OWNERS_SHOWN = 10
+_NO_RESULT = "cannot determine which ledgers are orphans"
 _ORPHAN_COLUMNS = [
     Column("ledger_id"),
     Column("owner"),
@@ -73,7 +81,11 @@ _MISSING_COLUMNS = [
 
 
 def orphans(
-    wait: Wait = "1h", older: Older = "1h", also: ExtraStores = None, no_others: NoOthers = False
+    wait: Wait = "1h",
+    older: Older = "1h",
+    also: ExtraStores = None,
+    no_others: NoOthers = False,
+    trust_shards: TrustShards = False,
 ) -> None:
     """List Pulsar's ledgers that are no longer referenced.
 
@@ -93,14 +105,20 @@ def orphans(
     Ledgers of topics that do not exist here are listed only with '--no-others', because they may belong to a
     stopped cluster.
 
+    An older or empty shard of Oxia makes ledgers that are in use look unreferenced, and only the namespace of
+    the bookies can be checked for that. With another namespace, only the ledgers that a topic has trimmed are
+    listed, unless you add '--trust-shards'.
+
     A compacted ledger is an orphan once its topic has been compacted again or deleted. An index of delayed
     messages is an orphan once those messages are gone.
 
-    Exit code 4: the result would be uncertain, for example because some metadata is unknown; 9: open ledgers
-    were skipped, because the bookies did not report whether they are being written.
+    Exit code 4: the result would be uncertain, for example because some metadata is unknown; 9: ledgers were
+    skipped, because the bookies did not report whether they are being written, or for lack of
+    '--trust-shards'.
     """
     writer, left_out = _writer("PulsarOrphanList", _ORPHAN_COLUMNS), SkippedLedgers()
-    found = run(_orphans(metadata_uri(), also, no_others, _times(wait, older), left_out), busy=True)
+    search = _orphans(metadata_uri(), also, no_others, trust_shards, _times(wait, older), left_out)
+    found = run(search, busy=True)
     writer.write(_orphan_row(*item) for item in sorted(found.items()))
     writer.end()
     left_out.end()
@@ -150,7 +168,12 @@ def _times(wait: str, older: str) -> _Times:
 
 
 async def _orphans(
-    uri: str, also: Sequence[str] | None, no_others: bool, times: _Times, left_out: SkippedLedgers
+    uri: str,
+    also: Sequence[str] | None,
+    no_others: bool,
+    trust_shards: bool,
+    times: _Times,
+    left_out: SkippedLedgers,
 ) -> "dict[int, UnreferencedLedger]":
     from bkctl.pulsar.open_ledgers import last_stored
     from bkctl.pulsar.orphans import OrphanSearch
@@ -170,6 +193,7 @@ async def _orphans(
         )
         with _shown(search):
             first = await search.scan(now_ms())
+        await client.metadata.shards.require_current(_NO_RESULT)
         if search.foreign:
             note(
                 f"{count_of(search.foreign, 'ledger is', 'ledgers are')} not Pulsar's or without an owner, "
@@ -179,11 +203,14 @@ async def _orphans(
             note(f"among them is ledger {ledger_id}, whose owner has an unknown kind of name: {owner}")
         if not no_others:
             first = await _without_unknown_topics(search, first)
+        if not trust_shards and await _has_unchecked_shards(client, catalogue):
+            first = await _only_trimmed(search, first, left_out)
         if not first:
             return {}
         await _pause(times.wait_ms, f"{len(first):,} of {search.listed:,} ledgers are unreferenced")
         with _shown(search):
             found = await search.scan(now_ms(), first)
+        await client.metadata.shards.require_current(_NO_RESULT)
         if found:
             note(_describe_loss(found, len(await search.of_known_topics(found))))
         return found
@@ -212,6 +239,28 @@ async def _without_unknown_topics(
             "--also, or add --no-others if there is none"
         )
     return known
+
+
+async def _has_unchecked_shards(client: "BookKeeper", catalogue: "Catalogue") -> bool:
+    """Return whether Pulsar has topics in a sharded store in which no bookie keeps witnesses."""
+    store = client.metadata
+    sharded = [tree for tree in catalogue.trees if tree.sharding is not None]
+    if any(tree is not store.tree for tree in sharded):
+        return True
+    return bool(sharded) and not await store.shards.has_witnesses()
+
+
+async def _only_trimmed(
+    search: "OrphanSearch", found: "dict[int, UnreferencedLedger]", left_out: SkippedLedgers
+) -> "dict[int, UnreferencedLedger]":
+    trimmed = await search.trimmed(found)
+    if uncertain := sorted(found.keys() - trimmed.keys()):
+        left_out.note(
+            f"{count_of(len(uncertain), 'unreferenced ledger')}, such as {uncertain[0]} of "
+            f"{found[uncertain[0]].owner.text}, would be in use if a shard of the brokers' Oxia namespace "
+            "had lost data or gone back in time; add --trust-shards if none has"
+        )
+    return trimmed
 
 
 def _describe_loss(found: "dict[int, UnreferencedLedger]", of_known_topics: int) -> str:
