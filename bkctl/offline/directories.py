@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bkctl.errors import NotFoundError
+from bkctl.runtime.file_locks import lock_holder
 
 if TYPE_CHECKING:
     from bkctl.formats.directory_record import DirectoryRecord
 
 CURRENT = "current"
-_LOCKS = Path("/proc/locks")
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,30 +80,7 @@ def _current(name: str) -> Path:
 
 def _lock_holder(directory: Path) -> int | None:
     """Return the pid that has locked the directory (bkctl's bookies) or a RocksDB in it (any bookie)."""
-    locked = dict(_locks())
-    candidates = (directory, directory / "ledgers" / "LOCK", directory / "locations" / "LOCK")
-    for path in candidates:
-        try:
-            status = path.stat()
-        except OSError:
-            continue
-        holder = locked.get((status.st_dev, status.st_ino))
-        if holder is not None:
-            return holder
-    return None
-
-
-def _locks() -> Iterator[tuple[tuple[int, int], int]]:
-    """Yield ((device, inode), pid) for every file lock on this machine, if the system lists them."""
-    try:
-        lines = _LOCKS.read_text().splitlines()
-    except OSError:
-        return
-    for line in lines:
-        fields = line.split()
-        if len(fields) >= 6 and fields[1] != "->":  # "->" marks a process that waits for the lock
-            major, minor, inode = fields[5].split(":")
-            yield (os.makedev(int(major, 16), int(minor, 16)), int(inode)), int(fields[4])
+    return lock_holder(directory, directory / "ledgers" / "LOCK", directory / "locations" / "LOCK")
 
 
 def _open_paths() -> Iterator[tuple[Path, int]]:

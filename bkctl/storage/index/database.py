@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
 
 from bkctl.errors import BookieStartError, CorruptDataError
+from bkctl.runtime.file_locks import lock_holder
 from bkctl.storage.fs import NO_SPACE, flush_drive
 from bkctl.storage.index.sequence import check_synced, record_synced
 from bkctl.storage.rocksdb.process import RemoteEngine
@@ -31,6 +32,7 @@ _Batch = TypeVar("_Batch")
 _RECORDS_PER_SCAN = 4096
 _CACHE_SHARE_BYTES_MIN = 8 << 20
 _NOT_LINKED = ("LOCK", "LOG", "rocksdict-config.json")  # every open writes these, even through a link
+_LOCKED = "While lock file"  # in RocksDB's message if another process holds the lock
 _OPEN_ATTEMPTS = 3  # a running bookie may replace files during an attempt
 _OPEN_PAUSE_S = 0.1
 _NO_SPACE_MESSAGES = {
@@ -67,7 +69,22 @@ def open_database(path: Path, cache: BlockCache | None, mode: Mode, owner: Path 
     try:
         return _new_engine(path, cache, mode, owner)
     except Exception as exc:  # rocksdict raises no narrower class
-        raise BookieStartError(f"cannot open the index {path}: {exc}") from exc
+        reason = _describe_lock(path, exc) if _LOCKED in str(exc) else exc
+        raise BookieStartError(f"cannot open the index {path}: {reason}") from exc
+
+
+def _describe_lock(path: Path, error: Exception) -> str:
+    pid = lock_holder(path / "LOCK")
+    if pid is None:  # it has just exited, it runs in another container, or the file system has no locks
+        return (
+            f"{error}; another process may hold its lock, such as the index process of an earlier bookie:"
+            f" find it with 'fuser {path / 'LOCK'}', stop it, and try again"
+        )
+    return (
+        f"process {pid} holds its lock; check it with 'ps -fp {pid}': stop a bookie or a tool, or end the"
+        f" index process of an earlier bookie with 'kill -9 {pid}', and try again; if it remains, it is"
+        " waiting for the disk"
+    )
 
 
 def close_database(path: Path, database: Engine) -> None:

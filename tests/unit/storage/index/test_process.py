@@ -30,6 +30,13 @@ from tests.support.polling import eventually
 KEYS = [entry_key(1, entry_id) for entry_id in range(20_000)]
 FENCED = {1: LedgerData(True, b"key")}
 
+SECOND_OPEN = """
+import sys
+from pathlib import Path
+from bkctl.storage.index import new_block_cache, open_indexes
+open_indexes(Path(sys.argv[1]), new_block_cache(1 << 20))
+"""
+
 HUNG_OPEN = """
 import sys, threading
 from pathlib import Path
@@ -182,3 +189,14 @@ def test_a_replay_looks_up_new_entries_without_a_crc_together(tmp_path):
             storage.replay(records)
         assert lookups.call_count == 1
         assert directory.load_entry_ids(1).tolist() == list(range(50))
+
+
+def test_a_locked_index_names_the_process_that_holds_it(opened, tmp_path):
+    opened(tmp_path)
+    (holder,) = processes_of(tmp_path)
+    result = subprocess.run(
+        [sys.executable, "-c", SECOND_OPEN, tmp_path], capture_output=True, text=True, check=False
+    )
+    assert f"process {holder.pid} holds its lock" in result.stderr
+    assert f"'kill -9 {holder.pid}'" in result.stderr
+    assert not needs_rebuild(result.stderr)
