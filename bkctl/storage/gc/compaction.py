@@ -303,9 +303,9 @@ class Compactor:
                 yield ScannedEntry(ledger_id, entry_id, location & 0xFFFF_FFFF, entry)
 
     def _mark_corrupt(self, source: int, corruption: str, done: CompactionResult) -> bool:
+        self._usage.mark_corrupt(source, corruption)  # first, because it raises if the directory is at fault
         done.damaged[source] = corruption
         self._storage.corruption.report_log(source)
-        self._usage.mark_corrupt(source, corruption)
         log.error(
             "%s is corrupt and is not compacted: %s", self._directory / fmt.file_name(source), corruption
         )

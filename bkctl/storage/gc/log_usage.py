@@ -146,7 +146,11 @@ class EntryLogUsage:
         self.damaged.clear()
 
     def mark_corrupt(self, log_id: int, reason: str) -> None:
-        """Exclude a log from compaction because its entries cannot be read."""
+        """Exclude a log from compaction because its entries cannot be read.
+
+        Raises OSError if the whole directory is unreadable or has vanished, which says nothing about the log.
+        """
+        self._fs.listdir(self._directory)
         self.damaged[log_id] = reason
 
     def _take(

@@ -610,3 +610,21 @@ def test_an_implausible_map_with_a_valid_checksum_is_not_trusted(tmp_path, sizes
     with path.open("r+b") as file:
         fs.write(file.fileno(), *fmt.pack_seal(fmt.FIRST_POSITION + len(records), len(sizes), packed))
     assert dict(read_metadata(fs, path, 0).ledger_bytes) == {1: RECORD, 2: RECORD}
+
+
+def test_the_logs_of_a_vanished_directory_are_not_reported_as_corrupt(mixed, caplog):
+    mixed.delete(2)
+    mixed.refresh()
+    elsewhere, open_file = mixed.current.with_name("unmounted"), mixed.fs.open
+
+    def open_and_vanish(path, flags):
+        fd = open_file(path, flags)
+        if path.suffix == ".compacting":
+            mixed.current.rename(elsewhere)
+        return fd
+
+    with patch.object(mixed.fs, "open", open_and_vanish), pytest.raises(FileNotFoundError):
+        list(mixed.collector.compact(CompactionThreshold(0.9)))
+    elsewhere.rename(mixed.current)
+    assert mixed.damaged() == []
+    assert "corrupt" not in caplog.text
