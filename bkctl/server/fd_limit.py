@@ -14,7 +14,14 @@ import sys
 import time
 from collections.abc import Callable
 
+from bkctl.runtime.text import count_of
+from bkctl.storage.entry_log import OPEN_FILES_MAX
+
 _LOG_INTERVAL_S = 10.0
+_RESERVED_SHARE = 4  # a quarter
+_SHARED_FILES = 32  # journals, labels and the connections to the metadata store
+# The entry logs of reads, a flush, a compaction and a scrub, and the pipes of a restarting index process.
+_FILES_PER_DIRECTORY = OPEN_FILES_MAX + 48
 
 log = logging.getLogger(__name__)
 
@@ -29,7 +36,20 @@ def open_files_max() -> int:
 
 def connection_fds_max(limit: int) -> int:
     """Return how many of `limit` descriptors connections may use."""
-    return limit - limit // 4
+    return limit - limit // _RESERVED_SHARE
+
+
+def warn_if_limit_is_low(ledger_directories: int) -> None:
+    """Log a warning if the reserve cannot hold the files that these directories open while they serve."""
+    limit, needed = open_files_max(), _SHARED_FILES + _FILES_PER_DIRECTORY * ledger_directories
+    if limit - connection_fds_max(limit) < needed:
+        log.warning(
+            "the limit of %d file descriptors is too low for %s, so reads and flushes may fail while many"
+            " clients are connected; raise it to at least %d (LimitNOFILE, ulimit -n)",
+            limit,
+            count_of(ledger_directories, "ledger directory", "ledger directories"),
+            needed * _RESERVED_SHARE,
+        )
 
 
 def with_fd_reserve(

@@ -45,6 +45,7 @@ from bkctl.server.directories.threads import DirectoryThreads
 from bkctl.server.disk_checks import DiskChecks
 from bkctl.server.disk_watchdog import DiskWatchdog
 from bkctl.server.environment import Environment, Port
+from bkctl.server.fd_limit import warn_if_limit_is_low
 from bkctl.server.fence_lookup import FenceLookup
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.identity import bookie_address, bookie_id_of
@@ -116,6 +117,7 @@ async def start_bookie(
         address = Address(host, port.number) if host else bookie_address(settings, port.number)
         bookie_id = bookie_id_of(settings, address)
         on_identified(bookie_id)
+        warn_if_limit_is_low(len(settings.ledger_directories))
         context = BookieContext(settings, bookie_id, store, environment, threads, tasks, exits)
         checked = await check_disks(context)
         policy = ReadOnlyPolicy(settings)

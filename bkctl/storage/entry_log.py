@@ -16,7 +16,7 @@ from bkctl.native import loop
 from bkctl.storage.fs import Fs
 
 SIZE_BYTES_MAX = 1 << 30  # the largest logSizeLimit that upstream allows
-_OPEN_FILES_MAX = 64
+OPEN_FILES_MAX = 64  # for the reads of one directory
 _ENTRY_GUESS_BYTES = 4096  # bytes to read for an entry of unknown size
 # One read fetches entries within _ENTRIES_SPAN_BYTES, unless a gap between them exceeds _ENTRIES_GAP_BYTES.
 _ENTRIES_SPAN_BYTES = 256 << 10
@@ -196,7 +196,7 @@ class EntryLogReader:
             if file is None:
                 path = self._directory / fmt.file_name(log_id)
                 file = self._files[log_id] = _File(self._fs, self._fs.open(path, os.O_RDONLY))
-                if len(self._files) > _OPEN_FILES_MAX:
+                if len(self._files) > OPEN_FILES_MAX:
                     self._files.popitem(last=False)
             else:
                 self._files.move_to_end(log_id)

@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 
 from bkctl.server.fd_limit import connection_fds_max, with_fd_reserve
+from tests.unit.server.directories.helpers import Site
 
 
 class Greeting(asyncio.Protocol):
@@ -41,3 +42,14 @@ async def test_connections_that_would_take_the_files_share_are_closed(
     assert await reader.read(1) == b"!"
     writer.close()
     server.close()
+
+
+@pytest.mark.parametrize("limit", [256, 1024])
+async def test_a_start_reports_a_limit_that_is_too_low_for_its_directories(
+    tmp_path, monkeypatch, caplog, limit
+):
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
+    async with Site(tmp_path, 2).bookie():
+        warnings = [message for message in caplog.messages if "file descriptors is too low" in message]
+    assert len(warnings) == (limit == 256)
+    assert all("2 ledger directories" in each and "at least 1024" in each for each in warnings)
