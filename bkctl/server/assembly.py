@@ -31,7 +31,7 @@ from bkctl.server.requests.v3 import RequestProcessorV3
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.scrub.service import Scrubber
 from bkctl.server.store_guard import StoreGuard
-from bkctl.storage.checkpoint import Checkpointer
+from bkctl.storage.checkpoint import Checkpointer, VolumeLabels
 from bkctl.storage.index import LOCATIONS_NAME
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage
@@ -93,6 +93,7 @@ def new_collector(
     bookie: Bookie,
     guard: StoreGuard,
     checkpointer: Checkpointer,
+    labels: VolumeLabels,
     peers: ListingPeers | None,
 ) -> GarbageCollector:
     settings = context.settings
@@ -107,6 +108,7 @@ def new_collector(
         context.environment.fs,
         open_metadata=context.environment.open_log_metadata,
         shared_fs=context.threads.fs,
+        labels=labels,
     )
 
 

@@ -192,6 +192,7 @@ class BookieServer:
             deletes_on_oxia=settings.oxia_delete_ledgers,
             flush=self.flush,
             delete_ledger=lambda ledger_id: self.bookie.delete_ledger(ledger_id),
+            commit_labels=labels.commit,
             on_raised=labels.request_update,
         )
         self.fence_lookup = FenceLookup(store, context.bookie_id, storage, tasks.spawn)
@@ -215,6 +216,7 @@ class BookieServer:
             check_directories=directories.check_writable,
             retain=directories.retention.retain,
             persisted=replayed.marks,
+            labels=labels,
         )
         self._checkpoints = CheckpointSchedule(
             settings,
@@ -226,7 +228,9 @@ class BookieServer:
             mode=self.mode,
         )
 
-        self.collector = assembly.new_collector(context, self.bookie, self.guard, self.checkpointer, peers)
+        self.collector = assembly.new_collector(
+            context, self.bookie, self.guard, self.checkpointer, labels, peers
+        )
         self.index_compaction = assembly.new_index_compaction(settings, storage)
         self.integrity = assembly.new_integrity_check(context, self.bookie, peers, self.flush)
         self.scrubber = assembly.new_scrubber(

@@ -155,7 +155,7 @@ async def open_disks(context: BookieContext, checked: CheckedDisks) -> OpenDisks
     await labels.open(validation.empty)
     stale_ledgers = await context.run_step(StaleLedgers, plan, storage)
     preboot = PreBootCheck(settings, context.bookie_id, storage, store, plan.verdict.stale)
-    await preboot.admit(validation, fs)
+    await preboot.admit(validation, fs, labels.commit)
     return OpenDisks(validation, storage, directories, checked_store, labels, stale_ledgers, preboot)
 
 

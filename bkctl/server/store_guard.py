@@ -167,6 +167,7 @@ class StoreGuard:
 
     Args:
         flush: Makes the storage's changes durable.
+        commit_labels: Makes a rollback of one volume detectable, before the others rely on its history.
         on_raised: Is called after the generation was raised in the store.
     """
 
@@ -179,6 +180,7 @@ class StoreGuard:
         deletes_on_oxia: bool,
         flush: Callable[[], Awaitable[None]],
         delete_ledger: Callable[[int], None],
+        commit_labels: Callable[[], Awaitable[None]],
         on_raised: Callable[[], None],
     ) -> None:
         self.store = checked.store
@@ -196,6 +198,7 @@ class StoreGuard:
         self._deletes_on_oxia = deletes_on_oxia
         self._flush = flush
         self._delete_ledger = delete_ledger
+        self._commit_labels = commit_labels
         self._on_raised = on_raised
         self._lock = asyncio.Lock()
         self._wake = asyncio.Event()
@@ -216,6 +219,7 @@ class StoreGuard:
         self._newest_ledger_id = int(local[local < near].max(initial=-1))
         if self._checked.restored:
             await self._adopt_restored_store(local)
+            await self._commit_labels()  # after the next generation, no start repeats the adoption
             stored = await self.generations.read(self.bookie_id)
         else:
             stored = await self._verified_generation()
@@ -539,6 +543,7 @@ class StoreGuard:
             elsewhere = history.retained[history.retained % len(self._storage.directories) != number]
             if not np.array_equal(retained := ascending_ids(elsewhere, unknown), history.retained):
                 await run_in(self._pool, history.save_retained, retained, on_cancel=Cancel.WAIT)
+        await self._commit_labels()
         for ledger_id in unknown.tolist():
             directory.retain_ledger(ledger_id)
 
@@ -599,6 +604,7 @@ class StoreGuard:
                 await run_in(self._pool, self.history.save_record, self._record, on_cancel=Cancel.WAIT)
             if ledger_ids.size:
                 await run_in(self._pool, save, ledger_ids, *more, on_cancel=Cancel.WAIT)
+        await self._commit_labels()
 
     async def _without_empty(self, ledger_ids: LedgerIdArray) -> LedgerIdArray:
         """Leave out the ledgers that never had an entry here, so that an empty ledger stays recoverable."""

@@ -1,6 +1,7 @@
 """Checkpoints: flush the write caches to entry logs and indexes, then delete old journal files.
 
-    take log marks  ->  rotate every directory  ->  flush each  ->  write lastMark  ->  delete journals
+    take log marks  ->  rotate every directory  ->  flush each  ->  commit the labels  ->  write lastMark
+      ->  commit the labels if a journal file has ended  ->  delete journals
 
 Invariants:
 
@@ -13,6 +14,9 @@ Invariants:
    it.
 4. A crash between any two steps lengthens the replay but loses no data, because each step only duplicates
    data that the journal still holds, until lastMark releases that part of the journal.
+5. A mark relies on the flushes and on the journals, and the deletion of a journal file on the mark. These may
+   all be on different volumes, so the labels are committed in between. A volume that goes back to an earlier
+   step is then recognized. A checkpoint that changes nothing writes no label.
 
 A checkpoint waits for a directory until that goes offline. The deadlines are those of the threads on which
 its steps run; see `server.directories.slot` and `server.disk_watchdog`.
@@ -73,6 +77,14 @@ class CheckpointedJournal(Protocol):
     def delete_before(self, mark: LogMark) -> list[int]: ...
 
 
+class VolumeLabels(Protocol):
+    """The part of `server.directories.labels.LabelWriter` that orders changes across volumes."""
+
+    def note_change(self) -> None: ...
+
+    async def commit_changes(self) -> None: ...
+
+
 class Checkpointer:
     """Runs the checkpoints of one bookie, one at a time."""
 
@@ -85,6 +97,7 @@ class Checkpointer:
         *,
         retain: Callable[[int, Sequence[LogMark]], Awaitable[None]] | None = None,
         persisted: Sequence[LogMark] = (),
+        labels: VolumeLabels | None = None,
     ) -> None:
         """`check_directories` must raise OSError if a directory has been replaced since startup, or if one is
         offline and that is not durable yet.
@@ -92,6 +105,7 @@ class Checkpointer:
         `retain` is required if a directory can go offline. It must keep the journal records of the directory
         at the given position from the given marks on. It needs the marks that are `persisted` so far.
         """
+        self._labels = labels
         self._retain = retain
         self._persisted = persisted
         self._storage = storage
@@ -109,8 +123,8 @@ class Checkpointer:
         cancelled, the next one finishes its work.
 
         Raises:
-            OSError, CorruptDataError: A directory could not be flushed, or none could store the log mark. No
-                data is lost: the marks are unchanged, and the next checkpoint retries.
+            OSError, CorruptDataError: A directory could not be flushed or labelled, or none could store the
+                log mark. No data is lost: the journal files remain, and the next checkpoint retries.
         """
         async with self._lock:
             await self._keep_flushing(self._check, resume_writers)
@@ -124,11 +138,33 @@ class Checkpointer:
             await self._keep_flushing(partial(self._advance_marks, marks), resume_writers)
 
     async def _advance_marks(self, marks: list[LogMark]) -> None:
-        if len(self._storage.directories) > 1:
+        has_several, before = len(self._storage.directories) > 1, [*self._persisted]
+        if has_several:
             await self._retain_unflushed()
+        if marks != before:
+            self._note_change()
+        await self._commit_changes()
+        if has_several:
             await self._write_marks(marks)
         await run_in(self._storage.mark_thread, self._persist, marks, on_cancel=Cancel.ABANDON)
         self._persisted = marks
+        if marks != before:
+            self._note_change()
+        if [mark.journal_id for mark in marks] != [mark.journal_id for mark in before]:
+            await self._commit_changes()
+        await run_in(self._storage.mark_thread, self._release_journals, marks, on_cancel=Cancel.ABANDON)
+
+    def _note_change(self) -> None:
+        if self._labels is not None:
+            self._labels.note_change()
+
+    async def _commit_changes(self) -> None:
+        if self._labels is not None:
+            await self._labels.commit_changes()
+
+    def _release(self, directory: DirectoryStorage) -> None:
+        if directory.release():
+            self._note_change()
 
     async def _keep_flushing(
         self, step: Callable[[], Awaitable[None]], resume_writers: Callable[[], None]
@@ -169,6 +205,7 @@ class Checkpointer:
                 await self._await_journals()  # a queued record may go to a file that does not exist yet
                 await self._retain(number, self._persisted)
                 directory.records_retained = True
+                self._note_change()
                 for journal in self._journals:
                     journal.end_file()  # so that the retained files do not grow
 
@@ -221,7 +258,7 @@ class Checkpointer:
         if directory.offline:
             return None
         if error is None:
-            directory.release()
+            self._release(directory)
         directory.flush_errors = [] if error is None else [*directory.flush_errors[-1:], error]
         return error
 
@@ -284,7 +321,7 @@ class Checkpointer:
             return
         self._appended = [journal.appended for journal in self._journals]
         for directory in again:
-            directory.release()
+            self._release(directory)
             directory.rotate()
         resume_writers()
         await self._await_journals()
@@ -311,13 +348,17 @@ class Checkpointer:
                 )
 
     def _persist(self, marks: Sequence[LogMark]) -> None:
-        """Write lastMark, then delete the journal files before it. Runs on `mark_thread`."""
+        """Write lastMark. Runs on `mark_thread`."""
         self.check_directories()  # again, to confirm that the flush went to the right disks
         count = len(self._journals)
-        for number, (journal, mark) in enumerate(zip(self._journals, marks, strict=True)):
+        for number, mark in enumerate(marks):
             write_last_mark(
                 self._fs, self._storage.online_directories, number, count, mark, self.check_directories
             )
+
+    def _release_journals(self, marks: Sequence[LogMark]) -> None:
+        """Seal or delete the journal files before these marks. Runs on `mark_thread`."""
+        for journal, mark in zip(self._journals, marks, strict=True):
             for directory in self._storage.directories:
                 if directory.journal_logs:
                     directory.thread.call(directory.journal_logs.seal_before, mark)

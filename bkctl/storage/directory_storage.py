@@ -110,6 +110,7 @@ class _Frozen:
     ledgers: LedgerChanges
     entries: tuple[list[bytes], NDArray[np.int64]] | None = None  # keys and locations, once the log is synced
     durable: bool = False
+    has_changes: bool = False  # known once it is durable
 
 
 class NotLoadedError(Exception):
@@ -504,6 +505,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         if any(frozen.ledgers):
             self._ledgers.write(*frozen.ledgers, progress)
             self._ledgers.sync()
+        frozen.has_changes = bool(keys) or any(frozen.ledgers)
         self._note_flushed(frozen.cache)
         # In `release`, 200,000 ledgers would block the loop for 40 ms.
         for part in filter(None, frozen.ledgers.changed.parts):
@@ -536,18 +538,19 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             self.journal_logs.drop_copied_pages(cache.placements)
         return keys, locations
 
-    def release(self) -> None:
-        """Free the data that `flush` made durable, if any (event loop).
+    def release(self) -> bool:
+        """Free the data that `flush` made durable, and return whether there was any (event loop).
 
         Its cache must no longer be in use.
         """
         frozen = self._frozen
         if frozen is None:
-            return
+            return False
         assert frozen.durable, "release before a successful flush"
         frozen.cache.clear()
         self._spare, self.flushing, self._frozen = frozen.cache, None, None
         self._changes_are_durable()
+        return frozen.has_changes
 
     # Entry logs, for garbage collection
 

@@ -15,7 +15,7 @@ from bkctl.server.tasks import Spawn
 
 log = logging.getLogger(__name__)
 
-_FLUSH_FAILURES_MAX = 2  # in succession; a second attempt writes to a new entry log
+_WRITE_FAILURES_MAX = 2  # in succession; a second flush writes to a new entry log
 _PROBE_PAUSE_S = 1.0
 
 
@@ -122,8 +122,11 @@ class FailureIsolation:
             if not slot.in_service:
                 continue
             errors = [*filter(is_disk_failure, slot.storage.flush_errors)]
-            if len(errors) >= _FLUSH_FAILURES_MAX:
+            label_errors = [*filter(is_disk_failure, slot.label_errors)]
+            if len(errors) >= _WRITE_FAILURES_MAX:
                 reasons[slot] = f"flushing {slot.path} failed: {errors[-1]}"
+            elif len(label_errors) >= _WRITE_FAILURES_MAX:  # it would prevent every checkpoint
+                reasons[slot] = f"writing the label of {slot.path} failed: {label_errors[-1]}"
             else:
                 probes[slot] = slot.probe()
         for _ in range(self._timeout_s):

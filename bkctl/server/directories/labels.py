@@ -10,7 +10,12 @@ Invariants:
 1. A stale directory keeps its label until its ledgers are durably in limbo and the log marks are valid.
 2. A generation is committed before a start changes data, so a disk that was left out is stale afterwards.
 3. An offline directory is left out only once the directory record says so durably.
-4. A generation is also a time, and `reused_ids` relies on its age. An idle bookie therefore writes one in
+4. A generation is committed after a volume has changed and before another one relies on that change, for
+   example between a flush and its log mark. Volumes that pass the verdict therefore fit together, whenever
+   each was copied. Only a full disk suspends this rule, because the next step may be what frees its space.
+5. Every change is followed within one interval by a generation that is also published. That bounds the
+   writes which an unnoticed rollback can lose.
+6. A generation is also a time, and `reused_ids` relies on its age. An idle bookie therefore writes one in
    every second interval. It neither commits nor publishes it, because no data has changed.
 """
 
@@ -34,6 +39,7 @@ from bkctl.server.directories.startup import StartPlan
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.checkpoint import wait_for_disks
 from bkctl.storage.directory_label import UnexpectedLabelError, create_label, replace_label
+from bkctl.storage.fs import NO_SPACE
 from bkctl.types import BookieId
 
 log = logging.getLogger(__name__)
@@ -59,7 +65,10 @@ class _Member:
 
 
 class LabelWriter:
-    """Keeps the labels of one running bookie, on the event loop. Call `open`, `update` and then `run`."""
+    """Keeps the labels of one running bookie, on the event loop. Call `open`, `update` and then `run`.
+
+    It implements `storage.checkpoint.VolumeLabels`.
+    """
 
     def __init__(
         self,
@@ -84,6 +93,9 @@ class LabelWriter:
         self._joined = dict(plan.published.joined)
         self._wanted = asyncio.Event()
         self._behind = False  # the last update has failed
+        self._uncommitted = True  # a volume has changed since the last generation, as at every start
+        self._changed = False  # a volume has changed since the last update
+        self._lock = asyncio.Lock()  # for writing to all directories
 
     @property
     def blocked(self) -> bool:
@@ -96,7 +108,8 @@ class LabelWriter:
         Raises OSError, MetadataStoreError.
         """
         if empty or self._stale:
-            await self._advance()
+            async with self._lock:
+                await self._advance()
             for member in self._members.values():
                 if Path(member.path, "current") in empty:
                     self._joined[describe_positions(member.positions)] = self._committed
@@ -107,6 +120,30 @@ class LabelWriter:
         if self._stale:
             self._stale.clear()
             self.request_update()
+
+    def note_change(self) -> None:
+        """Note that a volume has changed other than by a journal write."""
+        self._uncommitted = self._changed = True
+
+    async def commit_changes(self) -> None:
+        """Commit a generation after the noted changes, if there is none yet. This does not access the store.
+
+        Raises:
+            OSError: A label cannot be written, so no volume may rely on these changes yet.
+        """
+        async with self._lock:  # its holder may be committing them
+            if not self._uncommitted:
+                return
+            try:
+                await self._advance()
+            except OSError as error:
+                if error.errno not in NO_SPACE:  # `update` reports a full disk
+                    raise
+
+    async def commit(self) -> None:
+        """Commit a generation after a change that has just become durable. Raises as `commit_changes`."""
+        self.note_change()
+        await self.commit_changes()
 
     def request_update(self) -> None:
         """Update the labels without waiting for the interval."""
@@ -122,7 +159,7 @@ class LabelWriter:
                 raise error
 
     async def run(self, guard: StoreGuard, count_writes: Callable[[], int]) -> None:
-        """Update the labels after each interval in which the result of `count_writes` has changed.
+        """Update the labels after each interval with a noted change, or another result of `count_writes`.
 
         It ends only with UnexpectedLabelError, if a directory that cannot go offline has gone back in time.
         """
@@ -131,7 +168,8 @@ class LabelWriter:
             with suppress(TimeoutError):
                 async with asyncio.timeout(INTERVAL_S):
                     await self._wanted.wait()
-            if (writes := count_writes()) != covered or self._wanted.is_set() or self._behind:
+            is_due = self._changed or self._wanted.is_set() or self._behind
+            if (writes := count_writes()) != covered or is_due:
                 covered, idle_intervals = writes, 0
                 await self.update(guard)
             elif (idle_intervals := idle_intervals + 1) % 2 == 0:
@@ -140,16 +178,18 @@ class LabelWriter:
     async def _refresh(self) -> None:
         """Write a generation without committing it. After an error, a full update retries and reports it."""
         try:
-            await self._write_all(self._in_service(), self._next_generation())
+            async with self._lock:
+                await self._write_all(self._in_service(), self._next_generation())
         except OSError:
             self.request_update()
 
     async def update(self, guard: StoreGuard) -> None:
         """Commit a new generation if the disks and the store allow it. Raises UnexpectedLabelError."""
         self._wanted.clear()
-        was_behind, self._behind = self._behind, True
+        was_behind, self._behind, self._changed = self._behind, True, False
         try:
-            await self._advance()
+            async with self._lock:
+                await self._advance()
             if guard.store.tree.session_state is SessionState.CONNECTED:
                 async with asyncio.timeout(_STORE_TIMEOUT_S):
                     await self._publish_to_own_store(guard)
@@ -182,10 +222,16 @@ class LabelWriter:
         return self._generation
 
     async def _advance(self) -> None:
+        """Write and commit a generation. The caller holds the lock."""
         members, generation = self._in_service(), self._next_generation()
-        await self._write_all(members, generation)
-        self._committed = generation
-        await self._write_all(members, generation)
+        self._uncommitted = False  # a change that is noted from now on needs another generation
+        try:
+            await self._write_all(members, generation)
+            self._committed = generation
+            await self._write_all(members, generation)
+        except BaseException:
+            self._uncommitted = True
+            raise
 
     def _in_service(self) -> list[_Member]:
         excluded = self._stale.union(self._directories.recorded_offline_paths())
@@ -197,9 +243,15 @@ class LabelWriter:
             label = DirectoryLabel(member.positions, generation, self._committed)
             member.write = self._threads.start(member.path, self._write, member, label)
         await self._await_writes()
-        for member in self._in_service():
-            if member in members and member.write is not None and (error := member.write.result()):
-                raise type(error)(error.errno, error.strerror, member.path)
+        errors = {
+            each.path: type(error)(error.errno, error.strerror, each.path)
+            for each in self._in_service()
+            if each in members and each.write is not None and (error := each.write.result())
+        }
+        for slot in self._directories.slots:
+            slot.note_label_write(next((errors[path] for path in slot.paths if path in errors), None))
+        for error in errors.values():
+            raise error
 
     async def _await_writes(self) -> None:
         """Wait for the writes to the directories that are still in service. Raises OSError."""

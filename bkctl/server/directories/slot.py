@@ -95,6 +95,7 @@ class DirectorySlot:
         separable: Whether the directory can go offline without another one.
         mounts: The mount points of `paths` while the directory was last in service, if they are known.
         retired: The former storage while the state is CLOSING.
+        label_errors: The last two errors of writing its labels, since that last succeeded.
     """
 
     def __init__(
@@ -107,6 +108,7 @@ class DirectorySlot:
         self.separable = is_separable(settings, number)
         self.mounts: tuple[str, ...] = ()
         self.retired: RetiredStorage | None = None
+        self.label_errors: list[OSError] = []
         self._disks = disks
         self._state = SlotState(recorded)
         self._after_drain = SlotState.ONLINE
@@ -195,6 +197,7 @@ class DirectorySlot:
         """Put the storage of the new disks in service, once the directory record says so durably."""
         self._disks.storage.install(self.number, storage)
         self._space = self._probe = None
+        self.label_errors = []
         self._move((SlotState.JOINING,), SlotState.RESTORING)
         self._disks.monitor.watch(self.paths)
 
@@ -226,6 +229,10 @@ class DirectorySlot:
         """Accept only the adds for which the last disk check has found space."""
         self._space = space
         self._update_storage()
+
+    def note_label_write(self, error: OSError | None) -> None:
+        """Note the result of writing the directory's labels."""
+        self.label_errors = [] if error is None else [*self.label_errors[-1:], error]
 
     def start(
         self, call: Callable[[*_Arguments], _Result], *arguments: *_Arguments

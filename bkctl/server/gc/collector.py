@@ -18,7 +18,7 @@ import enum
 import logging
 import os
 import threading
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from concurrent.futures import Executor
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
@@ -36,7 +36,7 @@ from bkctl.runtime.text import count_of
 from bkctl.server.bookie import Bookie
 from bkctl.server.gc.clearance import ClearedLedgers
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
-from bkctl.storage.checkpoint import Checkpointer
+from bkctl.storage.checkpoint import Checkpointer, VolumeLabels
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import NO_SPACE, Fs
 from bkctl.storage.gc.compaction import CompactionResult
@@ -190,6 +190,7 @@ class GarbageCollector:
         *,
         open_metadata: Callable[[Path, Path], EntryLogMetadataStore],
         shared_fs: Fs,
+        labels: VolumeLabels,
     ) -> None:
         """`open_metadata` opens an entry log metadata cache, given a ledger directory and its index.
 
@@ -200,6 +201,7 @@ class GarbageCollector:
         self._shared_pool = bookie.storage.shared_pool
         self._garbage = garbage
         self._checkpointer = checkpointer
+        self._labels = labels
         self._workers: dict[DirectoryCollector, _Worker] = {}
         self._closing = False
         self._lock = asyncio.Lock()
@@ -248,6 +250,7 @@ class GarbageCollector:
             if settings.entry_log_room_bytes < 0
             else settings.entry_log_room_bytes,
             usable_bytes_min_when_full=settings.entry_log_usable_bytes_min,
+            separate_index=index_current != current,
         )
         offline = asyncio.get_running_loop().create_future()
         self._workers[collector] = _Worker(storage.new_pool(1, f"gc-{number}"), stop, offline)
@@ -539,7 +542,9 @@ class GarbageCollector:
         if closed is None:
             self._note_skipped(f"{collector.directory} cannot be flushed; see 'bkctl bookie why-readonly'")
             return  # the next checkpoint completes the index
+        await self._commit_changes(collector)  # the refresh may point the index to an interrupted compaction
         await self._in_directory(collector, partial(collector.refresh, closed))
+        await self._commit_changes(collector)  # a log is dead because the index has deleted its ledgers
         try:
             # Dead logs go first, because the compaction may need their space.
             await self._with_clearance(
@@ -553,7 +558,7 @@ class GarbageCollector:
 
     async def _delete_logs(self, collector: DirectoryCollector) -> None:
         self._phase = GcPhase.DELETING_LOGS
-        await self._in_directory(collector, partial(self._delete_dead, collector))
+        await self._run_steps(collector, collector.delete_dead(), self._delete_dead)
 
     async def _compact_logs(
         self, collector: DirectoryCollector, threshold: CompactionThreshold | None
@@ -561,11 +566,36 @@ class GarbageCollector:
         if collector.storage.corruption.rewritable_logs and not self._is_paused(CompactionType.MINOR):
             self._phase, due = GcPhase.COMPACTING, self._compaction
             self._compaction = due or CompactionType.MINOR  # so that a pause stops it
-            await self._in_directory(collector, partial(self._compact, collector.rewrite_repaired()))
+            await self._run_steps(collector, collector.rewrite_repaired(), self._compact)
             self._compaction = due
         if threshold is not None:
             self._phase = GcPhase.COMPACTING
-            await self._in_directory(collector, partial(self._compact, collector.compact(threshold)))
+            await self._run_steps(collector, collector.compact(threshold), self._compact)
+
+    async def _run_steps(
+        self,
+        collector: DirectoryCollector,
+        steps: Generator[_Result, None, None],
+        run: Callable[[Iterator[_Result]], bool],
+    ) -> None:
+        """Call `run` on the GC thread until it returns False, and commit the labels between the calls."""
+        counters = self._counters
+        removed = counters.deleted_logs + counters.compacted_logs
+        try:
+            while await self._in_directory(collector, partial(run, steps)):
+                self._labels.note_change()
+                try:
+                    await self._labels.commit_changes()
+                except OSError:
+                    steps.close()  # as after a crash, the next run finishes the compaction
+                    raise
+        finally:
+            if counters.deleted_logs + counters.compacted_logs > removed:
+                self._labels.note_change()
+
+    async def _commit_changes(self, collector: DirectoryCollector) -> None:
+        if collector.separate_index:
+            await self._labels.commit_changes()
 
     async def _with_clearance(
         self, collector: DirectoryCollector, *steps: Callable[[], Coroutine[None, None, None]]
@@ -622,21 +652,29 @@ class GarbageCollector:
             job.cancel()
             del job  # its error would form a cycle with this frame
 
-    def _delete_dead(self, collector: DirectoryCollector) -> None:
+    def _delete_dead(self, deletions: Iterator[int | None]) -> bool:
+        """Continue these deletions, and return whether they wait for the labels."""
         # Check again, because the refresh may have been slow, and on another disk every log would look dead.
         self._checkpointer.check_directories()
-        for size_bytes in collector.delete_dead():
+        for size_bytes in deletions:
+            if size_bytes is None:
+                return True
             self._counters.deleted_logs += 1
             self._counters.reclaimed_bytes += size_bytes
+        return False
 
-    def _compact(self, compactions: Iterator[CompactionResult]) -> None:
+    def _compact(self, compactions: Iterator[CompactionResult | None]) -> bool:
+        """Continue these compactions, and return whether they wait for the labels."""
         for done in compactions:
+            if done is None:
+                return True
             counters = self._counters
             counters.compacted_logs += len(done.deleted_ids)
             counters.copied_entries += done.copied_entries
             counters.copied_bytes += done.copied_bytes
             counters.reclaimed_bytes += done.reclaimed_bytes
             counters.compaction_reclaimed_bytes += done.reclaimed_bytes
+        return False
 
     # -- compactions -------------------------------------------------------------------------------
 

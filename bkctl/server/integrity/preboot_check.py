@@ -20,7 +20,7 @@ and the VERSION files are gone.
 import enum
 import logging
 import time
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -180,10 +180,13 @@ class PreBootCheck:
         self._loss = LostDirectories.of(settings, ())
         self._skipped: set[int] = set()  # numbers of the journals with skipped records
 
-    async def admit(self, validation: CookieValidation, fs: Fs) -> None:
+    async def admit(
+        self, validation: CookieValidation, fs: Fs, commit_labels: Callable[[], Awaitable[None]]
+    ) -> None:
         """Record possible data loss, then write the cookie to the empty directories.
 
-        Call it before the replay.
+        Call it before the replay. The cookies rely on the limbo flags in other directories, so it calls
+        `commit_labels` in between.
         """
         currents = self._storage.online_directories
         lost = loss = LostDirectories.of(self._settings, validation.empty)
@@ -198,6 +201,8 @@ class PreBootCheck:
         if self._loss:
             await run_in(self._pool, self._distrust_stored_ledgers, on_cancel=Cancel.ABANDON)
             await self.run(self._loss)
+        if validation.empty:
+            await commit_labels()
         for number in lost.journals:
             await run_in(
                 self._pool,

@@ -21,6 +21,9 @@ Invariants:
 5. A corrupt log is rewritten after the scrubber has repaired its entries. Its records cannot be trusted to
    lead to each other, so the index alone decides what is copied, and one corrupt entry keeps the log.
 6. In all these cases, a record that the index cannot account for keeps its log; see `unindexed`.
+7. If the index is in another directory, each may go back in time without the other. A compaction then yields
+   before the index relies on the new log, and before a deletion relies on the index. Its caller commits the
+   labels at these points; see `server.directories.labels`.
 
 Several sources are merged into one log, so that small files do not accumulate over the years. All ids in file
 names are hexadecimal. (Upstream's recovery parses one of them as decimal, and then misses its log.)
@@ -34,7 +37,7 @@ import logging
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache, partial
@@ -81,6 +84,9 @@ _COMPACTING = re.compile(r"[0-9a-f]{1,8}\.log\.compacting")
 _Given = ParamSpec("_Given")
 _Result = TypeVar("_Result")
 
+Steps = Generator[None, None, _Result]
+"""Work that yields wherever the labels must be committed, and then returns its result."""
+
 
 class CompactionThrottle(Protocol):
     """Limits the rate of a compaction, and can abort it."""
@@ -112,7 +118,10 @@ class Compactor:
         usage: EntryLogUsage,
         throttle: CompactionThrottle,
         unindexed: UnindexedRecords,
+        *,
+        separate_index: bool,
     ) -> None:
+        self._separate_index = separate_index
         self._unindexed = unindexed
         self._directory = directory
         self._fs = fs
@@ -140,7 +149,7 @@ class Compactor:
             self._unlink_markers(log_id, source_ids)
             # The sources are kept. The next compaction deletes them if they have no live entries.
 
-    def compact(self, source_ids: Sequence[int]) -> CompactionResult:
+    def compact(self, source_ids: Sequence[int]) -> Steps[CompactionResult]:
         """Copy the live entries of these closed logs to a new log, and delete the sources.
 
         An exception from the throttle aborts the compaction and is propagated.
@@ -150,7 +159,7 @@ class Compactor:
             CorruptDataError: The index or the new log cannot be read.
         """
         sources = [source for source in source_ids if not self._keep_for_unknown_ledgers(source)]
-        return self._replace(sources, self._copy_live_entries) if sources else CompactionResult()
+        return (yield from self._replace(sources, self._copy_live_entries)) if sources else CompactionResult()
 
     def _keep_for_unknown_ledgers(self, log_id: int) -> bool:
         """Check the log's map first, so that nothing is copied from a log that must be kept anyway."""
@@ -159,11 +168,11 @@ class Compactor:
             ledger_ids = read_metadata(self._fs, self._directory / fmt.file_name(log_id), log_id).ledger_bytes
         return self._unindexed.keep_for(log_id, filterfalse(self._storage.is_stored, ledger_ids))
 
-    def rewrite(self, source: int) -> CompactionResult:
+    def rewrite(self, source: int) -> Steps[CompactionResult]:
         """Replace a corrupt closed log by a log of its indexed entries. Raises as `compact`."""
         if self._keep_after_full_search(source):
             return CompactionResult()
-        return self._replace([source], self._copy_indexed_entries)
+        return (yield from self._replace([source], self._copy_indexed_entries))
 
     def _keep_after_full_search(self, log_id: int) -> bool:
         """Search a log whose size fields may be corrupt for unindexed records. Return whether it is kept."""
@@ -172,7 +181,7 @@ class Compactor:
 
     def _replace(
         self, source_ids: Sequence[int], copy_from: Callable[[int, "_OutputLog", CompactionResult], bool]
-    ) -> CompactionResult:
+    ) -> Steps[CompactionResult]:
         done = CompactionResult()
         log_id: int = self._on_storage_thread(self._storage.allocate_log_id)
         copy = _OutputLog(self._fs, self._directory / fmt.compacting_name(log_id), log_id)
@@ -186,17 +195,21 @@ class Compactor:
         finally:
             copy.close()
         if done.log_id is not None:
+            if self._separate_index:
+                yield
             self._move(log_id, sources, _slices_of(self._fs, self._directory / fmt.file_name(log_id)))
             self._unlink_markers(log_id, sources)
             done.copied_entries, done.copied_bytes = copy.entries, copy.position - fmt.FIRST_POSITION
         self._unlink(self._directory / fmt.compacting_name(log_id))
+        if sources and self._separate_index:
+            yield
         for source in sources:
             done.reclaimed_bytes += self._delete(source)
             done.deleted_ids.append(source)
         done.reclaimed_bytes -= done.copied_bytes
         return done
 
-    def delete_dead(self, log_id: int) -> int:
+    def delete_dead(self, log_id: int) -> Steps[int]:
         """Delete a log whose ledgers have all been deleted. Return its file size, or 0 if it is kept.
 
         Raises as `compact`.
@@ -205,7 +218,7 @@ class Compactor:
             return self._delete(log_id)
         if log_id in self._usage.damaged or log_id in self._unindexed.kept:
             return 0
-        return self.compact([log_id]).reclaimed_bytes
+        return (yield from self.compact([log_id])).reclaimed_bytes
 
     def _is_dead(self, log_id: int) -> bool:
         """Return whether the log's map, confirmed by a checksum, a scan or the index, shows no live entry."""

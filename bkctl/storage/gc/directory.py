@@ -10,7 +10,7 @@ Source: upstream GarbageCollectorThread.
 import logging
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Mapping
 from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path
@@ -83,7 +83,8 @@ class DirectoryCollector:
     """Collects the garbage of one ledger directory.
 
     `current_log` is the log being compacted, if any. `too_large` collects the logs that were not compacted
-    for lack of space, until the next `refresh`.
+    for lack of space, until the next `refresh`. With `separate_index`, the generators also yield None
+    wherever the labels must be committed; see `compaction`.
     """
 
     def __init__(
@@ -98,6 +99,7 @@ class DirectoryCollector:
         log_bytes_max: int,
         reserve_bytes: int = RESERVE_BYTES,
         usable_bytes_min_when_full: int = -1,
+        separate_index: bool = False,
     ) -> None:
         """`open_metadata` is called on the GC thread, during the first `refresh`.
 
@@ -106,6 +108,7 @@ class DirectoryCollector:
         """
         self.directory = directory
         self.storage = storage
+        self.separate_index = separate_index
         self.usage: EntryLogUsage | None = None
         self.current_log: int | None = None
         self.too_large: set[int] = set()
@@ -134,6 +137,7 @@ class DirectoryCollector:
                 self.usage,
                 self._limiter,
                 self.unindexed,
+                separate_index=self.separate_index,
             )
         for log_id in self.unindexed.kept.keys() - closed_ids:
             del self.unindexed.kept[log_id]
@@ -149,17 +153,17 @@ class DirectoryCollector:
                 self.directory, log_id, self.usage.damaged[log_id],
             )  # fmt: skip
 
-    def delete_dead(self) -> Iterator[int]:
+    def delete_dead(self) -> Generator[int | None, None, None]:
         """Delete the logs that have no live ledger, and yield the size of each. Raises as `compact`."""
         assert self.usage is not None
         assert self._compactor is not None
         for log_id in [log_id for log_id, usage in self.usage.logs.items() if not usage.live_bytes]:
             if not self.unindexed.is_kept(log_id):
-                size_bytes = self._compactor.delete_dead(log_id)
+                size_bytes = yield from self._compactor.delete_dead(log_id)
                 if log_id not in self.unindexed.kept:
                     yield size_bytes
 
-    def rewrite_repaired(self) -> Iterator[CompactionResult]:
+    def rewrite_repaired(self) -> Generator[CompactionResult | None, None, None]:
         """Rewrite the closed corrupt logs whose entries the scrubber has repaired. Raises as `compact`."""
         assert self.usage is not None
         assert self._compactor is not None
@@ -171,14 +175,14 @@ class DirectoryCollector:
             ):
                 self.current_log = log_id
                 try:
-                    done = self._compactor.rewrite(log_id)
+                    done = yield from self._compactor.rewrite(log_id)
                 finally:
                     self.current_log = None
                 if log_id not in self.unindexed.kept:
                     rewritable.discard(log_id)  # if it is still corrupt, its next repair adds it again
                 yield done
 
-    def compact(self, threshold: CompactionThreshold) -> Iterator[CompactionResult]:
+    def compact(self, threshold: CompactionThreshold) -> Generator[CompactionResult | None, None, None]:
         """Compact the logs below the threshold in groups, lowest usage first.
 
         Raises:
@@ -203,7 +207,8 @@ class DirectoryCollector:
                     continue  # a smaller log may still fit
                 self.current_log = sources[0]
                 try:
-                    yield self._compactor.compact(sources)
+                    done = yield from self._compactor.compact(sources)
+                    yield done
                 finally:
                     self.current_log = None
 

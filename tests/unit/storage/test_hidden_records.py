@@ -60,7 +60,7 @@ class Log:
         """Try to replace the log, and return the ledgers for which it is kept."""
         self.disk.refresh()
         compactor = self.disk.collector._compactor
-        compactor.rewrite(LOG_ID) if rewrite else compactor.compact([LOG_ID])
+        list(compactor.rewrite(LOG_ID) if rewrite else compactor.compact([LOG_ID]))
         ledger_ids = self.disk.collector.unindexed.ledger_ids().tolist()
         assert self.path.exists() == bool(ledger_ids)
         return ledger_ids

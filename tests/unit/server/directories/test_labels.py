@@ -1,11 +1,13 @@
 """A bookie recognizes misplaced and stale disks, and raises no false alarm about current ones."""
 
+import asyncio
 import errno
 import shutil
 import subprocess
 import sys
 from contextlib import AsyncExitStack, suppress
 from itertools import combinations, count
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -18,7 +20,8 @@ from bkctl.formats.directory_label import LABEL_NAME
 from bkctl.formats.result_code import ResultCode
 from bkctl.server import phases
 from bkctl.server.directories import labels
-from bkctl.storage.directory_label import UnexpectedLabelError
+from bkctl.server.store_guard import StoreGuard
+from bkctl.storage.directory_label import UnexpectedLabelError, read_label
 from tests.support.embedded_bookie import (
     OWN_DISK,
     Wire,
@@ -30,7 +33,7 @@ from tests.support.embedded_bookie import (
     settings_for,
 )
 from tests.support.polling import eventually_async
-from tests.unit.server.directories.helpers import ME, UNKNOWN, Site, create_ledger
+from tests.unit.server.directories.helpers import ME, OFFLINE, ONLINE, UNKNOWN, Site, create_ledger, states
 
 ACCEPT_EMPTY = {"dataIntegrityChecking": "true", "dataIntegrityStampMissingCookies": "true"}
 VOLUMES = ("journal-0", "journal-1", "disk-0", "disk-1", "index-0", "index-1")
@@ -395,3 +398,188 @@ async def test_a_label_that_cannot_be_opened_does_not_count_as_lost(tmp_path):
         await write(site)
     assert str(info.value) == f"cannot read {label}: Too many open files"
     await assert_trusted(site, 2, 3)
+
+
+# -- changes other than journal writes ---------------------------------------------------------------
+
+
+@pytest.fixture
+def no_periodic_update(monkeypatch):
+    """Leave only the generations that a bookie must commit at once."""
+    monkeypatch.setattr(labels.LabelWriter, "run", lambda *_: asyncio.Event().wait())
+
+
+def label_of(site, name):
+    return read_label(site.fs, site.root / name / "current")
+
+
+def kill(server):
+    server.failed.set_result(OSError("killed"))
+
+
+async def start_until_the_first_checkpoint(site):
+    killed = patch.object(StoreGuard, "resume", side_effect=OSError("killed"))
+    with killed, pytest.raises(OSError, match="killed"):
+        await write(site)
+
+
+async def add_entries(server, ledger_id, count=1):
+    await create_ledger(server, ledger_id)
+    wire = await Wire.to(server)
+    for entry_id in range(count):
+        assert (await wire.ask(add(ledger_id, entry_id))).rc == 0
+
+
+@pytest.mark.fault("F54")
+@pytest.mark.usefixtures("no_periodic_update")
+@pytest.mark.parametrize("name", ["disk-1", "index-1", "journal-1"])
+async def test_a_snapshot_from_before_a_flush_is_stale(tmp_path, name):
+    site = six_volumes(tmp_path)
+    async with site.bookie() as server:
+        await add_entries(server, 7)
+        await server.labels.update(server.guard)
+        snapshot(tmp_path, [name])
+        await server.flush()
+        kill(server)
+    roll_back(tmp_path, [name])
+    await assert_denies_nothing(site, 7)
+
+
+@pytest.mark.fault("F54")
+async def test_a_snapshot_from_before_a_replay_is_stale_once_the_log_mark_has_advanced(tmp_path):
+    site = Site(tmp_path)
+    async with site.bookie() as server:
+        await add_entries(server, 7)
+        kill(server)
+    snapshot(tmp_path, ["disk-1"])
+    await start_until_the_first_checkpoint(site)
+    roll_back(tmp_path, ["disk-1"])
+    await assert_denies_nothing(site, 7)
+
+
+@pytest.mark.fault("F54")
+async def test_a_snapshot_whose_log_mark_refers_to_a_deleted_journal_file_is_stale(tmp_path):
+    site = three_volumes(tmp_path)
+    await write(site, 7)
+    write_file = site.fs.write
+
+    def snapshot_before_the_mark(fd, data, offset):
+        if site.fs._paths[fd].endswith("lastMark"):
+            snapshot(tmp_path, ["disk-0"])
+        write_file(fd, data, offset)
+
+    with patch.object(site.fs, "write", snapshot_before_the_mark):
+        await start_until_the_first_checkpoint(site)
+    roll_back(tmp_path, ["disk-0"])
+    await assert_denies_nothing(site, 7)
+
+
+@pytest.mark.fault("F54")
+@pytest.mark.usefixtures("no_periodic_update")
+async def test_a_compaction_commits_a_generation_before_either_volume_relies_on_the_other(tmp_path):
+    site, events = three_volumes(tmp_path), []
+
+    def recording(owner, name):
+        call = getattr(owner, name)
+
+        def recorded(*arguments):
+            events.append((name, label_of(site, "disk-0"), label_of(site, "index-0")))
+            return call(*arguments)
+
+        return patch.object(owner, name, recorded)
+
+    async with site.bookie() as server:
+        await add_entries(server, 6, 20)
+        await add_entries(server, 7)
+        await server.flush()
+        await server.store.ledgers.delete(6)
+        (directory,) = server.storage.directories
+        with (
+            recording(site.fs, "link"),
+            recording(directory, "move_entries"),
+            recording(directory, "sync_locations"),
+            recording(directory, "delete_log"),
+        ):
+            await server.collector.run_now(force=True)
+    logs, index = ({each[0]: each[position] for each in events} for position in (1, 2))
+    assert index["move_entries"].committed > logs["link"].generation
+    assert logs["delete_log"].committed > index["sync_locations"].generation
+
+
+@pytest.mark.fault("F54")
+@pytest.mark.usefixtures("no_periodic_update")
+async def test_the_history_of_a_deletion_is_committed_before_the_ledger_is_deleted(tmp_path):
+    site = Site(tmp_path)
+    async with site.bookie() as server:
+        await add_entries(server, 7)
+        before = label_of(site, "disk-0")
+        await server.guard.record_handed_off([7])
+        assert label_of(site, "disk-1").committed > before.generation
+
+
+@pytest.mark.usefixtures("no_periodic_update")
+async def test_an_idle_checkpoint_or_collection_writes_no_label_and_a_busy_one_nothing_to_the_store(tmp_path):
+    site = three_volumes(tmp_path)
+    async with site.bookie() as server:
+        await add_entries(server, 7)
+        published = await server.guard.generations.published_labels(ME)
+        for _ in range(2):  # the second one follows the log mark
+            await server.flush()
+        before = label_of(site, "journal")
+        await server.flush()
+        await server.collector.run_now()
+        assert label_of(site, "journal") == before
+        assert await server.guard.generations.published_labels(ME) == published
+
+
+@pytest.mark.fault("F54")
+async def test_a_generation_is_published_after_a_change_without_journal_writes(tmp_path, monkeypatch):
+    monkeypatch.setattr(labels, "INTERVAL_S", 0.01)
+    site = Site(tmp_path, 1)
+    await write(site, 2)
+    async with site.bookie() as server:
+        before = await server.guard.generations.published_labels(ME)
+        server.bookie.delete_ledger(2)
+        await server.flush()
+
+        async def advanced():
+            return (await server.guard.generations.published_labels(ME)).committed > before.committed
+
+        await eventually_async(advanced)
+
+
+@pytest.mark.usefixtures("no_periodic_update")
+@pytest.mark.parametrize("fault", ["unwritable", "hung"])
+async def test_a_directory_whose_label_fails_goes_offline_and_loses_nothing(tmp_path, fault):
+    site = Site(tmp_path, **{"bkctl.directoryTimeoutSeconds": "2" if fault == "hung" else "120"})
+    async with site.bookie() as server:
+        for ledger_id in (6, 7):
+            await add_entries(server, ledger_id)
+        getattr(site.fs, fault).add(f"disk-1/current/{LABEL_NAME}")
+        try:
+            await server.flush()
+        finally:
+            getattr(site.fs, fault).clear()
+            site.fs.resumed.set()
+        assert states(server) == [ONLINE, OFFLINE]
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(6, 1))).rc == 0
+        await server.directory_manager.bring_online(1, keep_data=True)
+        assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
+
+
+@pytest.mark.usefixtures("no_periodic_update")
+@pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
+async def test_a_journal_label_that_fails_holds_the_log_mark_unless_its_disk_is_full(tmp_path, number):
+    site = Site(tmp_path, 1)
+    mark = Path(site.disks[0], "current/lastMark")
+    async with site.bookie() as server:
+        await add_entries(server, 7)
+        before, site.fs.number = mark.read_bytes(), number
+        site.fs.unwritable.add(f"journal/current/{LABEL_NAME}")
+        with suppress(OSError):
+            await server.flush()
+        assert (mark.read_bytes() == before) == (number == errno.EIO)
+        kill(server)
+    site.fs.unwritable.clear()
+    await assert_trusted(site, 7)
