@@ -54,12 +54,14 @@ class LedgerData:
         master_key: Empty if it is unknown, in which case the first key that a client sends is stored.
         explicit_lac: The client's LAC packet: ledger id, last add confirmed and digest.
         limbo: Whether the bookie may have lost entries or a fence of the ledger.
+        identity: See `ledger_identity`. Upstream and earlier releases ignore it, and may drop it.
     """
 
     fenced: bool
     master_key: bytes
     explicit_lac: bytes | None = None
     limbo: bool | None = None
+    identity: bytes | None = None
 
 
 def pack_ledger_data(data: LedgerData) -> bytes:
@@ -68,6 +70,8 @@ def pack_ledger_data(data: LedgerData) -> bytes:
         message.explicitLac = data.explicit_lac
     if data.limbo is not None:
         message.limbo = data.limbo
+    if data.identity is not None:
+        message.bkctlIdentity = data.identity
     return message.SerializeToString(deterministic=True)
 
 
@@ -84,6 +88,7 @@ def unpack_ledger_data(value: bytes) -> LedgerData:
         message.masterKey,
         message.explicitLac if message.HasField("explicitLac") else None,
         message.limbo if message.HasField("limbo") else None,
+        message.bkctlIdentity or None,
     )
 
 

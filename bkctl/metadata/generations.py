@@ -219,6 +219,14 @@ class Generations:
         """Return the number that identifies the latest restore, or None if there was none."""
         return await _number(self._tree, f"{self._timeline}/restored")
 
+    async def restored_ms(self) -> int:
+        """Return when the latest restore began on the store's clock, or 0 if there was none.
+
+        A store that keeps no modification times gives that of its first restore.
+        """
+        stat = await self._tree.exists(f"{self._timeline}/restored")
+        return 0 if stat is None else stat.mtime_ms or stat.ctime_ms
+
     async def refusing_bookies(self) -> list[BookieId]:
         """Return the bookies that do not start because the store is older than their data."""
         return sorted(map(BookieId, await self._children(f"{self._timeline}/refused")))

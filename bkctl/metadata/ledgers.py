@@ -127,6 +127,14 @@ class LedgerManager:
         hashed = key_hash(self._path(ledger_id))
         return any(hashed in shard for shard in shards)
 
+    def can_exist(self, ledger_id: int) -> bool:
+        """Return whether the cluster's layout has a node for this id. A bookie accepts other ids, too."""
+        try:
+            self._path(LedgerId(ledger_id))
+        except IncorrectParameterError:
+            return False
+        return True
+
     async def may_have_changed(self, ledger_id: LedgerId, since_ms: float) -> bool:
         """Return whether the ledger exists and may have been written since a time on the store's clock."""
         stat = await self._tree.exists(self._path(ledger_id))

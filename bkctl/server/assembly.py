@@ -21,6 +21,7 @@ from bkctl.server.gc.index_compaction import IndexCompaction
 from bkctl.server.gc.ledgers import GarbageLedgerFinder, GcRateLimits
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.integrity.check import IntegrityCheck
+from bkctl.server.ledger_identifier import LedgerIdentifier
 from bkctl.server.phases import BookieContext
 from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
 from bkctl.server.requests.auth_setup import AuthSetup, Credentials
@@ -44,10 +45,15 @@ def new_bookie(
     storage: LedgerStorage,
     journals: Sequence[Journal],
     guard: StoreGuard,
+    identifier: LedgerIdentifier,
     fence_lookup: FenceLookup,
     markers: ReplicaMarkers,
     checkpoint_wanted: asyncio.Event,
 ) -> Bookie:
+    def note_new_ledger(ledger_id: int) -> None:
+        guard.note_new_ledger(ledger_id)
+        identifier.note_new_ledger(ledger_id)
+
     fence_check = None
     if settings.check_first_adds:
         fence_check = FenceCheck(fence_lookup, held_bytes_max=settings.queued_add_bytes_max)
@@ -57,7 +63,7 @@ def new_bookie(
         queued_bytes_max=settings.queued_add_bytes_max,
         request_checkpoint=checkpoint_wanted.set,
         was_handed_off=guard.history.was_handed_off,
-        on_new_ledger=guard.note_new_ledger,
+        on_new_ledger=note_new_ledger,
         on_offline_ledger=markers.watch,
         explicit_lac_journaled=settings.journal_format >= journal_format.VERSION_EXPLICIT_LAC,
         fence_check=fence_check,

@@ -32,6 +32,7 @@ from bkctl.errors import (
 )
 from bkctl.formats import journal as journal_format
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
+from bkctl.formats.ledger_identity import updated_identity
 from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode
 from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
@@ -225,6 +226,9 @@ class Bookie:
             raise copy(rejection)  # a copy avoids a reference cycle through this frame
         descriptor = self._open_or_create(ledger_id, master_key)
         descriptor.writer_checked = rejection is None
+        if verdict.identity is not None:
+            identity = updated_identity(descriptor.identity, verdict.identity)
+            directory.set_identity(descriptor, identity)
         return descriptor
 
     def delete_ledger(self, ledger_id: int) -> None:

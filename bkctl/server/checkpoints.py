@@ -10,6 +10,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.server.bookie import Bookie
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.directories.labels import LabelWriter
+from bkctl.server.ledger_identifier import LedgerIdentifier
 from bkctl.server.mode import BookieMode
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.fs import NO_SPACE
@@ -32,6 +33,7 @@ class CheckpointSchedule:
         bookie: Bookie,
         isolation: FailureIsolation,
         labels: LabelWriter,
+        identifier: LedgerIdentifier,
         mode: BookieMode,
     ) -> None:
         self._interval_s = settings.flush_interval_ms / 1000
@@ -40,6 +42,7 @@ class CheckpointSchedule:
         self._bookie = bookie
         self._isolation = isolation
         self._labels = labels
+        self._identifier = identifier
         self._mode = mode
 
     async def take_first(self) -> None:
@@ -89,6 +92,7 @@ class CheckpointSchedule:
             statistics.failed_checkpoints += 1
             raise
         self._labels.note_checkpoint()
+        self._identifier.note_checkpoint()
         statistics.checkpoint.record(statistics.now_ns() - started_ns)
 
     async def take_last(self, failed: asyncio.Future[BaseException]) -> bool:

@@ -34,6 +34,7 @@ from typing import Protocol
 from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
 from bkctl.formats.announced_spare import is_announced
 from bkctl.formats.entry import master_key
+from bkctl.formats.ledger_identity import identity_of
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, MetadataState
 
@@ -49,12 +50,14 @@ class AddVerdict:
         rejection: The error for entries that do not belong here, or None if all are accepted.
         finished: The closed segments that include this bookie, as (first entry, end, ensemble position).
         master_key: The ledger's master key, or None if its metadata has no password.
+        identity: The ledger's identity, or None if its metadata was not read.
     """
 
     rejection: BookKeeperError | None = None
     finished: tuple[tuple[int, int, BookieIndex], ...] = ()
     schedule: RoundRobinSchedule | None = None  # set if there are closed segments
     master_key: bytes | None = None
+    identity: bytes | None = None
 
     def belongs_here(self, entry_id: int) -> bool:
         """Return whether this bookie must store the entry, regardless of its sender."""
@@ -108,7 +111,7 @@ def decide_verdict(ledger_id: LedgerId, metadata: LedgerMetadata | None, bookie_
     )
     schedule = RoundRobinSchedule.of(metadata) if finished else None
     key = None if metadata.password is None else master_key(metadata.password)
-    return AddVerdict(rejection, finished, schedule, key)
+    return AddVerdict(rejection, finished, schedule, key, identity_of(metadata))
 
 
 class FenceCheck:

@@ -51,6 +51,7 @@ from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.identity import bookie_address, bookie_id_of
 from bkctl.server.integrity.unclean_shutdown import clear_dirty
 from bkctl.server.journal_callbacks import JournalCallbacks
+from bkctl.server.ledger_identifier import LedgerIdentifier
 from bkctl.server.mode import BookieMode
 from bkctl.server.phases import (
     BookieContext,
@@ -195,11 +196,19 @@ class BookieServer:
             commit_labels=labels.commit,
             on_raised=labels.request_update,
         )
+        self.identifier = LedgerIdentifier(storage, self.guard, settings.gc_metadata_reads_per_s)
         self.fence_lookup = FenceLookup(store, context.bookie_id, storage, tasks.spawn)
         markers = ReplicaMarkers(store, context.bookie_id, lambda: directories.record)
         checkpoint_wanted = asyncio.Event()
         self.bookie = assembly.new_bookie(
-            settings, storage, self.journals, self.guard, self.fence_lookup, markers, checkpoint_wanted
+            settings,
+            storage,
+            self.journals,
+            self.guard,
+            self.identifier,
+            self.fence_lookup,
+            markers,
+            checkpoint_wanted,
         )
         self.statistics = self.bookie.statistics
         self.reads = assembly.new_read_processor(context, self.bookie)
@@ -225,6 +234,7 @@ class BookieServer:
             bookie=self.bookie,
             isolation=self.isolation,
             labels=labels,
+            identifier=self.identifier,
             mode=self.mode,
         )
 
@@ -370,6 +380,7 @@ class BookieServer:
         settings, spawn, exits = self.settings, self._context.tasks.spawn, self._context.exits
         spawn(self.guard.run())
         spawn(self.labels.run(self.guard, lambda: sum(journal.written for journal in self.journals)))
+        spawn(self.identifier.run())
         exits.push_async_callback(self.collector.close)
         spawn(self.collector.run())
         exits.push_async_callback(self.index_compaction.close)

@@ -41,6 +41,7 @@ from bkctl.errors import (
     RefusedError,
 )
 from bkctl.formats.bookie_history import RESTORE_IDS_MAX, GenerationRecord, owner_of
+from bkctl.formats.ledger_identity import identity_of, is_same
 from bkctl.formats.service_uri import Driver
 from bkctl.metadata.api import SessionState, Sharding
 from bkctl.metadata.cluster import read_instance_id
@@ -48,6 +49,7 @@ from bkctl.metadata.generations import Generations, StoredGeneration
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.gc.replica_check import held_entries
 from bkctl.server.integrity.preboot_check import (
     LossAction,
@@ -208,6 +210,8 @@ class StoreGuard:
         self._newest_ledger_id = -1
         self._sharding: Sharding | None = None  # at the last generation
         self._new_ledgers: set[int] = set()  # since then, in a sharded store
+        self._restore_id: int | None = None
+        self._restored_ms = 0  # when that restore ended, on the store's clock
 
     # -- start -------------------------------------------------------------------------------------
 
@@ -251,17 +255,16 @@ class StoreGuard:
     async def _adopt_restored_store(self, local: LedgerIdArray) -> None:
         record, history = self._record, self.history
         predates_a_loss = await self._loss_test()
-        # A restore writes the cookies after the ledgers. Without a generation, no time is known.
-        cookie = await self.store.tree.get(f"{self.store.root}/cookies/{self.bookie_id}")
-        restored_ms = cookie.stat.ctime_ms if record.generation else np.iinfo(np.int64).max
+        # Without a generation, no time is known.
+        restored_ms = await self.cookie_created_ms() if record.generation else np.iinfo(np.int64).max
         known_ms = max(record.raised_ms, restored_ms)
         known_if_retained_ms = max(record.retained_since_ms, restored_ms)
         retained_before = set(history.retained.tolist())
         known, in_limbo = array("q"), 0
         async for ledger_id, metadata in read_all_ledgers(self.store.ledgers):
-            created_ms = 0 if metadata is None else metadata.created_ms or 0
-            if created_ms > (known_if_retained_ms if ledger_id in retained_before else known_ms):
-                continue  # if the bookie holds this id, it was reused
+            since_ms = known_if_retained_ms if ledger_id in retained_before else known_ms
+            if metadata is not None and self._is_reused(ledger_id, metadata, since_ms):
+                continue
             known.append(ledger_id)
             if metadata is None or metadata.closed or self.bookie_id not in metadata.last_segment.ensemble:
                 continue
@@ -287,6 +290,19 @@ class StoreGuard:
             return lambda ledger_id: not self.store.ledgers.is_in(ledger_id, later)
         is_earlier = await self.generations.incarnation(self.bookie_id) != record.incarnation
         return lambda _ledger_id: is_earlier
+
+    async def cookie_created_ms(self) -> int:
+        """Return when the store created the bookie's cookie, which a restore does after the ledgers."""
+        return (await self.store.tree.get(f"{self.store.root}/cookies/{self.bookie_id}")).stat.ctime_ms
+
+    def _is_reused(self, ledger_id: int, metadata: LedgerMetadata, since_ms: int) -> bool:
+        """Return whether the bookie can hold only another ledger with this id.
+
+        If the identity does not decide that, it is true of a node that the store created after `since_ms`.
+        """
+        descriptor = self._storage.ledger(ledger_id)
+        same = None if descriptor is None else is_same(descriptor.identity, identity_of(metadata))
+        return (metadata.created_ms or 0) > since_ms if same is None else not same
 
     async def _retain_unconfirmed(self) -> None:
         """Retain the ledgers that arrived after the last generation, if the store never generated their ids.
@@ -496,6 +512,9 @@ class StoreGuard:
         try:
             next_ledger_id = await self.generations.next_ledger_id()
             restore_id = await self.generations.restore_id()
+            if restore_id != self._restore_id:
+                self._restored_ms = max(await self.generations.restored_ms(), await self.cookie_created_ms())
+                self._restore_id = restore_id
             raised_ms = await self.generations.replace(self.bookie_id, stored, generation, record.incarnation)
         except BaseException:
             self._raise_wanted = True
@@ -572,9 +591,13 @@ class StoreGuard:
         return self._deletes_on_oxia or not self.store.tree.is_flat
 
     def predates_a_restore(self, metadata: LedgerMetadata) -> bool:
-        """Return whether the ledger may be older than a restore or an acceptance of the store."""
+        """Return whether the ledger may be older than a restore or an acceptance of the store.
+
+        The age of its node shows that. The writer's time adds the ledgers that an undo has recreated since.
+        """
         restored_ns = max(self._record.restore_ids, default=0)  # these ids are times
-        return (metadata.ctime_ms or 0) * 1_000_000 < restored_ns
+        has_older_node = 0 < (metadata.created_ms or 0) <= self._restored_ms
+        return has_older_node or (metadata.ctime_ms or 0) * 1_000_000 < restored_ns
 
     async def record_deleted(self, ledger_ids: LedgerIdArray, local: LedgerIdArray) -> None:
         """Record the upcoming deletion of ledgers that the store does not have. `local` lists all ledgers."""
@@ -651,6 +674,7 @@ class StoreGuard:
             )
             self.unindexed.difference_update(unindexed.tolist())
         await self.record_handed_off(ledger_ids.tolist())  # the garbage collector finds out which exist
+        await self._mark_needed(ledger_ids)
         for position, ledger_id in enumerate(ledger_ids.tolist(), 1):
             if self._storage.directory_for(ledger_id).end_retention(ledger_id):
                 self._delete_ledger(ledger_id)
@@ -661,6 +685,16 @@ class StoreGuard:
             remaining = np.setdiff1d(self.history.retained, ledger_ids, assume_unique=True)
             await run_in(self._pool, self.history.save_retained, remaining, on_cancel=Cancel.WAIT)
         log.warning("an operator released %d retained ledgers, and they were deleted", count)
+
+    async def _mark_needed(self, ledger_ids: LedgerIdArray) -> None:
+        """Let autorecovery copy the ledgers that now have these ids, if they have closed segments here."""
+        ledgers = self.store.ledgers
+        async for group in ledgers.read_many([*filter(ledgers.can_exist, ledger_ids.tolist())]):
+            for ledger_id, found in group:
+                segments = found.finished_segments() if isinstance(found, LedgerMetadata) else ()
+                if any(self.bookie_id in segment.ensemble for segment, _ in segments):
+                    await self.store.underreplication.prepare()
+                    await self.store.underreplication.add_missing(ledger_id, [self.bookie_id], now_ms())
 
 
 def _without_indexed(descriptors: Sequence[LedgerDescriptor]) -> list[LedgerDescriptor]:

@@ -110,6 +110,7 @@ class _Frozen:
     ledgers: LedgerChanges
     entries: tuple[list[bytes], NDArray[np.int64]] | None = None  # keys and locations, once the log is synced
     durable: bool = False
+    has_superseded: bool = False  # whether the cache has records that it no longer indexes
     has_changes: bool = False  # known once it is durable
 
 
@@ -489,7 +490,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         # A long flush does not count as a hang while it completes steps.
         progress = self.thread.note_progress
         if frozen.entries is None:
-            frozen.entries = self._write(frozen.cache)  # kept so that a retry does not write them again
+            frozen.entries = self._write(frozen)  # kept so that a retry does not write them again
             progress()
         keys, locations = frozen.entries
         deleted = frozen.ledgers.deleted
@@ -506,22 +507,35 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             self._ledgers.write(*frozen.ledgers, progress)
             self._ledgers.sync()
         frozen.has_changes = bool(keys) or any(frozen.ledgers)
-        self._note_flushed(frozen.cache)
+        self._note_flushed(frozen.cache, has_superseded=frozen.has_superseded)
         # In `release`, 200,000 ledgers would block the loop for 40 ms.
         for part in filter(None, frozen.ledgers.changed.parts):
             part.clear()
         frozen.durable = True
 
-    def _note_flushed(self, cache: WriteCache) -> None:
-        """Update each ledger's `flushed_entry_id`. On the event loop, 65,000 ledgers would take 20 ms."""
+    def _note_flushed(self, cache: WriteCache, *, has_superseded: bool) -> None:
+        """Update each ledger's `flushed_entry_id`, and `in_question`.
+
+        Entries may be those of a new ledger with the same id if they came without a check of the metadata, or
+        if the entry ids have started again. On the event loop, 65,000 ledgers would take 20 ms.
+        """
         for ledger_id, entry_id in cache.last_entry.items():
             descriptor = self.ledgers.get(ledger_id)
             if descriptor is not None and ledger_id not in self._deleted:
-                descriptor.flushed_entry_id = max(descriptor.flushed_entry_id, entry_id)
+                before = descriptor.flushed_entry_id
+                descriptor.flushed_entry_id = max(before, entry_id)
+                if before < 0:
+                    restarted = has_superseded
+                else:
+                    restarted = entry_id <= before or fmt.entry_key(ledger_id, before) in cache.index
+                if descriptor.identity is not None and (restarted or not descriptor.writer_checked):
+                    self.in_question.add(ledger_id)
 
-    def _write(self, cache: WriteCache) -> tuple[list[bytes], NDArray[np.int64]]:
+    def _write(self, frozen: _Frozen) -> tuple[list[bytes], NDArray[np.int64]]:
         """Write the cache to synced entry logs, and return its sorted keys and their locations."""
+        cache = frozen.cache
         keys, positions, sizes = cache.sorted_records()
+        frozen.has_superseded = int(sizes.sum()) < cache.used
         if self.journal_logs is not None:
             locations = self.journal_logs.locations(cache.placements, keys, positions, sizes)
             if locations is not None:  # the journal files that hold the entries become entry logs

@@ -21,13 +21,14 @@ class Descriptor(LedgerState, Generic[Directory]):
 
     Attributes:
         explicit_lac: The explicit LAC packet, as the client sent it.
+        identity: See `server.ledger_identifier`; None until the bookie has read the ledger's metadata.
         limbo: Whether the bookie may have lost data of the ledger; see `formats.index.LedgerData`.
         key_journaled: Whether the master key is in the journal or the index.
         max_lac: The highest LAC received; None until it is loaded, and -1 if there is none.
         last_entry_id: The last entry id from the index; None until it is loaded, and -1 if there is none.
     """
 
-    __slots__ = ("directory", "explicit_lac", "flushed_entry_id", "last_entry_id", "ledger_id")
+    __slots__ = ("directory", "explicit_lac", "flushed_entry_id", "identity", "last_entry_id", "ledger_id")
 
     def __init__(self, directory: Directory, ledger_id: int, data: fmt.LedgerData) -> None:
         self.directory = directory
@@ -36,6 +37,7 @@ class Descriptor(LedgerState, Generic[Directory]):
         self.fenced = data.fenced
         self.explicit_lac = data.explicit_lac
         self.limbo = data.limbo
+        self.identity = data.identity
         self.key_journaled = False
         self.max_lac = None
         self.last_entry_id: int | None = None  # may be stale; see DirectoryStorage.cached_last_entry
@@ -44,22 +46,29 @@ class Descriptor(LedgerState, Generic[Directory]):
 
     @property
     def data(self) -> fmt.LedgerData:
-        return fmt.LedgerData(self.fenced, self.master_key, self.explicit_lac, self.limbo)
+        return fmt.LedgerData(self.fenced, self.master_key, self.explicit_lac, self.limbo, self.identity)
 
 
 class SharedStates:
-    """Interns ledger states to save memory, since a cluster has many ledgers but few master keys."""
+    """Interns ledger states and master keys, since a cluster has many ledgers but few keys."""
 
     def __init__(self) -> None:
         self._states: dict[tuple[object, ...], fmt.LedgerData] = {}
+        self._keys: dict[bytes, bytes] = {}
 
     def of(self, data: fmt.LedgerData) -> fmt.LedgerData:
-        """Return the shared object for this state, or `data` itself if it has an explicit LAC."""
-        if data.explicit_lac is not None:
+        """Return the shared object for this state, or `data` itself if no other ledger can have it."""
+        if data.explicit_lac is not None or data.identity is not None:
             return data
         if len(self._states) == _STATES_MAX:
             self._states.clear()  # common states are soon added again
         return self._states.setdefault((data.fenced, data.master_key, data.limbo), data)
+
+    def key_of(self, master_key: bytes) -> bytes:
+        """Return the shared object for this master key."""
+        if len(self._keys) == _STATES_MAX:
+            self._keys.clear()
+        return self._keys.setdefault(master_key, master_key)
 
 
 def load_ledgers(
@@ -75,7 +84,8 @@ def load_ledgers(
     try:
         ledgers: ShardedDict[Descriptor[Directory]] = ShardedDict()
         for ledger_id, data in index.states():
-            ledgers[ledger_id] = Descriptor(directory, ledger_id, shared.of(data))
+            ledgers[ledger_id] = descriptor = Descriptor(directory, ledger_id, data)
+            descriptor.master_key = shared.key_of(data.master_key)
         if len(ledgers) >= MANY_OBJECTS:
             gc.freeze()
         return ledgers

@@ -5,6 +5,7 @@ therefore recorded when it is made, and `ledger_ids` is meant for other threads.
 """
 
 from array import array
+from collections.abc import Callable
 from typing import Generic, NamedTuple, cast
 
 import numpy as np
@@ -31,7 +32,13 @@ class LedgerChanges(NamedTuple):
 
 
 class LedgerStates(Generic[Directory]):
-    """The part of `DirectoryStorage` that manages ledger states. `deletions` counts durable deletions."""
+    """The part of `DirectoryStorage` that manages ledger states.
+
+    Attributes:
+        deletions: The number of durable deletions.
+        in_question: The ledgers whose flushed entries may not fit their identity. The storage thread adds
+            them, and `server.ledger_identifier` removes them.
+    """
 
     def __init__(self, index: LedgersIndex) -> None:
         """Load the states from the index. Raises OSError or CorruptDataError if it cannot be read."""
@@ -42,6 +49,7 @@ class LedgerStates(Generic[Directory]):
             int, Descriptor[Directory]
         ] = {}  # stored, but not in `ledgers`; see server.store_guard
         self.deletions = 0
+        self.in_question: set[int] = set()
         self._ledger_ids = LedgerIds(self.ledgers)
         self._changed = ShardedDict[fmt.LedgerData]()
         self._deleted: set[int] = set()
@@ -56,7 +64,7 @@ class LedgerStates(Generic[Directory]):
         """
         assert ledger_id >= 0, ledger_id  # the index reserves negative keys for itself
         assert ledger_id not in self.ledgers, ledger_id
-        data = self._shared.of(fmt.LedgerData(ledger_id in self.tombstones, master_key))
+        data = self._shared.of(fmt.LedgerData(ledger_id in self.tombstones, self._shared.key_of(master_key)))
         descriptor = Descriptor(cast(Directory, self), ledger_id, data)
         self.ledgers[ledger_id] = descriptor
         self._ledger_ids.add(ledger_id)
@@ -73,6 +81,12 @@ class LedgerStates(Generic[Directory]):
             self._note_change(descriptor)
         elif any(master_key) and master_key != descriptor.master_key:
             raise IllegalOperationError(f"ledger {descriptor.ledger_id} has a different master key")
+
+    def set_identity(self, descriptor: Descriptor[Directory], identity: bytes) -> None:
+        """Record which ledger the entries with this id belong to (event loop)."""
+        if descriptor.identity != identity:
+            descriptor.identity = identity
+            self._note_change(descriptor)
 
     def set_fenced(self, descriptor: Descriptor[Directory]) -> None:
         """Fence the ledger, so that it accepts only recovery adds (event loop)."""
@@ -155,10 +169,26 @@ class LedgerStates(Generic[Directory]):
 
     def ledgers_in_limbo(self) -> NDArray[np.int64]:
         """Return the ids of the ledgers in limbo, ascending. This is too slow for the event loop."""
+        return self._select(lambda ledger: bool(ledger.limbo))
+
+    def unidentified_ledgers(self) -> NDArray[np.int64]:
+        """Return the ids of the ledgers without an identity, ascending. This is as slow as `ledger_ids`."""
+        return self._select(lambda ledger: ledger.identity is None)
+
+    def _select(self, is_chosen: Callable[[Descriptor[Directory]], bool]) -> NDArray[np.int64]:
         ledger_ids = self.ledger_ids()
         found = map(self.ledgers.get, map(int, ledger_ids))
-        chosen = (ledger is not None and ledger.limbo for ledger in found)
+        chosen = (ledger is not None and is_chosen(ledger) for ledger in found)
         return ledger_ids[np.fromiter(chosen, np.bool_, len(ledger_ids))]
+
+    def journaled_identities(self) -> dict[int, bytes]:
+        """Return the identities of the ledgers that were written since startup. No state may change."""
+        found = map(self.ledgers.get, map(int, self.ledger_ids()))
+        return {
+            ledger.ledger_id: ledger.identity
+            for ledger in found
+            if ledger is not None and ledger.key_journaled and ledger.identity is not None
+        }
 
     def stored_and_fenced(self) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
         """Return the ids of all ledgers, and of all fences and tombstones. The states must not change."""

@@ -223,6 +223,10 @@ class LedgerStorage:
         """Return the ids of the ledgers in limbo, ascending. Call it on another thread, as it is slow."""
         return ascending_ids(*(directory.ledgers_in_limbo() for directory in self.directories))
 
+    def unidentified_ledgers(self) -> NDArray[np.int64]:
+        """Return the ids of the ledgers without an identity. Call it on another thread, as it is slow."""
+        return ascending_ids(*(directory.unidentified_ledgers() for directory in self.directories))
+
     def fenced_and_deleted(self, ledger_id: int) -> bool:
         """Return whether the ledger was fenced when it was deleted, and has not been recreated."""
         directory = self.directory_for(ledger_id)

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x62kctl/formats/pb/storage.proto\x12\x10\x62kctl.formats.pb\"c\n\nLedgerData\x12\x0e\n\x06\x65xists\x18\x01 \x02(\x08\x12\x0e\n\x06\x66\x65nced\x18\x02 \x02(\x08\x12\x11\n\tmasterKey\x18\x03 \x02(\x0c\x12\x13\n\x0b\x65xplicitLac\x18\x04 \x01(\x0c\x12\r\n\x05limbo\x18\x05 \x01(\x08')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x62kctl/formats/pb/storage.proto\x12\x10\x62kctl.formats.pb\"{\n\nLedgerData\x12\x0e\n\x06\x65xists\x18\x01 \x02(\x08\x12\x0e\n\x06\x66\x65nced\x18\x02 \x02(\x08\x12\x11\n\tmasterKey\x18\x03 \x02(\x0c\x12\x13\n\x0b\x65xplicitLac\x18\x04 \x01(\x0c\x12\r\n\x05limbo\x18\x05 \x01(\x08\x12\x16\n\rbkctlIdentity\x18\xe8\x07 \x01(\x0c')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,5 +32,5 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'bkctl.formats.pb.storage_pb
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_LEDGERDATA']._serialized_start=52
-  _globals['_LEDGERDATA']._serialized_end=151
+  _globals['_LEDGERDATA']._serialized_end=175
 # @@protoc_insertion_point(module_scope)

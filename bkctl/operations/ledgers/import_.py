@@ -20,6 +20,7 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
 )
 from bkctl.formats import ledger_metadata
+from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.operations.files import FilePath
 from bkctl.operations.ledgers.appender import EntryAppender
 from bkctl.operations.ledgers.archive import ArchivedLedger, read_archive
@@ -33,7 +34,6 @@ from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Seg
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
 
-_IMPORTING = "bkctl.importing"  # the key of the marker in the custom metadata
 
 ImportState = Literal["imported", "there already", "failed", "can be imported"]
 QuorumSizes = tuple[int | None, int | None, int | None]  # E, Qw and Qa; None keeps the archived value
@@ -193,7 +193,7 @@ class _LedgerImport:
             ack_quorum_size=ack_quorum or min(metadata.ack_quorum_size, write_quorum),
             digest_type=metadata.digest_type or DigestType.CRC32C,
             password=metadata.password or b"",
-            custom_metadata={**metadata.custom_metadata, _IMPORTING: self._mark},
+            custom_metadata={**metadata.custom_metadata, IMPORTING_KEY: self._mark},
             ledger_id=ledger_id,
         )
 
@@ -203,7 +203,7 @@ class _LedgerImport:
         Raises ConflictError if it is another ledger, or if it was closed before the import finished.
         """
         there, wanted = found.value, self._source.metadata
-        ours = there.custom_metadata.get(_IMPORTING) == self._mark
+        ours = there.custom_metadata.get(IMPORTING_KEY) == self._mark
         if there.closed and (there.last_entry_id, there.length) == (wanted.last_entry_id, wanted.length):
             if ours:
                 await self._unmark(ledger_id)
@@ -239,7 +239,9 @@ class _LedgerImport:
         ledgers = self._client.metadata.ledgers
         while True:
             found = await ledgers.read(ledger_id)
-            custom = {key: value for key, value in found.value.custom_metadata.items() if key != _IMPORTING}
+            custom = {
+                key: value for key, value in found.value.custom_metadata.items() if key != IMPORTING_KEY
+            }
             whole = replace(found.value, custom_metadata=custom, ctime_ms=self._source.metadata.ctime_ms)
             try:
                 await ledgers.write(ledger_id, whole, found.version)

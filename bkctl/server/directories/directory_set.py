@@ -310,6 +310,7 @@ class DirectorySet:
         """Make `record` durable. The caller holds the lock, except during startup. Raises OSError."""
         for slot, retired in self._unlisted():
             await self._list_ledgers(slot, retired)
+            await self.retention.save_identities(slot.number, retired.storage)
             retired.closing = self._spawn(slot.close(self._release))
             _call_all(self.hooks.changed)
         await self._write(self.record)

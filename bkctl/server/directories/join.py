@@ -5,7 +5,6 @@ lost. It stays offline until the directory record says otherwise, so a crash at 
 """
 
 import asyncio
-import logging
 import os
 from array import array
 from collections.abc import Mapping
@@ -20,9 +19,10 @@ from bkctl.errors import RefusedError
 from bkctl.formats.cookie import Cookie
 from bkctl.formats.directory_record import DirectoryEntry
 from bkctl.formats.entry import Digester
+from bkctl.formats.ledger_identity import identity_of, updated_identity
 from bkctl.server.directories.probe import mount_point, paths_of
-from bkctl.server.directories.retention import JournalRetention
-from bkctl.server.directories.reused_ids import StoreClock, last_in_service_ms
+from bkctl.server.directories.retention import JournalRetention, RetainedLedger
+from bkctl.server.directories.reused_ids import JoiningLedgers, Outage, StoreClock, last_in_service_ms
 from bkctl.server.identity import is_stamped
 from bkctl.server.integrity.preboot_check import (
     LossAction,
@@ -40,8 +40,6 @@ from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.storage.unchecked import UNCHECKED
 from bkctl.types import LedgerId, LedgerMetadata, MetadataState
-
-log = logging.getLogger(__name__)
 
 _LEDGERS_AT_ONCE = 1024  # before yielding to the event loop
 
@@ -130,46 +128,31 @@ async def reconcile(
     Raises:
         MetadataStoreError, CorruptDataError, OSError: The metadata store or the directory is unusable.
     """
-    keys = await run_in(thread, retention.master_keys, number, on_cancel=Cancel.ABANDON)
+    unflushed = await run_in(thread, retention.ledgers, number, on_cancel=Cancel.ABANDON)
     kept = await run_in(
-        thread, _kept_ledgers, directory, entry, keys if keep_data else {}, on_cancel=Cancel.ABANDON
+        thread, _kept_ledgers, directory, entry, unflushed if keep_data else {}, on_cancel=Cancel.ABANDON
     )
-    clock, retained = await StoreClock.measure(guard), set(guard.history.retained.tolist())
     known, journaled = array("q"), dict[int, LedgerMetadata]()
-    in_service_ms = await run_in(
-        thread, last_in_service_ms, fs, directory.directory, on_cancel=Cancel.ABANDON
-    )
-    left_ms = await run_in(
-        thread, retention.offline_since_ms, number, directory.directory, on_cancel=Cancel.ABANDON
-    )
-
-    def is_younger(metadata: LedgerMetadata, offline_ms: int) -> bool:
-        if keep_data and offline_ms >= left_ms and (metadata.created_ms or 0) <= in_service_ms:
-            return False  # even if the bookie's clock has jumped since
-        return clock.created_after(metadata, offline_ms)
-
-    async def holds_another_ledger(ledger_id: LedgerId, metadata: LedgerMetadata) -> bool:
-        if ledger_id not in directory.ledgers:
-            return False
-        if keep_data and ledger_id in keys and is_younger(metadata, entry.since_ms):
-            return True
-        # As at a restart, only a restore of the store ends a retention.
-        stays_retained = ledger_id in retained and clock.restored_ms < (metadata.created_ms or 0)
-        if not (stays_retained or is_younger(metadata, left_ms if keep_data else entry.since_ms)):
-            return False
-        # An interrupted attempt leaves the states of new ledgers, without entries.
-        return await run_in(thread, directory.load_last_entry_id, ledger_id, on_cancel=Cancel.ABANDON) >= 0
-
+    outage = Outage(entry.since_ms)
+    if keep_data:
+        current = directory.directory
+        outage = Outage(
+            await run_in(thread, retention.offline_since_ms, number, current, on_cancel=Cancel.ABANDON),
+            await run_in(thread, last_in_service_ms, fs, current, on_cancel=Cancel.ABANDON),
+            keep_data=True,
+        )
+    joining = JoiningLedgers(directory, unflushed, outage, await StoreClock.measure(guard), guard, thread)
     async for ledger_id, metadata in read_all_ledgers(guard.store.ledgers):
         if ledger_id % count != number:
             continue
-        if metadata is not None and await holds_another_ledger(ledger_id, metadata):
-            log.warning("the id of ledger %d was reused: its old entries are retained, not served", ledger_id)
+        if metadata is not None and await joining.holds_another_ledger(ledger_id, metadata):
             continue
         known.append(ledger_id)
         key = b"" if metadata is None else master_key_of(metadata)
         put_in_limbo(directory, ledger_id, _loss_action(ledger_id, metadata, entry, guard), key)
-        if metadata is not None and ledger_id in keys:
+        if metadata is not None and (found := directory.ledgers.get(ledger_id)) is not None:
+            directory.set_identity(found, updated_identity(found.identity, identity_of(metadata)))
+        if metadata is not None and ledger_id in unflushed:
             journaled[ledger_id] = metadata
     await guard.verify()
     for position, ledger_id in enumerate(kept.tolist(), 1):
@@ -179,7 +162,7 @@ async def reconcile(
     await _restore_fences(directory, entry)
 
     def is_obsolete(ledger_id: int, offline_ms: int) -> bool:
-        return ledger_id in journaled and is_younger(journaled[ledger_id], offline_ms)
+        return ledger_id in journaled and joining.is_obsolete(ledger_id, journaled[ledger_id], offline_ms)
 
     def complete() -> tuple[NDArray[np.int64], NDArray[np.int64]]:
         digesters = {i: Digester.of(each) for i, each in journaled.items() if each.password is not None}
@@ -191,12 +174,15 @@ async def reconcile(
 
 
 def _kept_ledgers(
-    directory: DirectoryStorage, entry: DirectoryEntry, keys: Mapping[int, bytes]
+    directory: DirectoryStorage, entry: DirectoryEntry, unflushed: Mapping[int, RetainedLedger]
 ) -> NDArray[np.int64]:
-    """Create the ledgers that only the journal has, given with their master keys, and return all ids."""
-    for ledger_id, key in keys.items():
+    """Create the ledgers that only the journal has, give them their identities, and return all ids."""
+    for ledger_id, ledger in unflushed.items():
         if ledger_id not in directory.ledgers and entry.may_have_stored(ledger_id):
-            directory.create_ledger(ledger_id, key)
+            descriptor = directory.create_ledger(ledger_id, ledger.master_key)
+            identity, *others = ledger.identities.values()
+            if identity is not None and not others:
+                directory.set_identity(descriptor, identity)
     return directory.ledger_ids()
 
 

@@ -7,10 +7,11 @@ it needs this bookie any more. An offline directory accepts nothing, so its reco
 
 import asyncio
 import logging
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
@@ -34,10 +35,13 @@ from bkctl.storage.ledger_storage import flush_now
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.storage.retained_journals import (
     RetainedJournal,
+    list_identities,
     list_retained,
     offline_times,
+    read_identities,
     read_retained,
     retain_files,
+    write_identities,
 )
 from bkctl.types import LedgerId
 
@@ -45,6 +49,19 @@ log = logging.getLogger(__name__)
 
 _CHECK_S_MIN, _CHECK_S_MAX = 5.0, 300.0  # between attempts to release files; the interval doubles
 _LAC = slice(8, 16)  # in an explicit LAC packet
+
+
+@dataclass(slots=True)
+class RetainedLedger:
+    """A ledger id with retained records.
+
+    Attributes:
+        master_key: Empty if no record has it.
+        identities: Its identity, if known, for each time at which the directory went offline with records.
+    """
+
+    master_key: bytes = b""
+    identities: dict[int, bytes | None] = field(default_factory=dict)
 
 
 class JournalRetention:
@@ -69,6 +86,23 @@ class JournalRetention:
         self.file_counts = Counter[int]()
         """The number of retained files for each ledger directory, as of the last `release`."""
 
+    async def save_identities(self, number: int, storage: DirectoryStorage) -> None:
+        """Store the identities of the ledgers that `storage` may not have flushed before it went offline.
+
+        A failure must not keep it in service. Its records then count as unidentified.
+        """
+        offline_ms = self._record().entries[number].since_ms
+
+        def save() -> None:
+            if identities := storage.journaled_identities():
+                for journal in self._journals:
+                    write_identities(self._fs, journal, number, offline_ms, identities)
+
+        try:
+            await run_in(self._pool, save, on_cancel=Cancel.ABANDON)
+        except OSError as error:
+            log.warning("cannot record the identities of the unflushed ledgers: %s", error)
+
     async def retain(self, number: int, marks: Sequence[LogMark]) -> None:
         """Durably retain an offline directory's records after these log marks. Raises OSError."""
         offline_ms = self._record().entries[number].since_ms
@@ -90,15 +124,17 @@ class JournalRetention:
         times = offline_times(self._fs, self._journals, number)
         return min((each for each in times if each >= joined_ms), default=latest_ms)
 
-    def master_keys(self, number: int) -> dict[int, bytes]:
-        """Return the ledgers with retained records, each with its key or b"". Blocks. Raises OSError."""
-        keys: dict[int, bytes] = {}
-        for _, record in self._records(number):
+    def ledgers(self, number: int) -> dict[int, RetainedLedger]:
+        """Return the ledgers that have retained records. Blocks. Raises OSError."""
+        identities = read_identities(self._fs, self._journals, number)
+        ledgers = defaultdict[int, RetainedLedger](RetainedLedger)
+        for file, record in self._records(number):
+            ledger = ledgers[record.ledger_id]
             if record.kind is RecordKind.LEDGER_KEY:
-                keys[record.ledger_id] = record.value
-            else:
-                keys.setdefault(record.ledger_id, b"")
-        return keys
+                ledger.master_key = record.value
+            if file.offline_ms not in ledger.identities:
+                ledger.identities[file.offline_ms] = identities.get(file.offline_ms, {}).get(record.ledger_id)
+        return dict(ledgers)
 
     def apply(
         self,
@@ -152,18 +188,28 @@ class JournalRetention:
 
     async def release(self, guard: StoreGuard) -> bool:
         """Delete the files that are not needed, and return whether any remain. Raises BkctlError, OSError."""
-        remaining = False
+        needed: set[tuple[int, int]] = set()
         files = await run_in(self._pool, list_retained, self._fs, self._journals, on_cancel=Cancel.ABANDON)
         self.file_counts = counts = Counter(file.number for file in files)
         for file in files:
             if await self._is_needed(file, guard):
-                remaining = True
+                needed.add((file.number, file.offline_ms))
             else:
                 with suppress(FileNotFoundError):
                     await run_in(self._pool, self._fs.discard, file.path, on_cancel=Cancel.ABANDON)
                 self._ledgers.pop(file, None)
                 counts[file.number] -= 1
-        return remaining
+        await self._delete_identities({(file.number, file.offline_ms) for file in files} - needed)
+        return bool(needed)
+
+    async def _delete_identities(self, released: set[tuple[int, int]]) -> None:
+        """Delete the identities of these positions and times, and those of directories that are online."""
+        found = await run_in(self._pool, list_identities, self._fs, self._journals, on_cancel=Cancel.ABANDON)
+        online = self._record().numbers(ServiceState.ONLINE)
+        for path, (number, offline_ms) in found.items():
+            if number in online or (number, offline_ms) in released:
+                with suppress(FileNotFoundError):
+                    await run_in(self._pool, self._fs.unlink, path, on_cancel=Cancel.ABANDON)
 
     async def _is_needed(self, file: RetainedJournal, guard: StoreGuard) -> bool:
         if file.number in self._record().numbers(ServiceState.ONLINE):

@@ -1,22 +1,39 @@
-"""Recognizes a ledger that was created after a disk left service, and so cannot have entries there."""
+"""Recognizes the ledgers of a returning disk whose ids now belong to other ledgers.
 
+The ledger's identity decides (`formats.ledger_identity`). It cannot if the disk has none for the ledger, or
+if the node is new and its metadata has neither a creator token nor a creation time. The store's clock then
+decides: a node that existed when the disk left service, or that a restore of the whole store has created,
+belongs to the stored ledger. Any other counts as a reuse, although it may come from an undo, because
+retaining the entries destroys nothing. No client's clock can make a bookie serve an entry.
+"""
+
+import logging
 from array import array
+from collections.abc import Mapping
+from concurrent.futures import Executor
 from dataclasses import dataclass
 from pathlib import Path
 
 from bkctl.errors import BookieStartError
 from bkctl.formats.directory_label import Role
+from bkctl.formats.ledger_identity import identity_of, is_same
 from bkctl.runtime.timestamps import now_ms
+from bkctl.server.directories.retention import RetainedLedger
 from bkctl.server.directories.startup import StartPlan
 from bkctl.server.gc.replica_check import held_entries
 from bkctl.server.integrity.preboot_check import read_all_ledgers
 from bkctl.server.store_guard import StoreGuard
+from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
+from bkctl.storage.pools import Cancel, run_in
 from bkctl.storage.store_history import StoreHistory
 from bkctl.types import LedgerMetadata
 
+log = logging.getLogger(__name__)
+
+_REUSED = "the id of ledger %d may have been reused: its old entries are retained, not served"
 _LABEL_DELAY_MS = 30_000  # three intervals of `labels`
 
 
@@ -46,20 +63,89 @@ class StoreClock:
         """Read the store's clock by raising the generation. Raises as `StoreGuard.advance`."""
         before_ms = now_ms()
         await guard.advance()
-        cookie = await guard.store.tree.get(f"{guard.store.root}/cookies/{guard.bookie_id}")
-        return cls(guard.raised_ms + 1 - before_ms, cookie.stat.ctime_ms)
+        return cls(guard.raised_ms + 1 - before_ms, await guard.cookie_created_ms())
 
     def created_after(self, metadata: LedgerMetadata, bookie_ms: int) -> bool:
-        """Return whether the ledger is younger than a time on the bookie's clock.
+        """Return whether the ledger may be younger than a time on the bookie's clock.
 
-        An undo or a restore gives an old ledger a new node, but keeps the time that its writer stored.
+        A restore gives every ledger a new node. Only then does the writer's time count, and only against it.
         """
-        store_ms = bookie_ms + self.ahead_ms
-        if (metadata.created_ms or 0) <= store_ms:
+        store_ms, created_ms = bookie_ms + self.ahead_ms, metadata.created_ms or 0
+        if created_ms <= store_ms:
             return False
-        if metadata.ctime_ms:
-            return metadata.ctime_ms > min(bookie_ms, store_ms)
-        return (metadata.created_ms or 0) > self.restored_ms
+        return created_ms > self.restored_ms or (metadata.ctime_ms or 0) > min(bookie_ms, store_ms)
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """When a joining disk left service, or for an empty one, when its directory did.
+
+    Attributes:
+        offline_ms: That time, on the bookie's clock.
+        in_service_ms: The result of `last_in_service_ms`.
+        keep_data: Whether the disk comes with its old files.
+    """
+
+    offline_ms: int
+    in_service_ms: int = 0
+    keep_data: bool = False
+
+
+class JoiningLedgers:
+    """Compares the ledgers of a joining directory, and its retained records, with their metadata."""
+
+    def __init__(
+        self,
+        directory: DirectoryStorage,
+        unflushed: Mapping[int, RetainedLedger],
+        outage: Outage,
+        clock: StoreClock,
+        guard: StoreGuard,
+        thread: Executor,
+    ) -> None:
+        """`thread` is the directory's storage thread."""
+        self._directory = directory
+        self._unflushed = unflushed
+        self._outage = outage
+        self._clock = clock
+        self._retained = set(guard.history.retained.tolist())
+        self._thread = thread
+
+    async def holds_another_ledger(self, ledger_id: int, metadata: LedgerMetadata) -> bool:
+        """Return whether the directory's entries with this id must be retained. Raises OSError."""
+        descriptor, outage = self._directory.ledgers.get(ledger_id), self._outage
+        if descriptor is None:
+            return False
+        if not (outage.keep_data and self.is_obsolete(ledger_id, metadata, outage.offline_ms)):
+            # As at a restart, only a restore of the store ends a retention.
+            stays = ledger_id in self._retained and self._clock.restored_ms < (metadata.created_ms or 0)
+            if not (stays or self._is_reused(descriptor.identity, metadata, outage.offline_ms)):
+                return False
+            # An interrupted attempt leaves the states of new ledgers, without entries.
+            load = self._directory.load_last_entry_id
+            if await run_in(self._thread, load, ledger_id, on_cancel=Cancel.ABANDON) < 0:
+                return False
+        log.warning(_REUSED, ledger_id)
+        return True
+
+    def is_obsolete(self, ledger_id: int, metadata: LedgerMetadata, offline_ms: int) -> bool:
+        """Return whether records of another ledger with this id were retained at that time."""
+        identities = self._unflushed[ledger_id].identities if ledger_id in self._unflushed else {}
+        if offline_ms not in identities:
+            return False
+        identity, descriptor = identities[offline_ms], self._directory.ledgers.get(ledger_id)
+        is_own = self._outage.keep_data and offline_ms == self._outage.offline_ms
+        if identity is None and is_own and descriptor is not None:
+            identity = descriptor.identity
+        return self._is_reused(identity, metadata, offline_ms)
+
+    def _is_reused(self, identity: bytes | None, metadata: LedgerMetadata, offline_ms: int) -> bool:
+        if (same := is_same(identity, identity_of(metadata))) is not None:
+            return not same
+        outage = self._outage
+        if offline_ms >= outage.offline_ms and 0 < (metadata.created_ms or 0) <= outage.in_service_ms:
+            return False  # even if the bookie's clock has jumped since
+        return self._clock.created_after(metadata, offline_ms)
 
 
 class StaleLedgers:
@@ -73,7 +159,7 @@ class StaleLedgers:
             position: each.generation
             for each in plan.observed
             for position in each.positions.items()
-            if each.label and each.current in plan.verdict.stale
+            if each.current in plan.verdict.stale
         }
         self._indexed = set(storage.ledger_ids().tolist() if self._labelled_ms else ())
 
@@ -84,22 +170,23 @@ class StaleLedgers:
         clock, next_id = await StoreClock.measure(guard), await guard.generations.next_ledger_id()
         reused = array("q")
         async for ledger_id, metadata in read_all_ledgers(guard.store.ledgers):
-            since_ms = self._copied_ms(ledger_id)
-            if metadata is None or since_ms is None or self._storage.ledger(ledger_id) is None:
+            since_ms, descriptor = self._copied_ms(ledger_id), self._storage.ledger(ledger_id)
+            if metadata is None or since_ms is None or descriptor is None:
                 continue
-            # A snapshot is slightly younger than its label, and most ids below the counter were generated.
-            since_ms += _LABEL_DELAY_MS if ledger_id < next_id else 0
-            if (
-                clock.created_after(metadata, since_ms)
-                and (await held_entries(self._storage, ledger_id)).size
-            ):
+            same = is_same(descriptor.identity, identity_of(metadata))
+            if same is None:
+                # A snapshot is slightly younger than its label. Most ids below the counter were generated.
+                delay_ms = _LABEL_DELAY_MS if ledger_id < next_id else 0
+                same = not (since_ms and clock.created_after(metadata, since_ms + delay_ms))
+            if not same and (await held_entries(self._storage, ledger_id)).size:
+                log.warning(_REUSED, ledger_id)
                 reused.append(ledger_id)
         if reused:
             await guard.add_retained(ascending_ids(reused))
         self._indexed.clear()
 
     def _copied_ms(self, ledger_id: int) -> int | None:
-        """Return the time of the stale label from whose disk a ledger's entries come, if there is one."""
+        """Return the time of the stale disk from which a ledger's entries come, or 0 if it has no label."""
         index_ms = self._labelled_ms.get((Role.INDEX, ledger_id % len(self._storage.directories)))
         if index_ms is None or ledger_id in self._indexed:
             return index_ms

@@ -1,38 +1,71 @@
-"""A later version of a ledger's metadata is distinguished from another ledger with the same id."""
+"""What identifies a ledger across updates, undo and restores."""
 
 from dataclasses import replace
 
 import pytest
 
-from bkctl.formats.ledger_metadata import is_same_ledger
-from bkctl.types import DigestType, LedgerMetadata, Segment
+from bkctl.errors import CorruptDataError
+from bkctl.formats import index
+from bkctl.formats.ledger_identity import (
+    IMPORTING_KEY,
+    decode_identities,
+    encode_identities,
+    identity_of,
+    is_same,
+    updated_identity,
+)
+from bkctl.types import LedgerMetadata, Segment
 
-CREATED = LedgerMetadata(2, 2, 2, (Segment(0, ("a:1", "b:1")),), ctime_ms=1000, creator_token=77)
+OWN = LedgerMetadata(1, 1, 1, (Segment(0, ("a",)),), ctime_ms=500, created_ms=1000, creator_token=7)
+JAVA = replace(OWN, ctime_ms=None)  # without storeSystemTimeAsLedgerCreationTime
+UPDATED = {"creator_token": 0, "segments": (Segment(0, ("b",)),)}  # by Apache BookKeeper
+RECREATED = {"created_ms": 2000}
 
 
 @pytest.mark.parametrize(
-    "later",
+    ("recorded", "changes", "expected"),
     [
-        CREATED.with_closed(5, 100),
-        replace(CREATED, segments=(Segment(0, ("a:1", "c:1")),)),
-        replace(CREATED, creator_token=0),  # as the Java client writes it
-        replace(CREATED, creator_token=0, ctime_ms=None),
+        (OWN, {}, True),
+        (OWN, RECREATED, True),
+        (OWN, {"creator_token": 8}, False),  # even if all clocks stand still
+        (OWN, UPDATED | RECREATED, True),
+        (OWN, UPDATED | RECREATED | {"custom_metadata": {"bkctl.givenUp": b"1"}}, True),
+        (OWN, UPDATED | RECREATED | {"ctime_ms": 499}, False),
+        (JAVA, UPDATED, True),
+        (JAVA, UPDATED | RECREATED, None),
+        (JAVA, UPDATED | RECREATED | {"password": b"other"}, False),
+        (JAVA, UPDATED | RECREATED | {"custom_metadata": {"application": b"pulsar"}}, False),
+        (replace(OWN, custom_metadata={IMPORTING_KEY: b""}), UPDATED | RECREATED | {"ctime_ms": 1}, None),
     ],
 )
-def test_a_later_version_is_the_same_ledger(later):
-    assert is_same_ledger(CREATED, later)
-    assert is_same_ledger(later, CREATED)
+def test_two_versions_are_compared(recorded, changes, expected):
+    assert is_same(identity_of(recorded), identity_of(replace(recorded, **changes))) is expected
 
 
-@pytest.mark.parametrize(
-    "change",
-    [
-        {"creator_token": 78},
-        {"creator_token": 0, "ctime_ms": 1001},
-        {"ack_quorum_size": 1},
-        {"password": b"other"},
-        {"digest_type": DigestType.MAC},
-    ],
-)
-def test_a_change_of_a_constant_reveals_another_ledger(change):
-    assert not is_same_ledger(CREATED, replace(CREATED, **change))
+@pytest.mark.parametrize("recorded", [None, b"of a later release"])
+def test_an_unusable_identity_proves_nothing_and_is_replaced(recorded):
+    assert is_same(recorded, identity_of(OWN)) is None
+    assert updated_identity(recorded, identity_of(OWN)) == identity_of(OWN)
+
+
+def test_a_dropped_token_still_identifies_a_backup():
+    recorded = updated_identity(identity_of(JAVA), identity_of(replace(JAVA, **UPDATED)))
+    assert is_same(recorded, identity_of(replace(JAVA, **RECREATED))) is True
+
+
+def test_the_stored_forms_do_not_change():
+    identity = bytes.fromhex("0000000000000007 00000000000003e8 00000000000001f4 69aef20e")
+    assert identity_of(OWN) == identity
+    plain = index.LedgerData(False, b"key")
+    value = index.pack_ledger_data(replace(plain, identity=identity))
+    assert value == index.pack_ledger_data(plain) + b"\xc2\x3e\x1c" + identity  # field 1000
+    assert index.unpack_ledger_data(value).identity == identity
+
+
+def test_a_list_is_protected_by_its_checksum():
+    identities = {3: identity_of(OWN), 1 << 40: identity_of(JAVA)}
+    data = encode_identities(identities)
+    assert decode_identities(data) == identities
+    for corrupt in (b"", data[:-1], data[:10] + b"\xff" + data[11:]):
+        with pytest.raises(CorruptDataError):
+            decode_identities(corrupt)

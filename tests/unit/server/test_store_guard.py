@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import threading
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -332,7 +333,7 @@ async def test_an_id_that_was_reused_while_the_bookie_was_down_is_not_mixed(tmp_
         await w.stop()
         w.go_back(older)
         new_client = LedgerManager(w.store.tree, w.store.root, w.store.layout)
-        assert (await new_client.create(OPEN_HERE, creator_token=7))[0] == ledger_id
+        assert (await new_client.create(OPEN_HERE, creator_token=8))[0] == ledger_id
         created_later(w, ledger_id)
         await w.generations.accept_older_store()
         await w.start()
@@ -462,3 +463,43 @@ async def test_disks_from_before_a_restore_retain_the_ledgers_that_the_store_los
         await w.start()
         assert await w.collect() is None
         assert (w.held(), w.retained()) == ({known}, {lost})
+
+
+async def identified(w, ledger_id):
+    await eventually_async(lambda: w.server.storage.ledger(ledger_id).identity)
+
+
+async def test_a_restored_ledger_does_not_get_the_entries_of_a_later_one_with_its_id(tmp_path):
+    async with world(tmp_path) as w:
+        ledger_id = await w.written(described([ME], last=2))
+        saved = await backup(w)
+        await w.store.ledgers.delete(ledger_id)
+        await w.collect()
+        await w.store.ledgers.create(OPEN_HERE, ledger_id, creator_token=8)
+        await w.add(ledger_id, range(3))
+        await identified(w, ledger_id)
+        await restore(w, saved)
+        await w.start()
+        assert (w.retained(), await w.read(ledger_id)) == ({ledger_id}, UNKNOWN)
+        await w.server.guard.release(1)
+        assert (await w.store.underreplication.read_marker(ledger_id)).replicas == (ME,)
+
+
+async def test_a_ledger_that_was_recreated_after_a_restore_is_recognized(tmp_path):
+    async with world(tmp_path) as w:
+        await identified(w, ledger_id := await w.written(OPEN_HERE))
+        await restore(w, await backup(w))
+        created_later(w, ledger_id)
+        await w.start()
+        assert (w.retained(), await w.read(ledger_id)) == (set(), "EOK")
+
+
+async def test_a_fast_clock_does_not_hide_that_a_ledger_predates_a_restore(tmp_path):
+    fast = replace(OPEN_HERE, ctime_ms=1 << 50)
+    async with world(tmp_path) as w:
+        before = await w.written(fast)
+        await restore(w, await backup(w))
+        await w.start()
+        created_later(w, after := await w.create(fast))
+        found = [(await w.store.ledgers.read(ledger_id)).value for ledger_id in (before, after)]
+        assert [*map(w.server.guard.predates_a_restore, found)] == [True, False]

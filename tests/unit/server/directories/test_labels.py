@@ -8,7 +8,7 @@ import sys
 from contextlib import AsyncExitStack, suppress
 from itertools import combinations, count
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -20,6 +20,7 @@ from bkctl.formats.directory_label import LABEL_NAME
 from bkctl.formats.result_code import ResultCode
 from bkctl.server import phases
 from bkctl.server.directories import labels
+from bkctl.server.ledger_identifier import LedgerIdentifier
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_label import UnexpectedLabelError, read_label
 from tests.support.embedded_bookie import (
@@ -337,7 +338,10 @@ async def test_an_offline_repair_rejects_swapped_volumes(tmp_path):
 
 @pytest.mark.fault("F54")
 @pytest.mark.parametrize("flushed", [True, False])
-async def test_a_snapshot_does_not_revive_a_deleted_ledger_whose_id_was_reused(tmp_path, flushed):
+async def test_a_snapshot_does_not_revive_a_deleted_ledger_whose_id_was_reused(
+    tmp_path, monkeypatch, flushed
+):
+    monkeypatch.setattr(LedgerIdentifier, "run", AsyncMock())  # as on a disk of an earlier release
     site = three_volumes(tmp_path)
     async with site.bookie() as server:
         server.guard._on_raised = lambda: None
@@ -522,6 +526,7 @@ async def test_an_idle_checkpoint_or_collection_writes_no_label_and_a_busy_one_n
     site = three_volumes(tmp_path)
     async with site.bookie() as server:
         await add_entries(server, 7)
+        await eventually_async(lambda: server.storage.ledger(7).identity)
         published = await server.guard.generations.published_labels(ME)
         for _ in range(2):  # the second one follows the log mark
             await server.flush()

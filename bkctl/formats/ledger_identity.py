@@ -1,0 +1,82 @@
+"""The identity by which a bookie distinguishes a stored ledger from a later one with the same id.
+
+No single field identifies every ledger. An undo or a restore creates a new node, Apache BookKeeper drops the
+creator token with its first update, and the Java client stores a creation time only on request. The identity
+therefore has all of them. Each is only tested for equality, so no clock needs to be correct.
+
+    creator token i64 | the node's ctime i64 | the writer's ctime i64 | CRC32 of the immutable fields
+
+Integers are big-endian, and 0 means that a value is missing. A list of identities, as in the file of
+`storage.retained_journals`, is "BKN1", then `ledger id i64 | identity` for each, then a CRC32 of all that.
+"""
+
+import zlib
+from collections.abc import Mapping
+from struct import Struct
+
+from bkctl.errors import CorruptDataError
+from bkctl.types import LedgerMetadata
+
+IMPORTING_KEY = "bkctl.importing"
+"""The custom metadata of an unfinished import, whose last step replaces the writer's ctime."""
+
+LIST_BYTES_MAX = 512 << 20
+
+_IDENTITY = Struct(">3qI")
+_LISTED = Struct(f">q{_IDENTITY.size}s")
+_LIST_MAGIC = b"BKN1"
+_MUTABLE_PREFIX = "bkctl."  # of the custom metadata that bkctl changes after the creation
+
+
+def identity_of(metadata: LedgerMetadata) -> bytes:
+    """Return the identity of a ledger whose metadata was read from the store."""
+    ctime_ms = None if IMPORTING_KEY in metadata.custom_metadata else metadata.ctime_ms
+    return _IDENTITY.pack(
+        metadata.creator_token, metadata.created_ms or 0, ctime_ms or 0, _checksum_of_constants(metadata)
+    )
+
+
+def _checksum_of_constants(metadata: LedgerMetadata) -> int:
+    sizes = f"{metadata.ensemble_size} {metadata.write_quorum_size} {metadata.ack_quorum_size}"
+    parts = [f"{sizes} {int(metadata.digest_type or 0)}".encode(), metadata.password or b""]
+    for key, value in sorted(metadata.custom_metadata.items()):
+        if not key.startswith(_MUTABLE_PREFIX):
+            parts += key.encode(errors="replace"), value
+    return zlib.crc32(b"\0".join(parts))
+
+
+def is_same(recorded: bytes | None, current: bytes) -> bool | None:
+    """Return whether two identities belong to one ledger, or None if they do not show that."""
+    if recorded is None or len(recorded) != _IDENTITY.size:
+        return None
+    old_token, old_node, old_ctime, old_constants = _IDENTITY.unpack(recorded)
+    token, node, ctime, constants = _IDENTITY.unpack(current)
+    if old_token and token:
+        return bool(old_token == token)
+    if node and old_node == node:
+        return True
+    if old_constants != constants:
+        return False
+    return bool(old_ctime == ctime) if old_ctime and ctime else None
+
+
+def updated_identity(recorded: bytes | None, current: bytes) -> bytes:
+    """Return the identity to record. It keeps a dropped token, which a restore may bring back."""
+    token, *others = _IDENTITY.unpack(current)
+    if recorded is None or token or not is_same(recorded, current):
+        return current
+    return _IDENTITY.pack(_IDENTITY.unpack(recorded)[0], *others)
+
+
+def encode_identities(identities: Mapping[int, bytes]) -> bytes:
+    body = _LIST_MAGIC + b"".join(_LISTED.pack(*each) for each in identities.items())
+    return body + zlib.crc32(body).to_bytes(4)
+
+
+def decode_identities(data: bytes) -> dict[int, bytes]:
+    """Decode the identities by ledger id. Raises CorruptDataError."""
+    body, listed = data[:-4], data[len(_LIST_MAGIC) : -4]
+    is_intact = body.startswith(_LIST_MAGIC) and data[-4:] == zlib.crc32(body).to_bytes(4)
+    if not is_intact or len(listed) % _LISTED.size:
+        raise CorruptDataError("wrong format or checksum")
+    return dict(_LISTED.iter_unpack(listed))
