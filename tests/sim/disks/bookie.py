@@ -172,6 +172,7 @@ class Machine:
         self.bookie_id = BookieId(f"{name}:3181")
         self.process: BookieProcess | None = None
         self.server: BookieServer | None = None
+        self.journals: list[Any] = []  # of every process that has served
         self.refusal: Exception | None = None  # why the last process did not start
         self.replayed = False  # a journal was replayed in this round
         self.traps: list[_Trap] = []
@@ -228,6 +229,11 @@ class Machine:
     def volumes(self) -> list[Volume]:
         return [volume for path, volume in self._mounts.items() if path.startswith(f"{ROOT}{self.name}-")]
 
+    @property
+    def journal_writes(self) -> tuple[int, int]:
+        """The numbers of appends that its journals have synced, and received."""
+        return sum(each.written for each in self.journals), sum(each.appended for each in self.journals)
+
     def journal_id_of(self, file: File) -> int | None:
         """Return the journal id of an entry log that is still a journal file."""
         files = self._mounts.of(self.settings.journal_directories[0]).files
@@ -268,6 +274,7 @@ class Machine:
                 done()
             return
         self.server = server
+        self.journals += server.journals
         process.log("serves")
         done()
         server.failed.add_done_callback(lambda failed: self._exit(process, failed.result()))

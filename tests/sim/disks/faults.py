@@ -214,6 +214,13 @@ class Faults:
         mounted = (each for each in machine.volumes if each not in self._mount_points)
         self._snapshots[machine] = [self._mounts.copy_of(volume.path, loss) for volume in mounted]
 
+    def update_snapshot(self, machine: Machine) -> None:
+        """Save some of the volumes again, so that the snapshot shows several instants."""
+        earlier = {volume.path: volume for volume in self._snapshots[machine]}
+        self.snapshot(machine)
+        later = self._subset(self._snapshots[machine], len(self._snapshots[machine]) - 1)
+        self._snapshots[machine] = [*(earlier | {volume.path: volume for volume in later}).values()]
+
     def has_snapshot(self, machine: Machine) -> bool:
         return machine in self._snapshots
 

@@ -13,6 +13,10 @@ _GENERATION_S = 31  # by then a running bookie has raised its generation after a
 class MountSimulation(Simulation):
     """The accidents and routines of an operator who handles volumes."""
 
+    def do_round(self, seed: str) -> None:
+        super().do_round(seed)
+        self._synced_at_snapshot: dict[Machine, int] = {}
+
     def _shut_down(self, machine: Machine, how: str) -> None:
         if how == "stop" and machine.server is not None:
             self._finish(machine.process, machine.stop())
@@ -64,6 +68,17 @@ class MountSimulation(Simulation):
     def _snapshot(self, machine: Machine) -> None:
         self.faults.snapshot(machine)
         self.oracle.written.discard(machine.bookie_id)
+        synced, received = machine.journal_writes
+        self._synced_at_snapshot[machine] = received if machine.server is None else synced
+
+    def do_update_snapshot(self, word: str, *when: str) -> None:
+        for machine in self._named(word):
+            self._inject(machine, "later snapshot", when, partial(self._update_snapshot, machine))
+
+    def _update_snapshot(self, machine: Machine) -> bool:
+        if is_due := machine in self._synced_at_snapshot and self.faults.has_snapshot(machine):
+            self.faults.update_snapshot(machine)
+        return is_due
 
     def do_renew(self, word: str) -> None:
         """Replace all disks of a bookie. The old ones take the place of its snapshot."""
@@ -79,17 +94,27 @@ class MountSimulation(Simulation):
     def do_rollback(self, word: str, which: str, how: str) -> None:
         """End the generation by a `stop`, a `restart` or a `wait`, and return volumes to their snapshot.
 
-        `which` is `all`, `any`, `some` (not all), or a role such as `index`. The bookie stays down.
+        `which` is `all`, `any`, `some` (not all), or a role such as `index`. The bookie stays down. A `crash`
+        ends no generation, unless the rollback could lose the last writes, as the fault model allows.
         """
         self._settle()
-        for machine in self._serving(word):
+        for machine in self._named(word):
             if self.faults.has_snapshot(machine) and self._end_generation(machine, how):
                 count = self.faults.roll_back(machine, which, self._existing())
                 whole = count == len(machine.volumes)
                 self.world.covered[f"{'all' if whole else 'some'} volumes rolled back"] += count > 0
 
     def _end_generation(self, machine: Machine, how: str) -> bool:
-        """Return False if the bookie cannot end it, because it has no usable ledger directory."""
+        """Return False if the bookie cannot end it, because it is down or has no usable ledger directory."""
+        if how == "crash":
+            is_quiet = self._synced_at_snapshot.get(machine) == machine.journal_writes[1]
+            if is_quiet and self.faults.is_sound(machine):
+                self.world.covered["rollback within a generation"] += 1
+                self._shut_down(machine, how)
+                return True
+            how = "wait"
+        if machine.server is None:
+            return False
         unusable = {*self.faults.broken(machine), *machine.offline}
         if len(unusable) == self.plan.layout.directories:
             return False

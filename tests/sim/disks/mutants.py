@@ -9,13 +9,14 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats.directory_label import PublishedLabels
 from bkctl.metadata.generations import Generations
 from bkctl.server.bookie import Bookie
-from bkctl.server.directories import join, startup, verdict
+from bkctl.server.directories import join, reused_ids, startup, verdict
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.retention import JournalRetention
 from bkctl.server.directories.reused_ids import StoreClock
 from bkctl.server.integrity.preboot_check import LossAction, PreBootCheck
 from bkctl.server.scrub.directory import DirectoryScrubber
+from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.gc.compaction import Compactor
 from bkctl.storage.gc.unindexed import UnindexedRecords
 from bkctl.storage.journal import tail
@@ -46,6 +47,23 @@ def _trust_stale_disks():
 
 def _ignore_published_labels():
     return patch.object(Generations, "published_labels", AsyncMock(return_value=PublishedLabels()))
+
+
+def _ignore_identities():
+    return patch.object(reused_ids, "is_same", lambda *_: None)
+
+
+def _trust_the_writers_clock():
+    return edited(StoreClock, "created_after", ("created_ms > self.restored_ms or ", ""))
+
+
+def _compact_without_pauses():
+    return edited(
+        Compactor,
+        "_replace",
+        ("if self._separate_index:", "if False:"),
+        ("sources and self._separate_index", "False"),
+    )
 
 
 MUTANTS = [
@@ -173,7 +191,7 @@ MUTANTS = [
     Mutant(
         "D17",
         "a disk that returns serves a deleted ledger whose id was reused",
-        lambda: patch.object(StoreClock, "created_after", lambda *_: False),
+        together(_ignore_identities, lambda: patch.object(StoreClock, "created_after", lambda *_: False)),
         "reused ids",
         400,
     ),
@@ -197,6 +215,34 @@ MUTANTS = [
         lambda: patch.object(PreBootCheck, "finish_replay", AsyncMock()),
         "undone deletions",
         2000,
+    ),
+    Mutant(
+        "D21",
+        "a log mark advances without a generation after the flush, so that an earlier snapshot looks current",
+        lambda: patch.object(Checkpointer, "_commit_changes", AsyncMock()),
+        "snapshots at any point",
+        400,
+    ),
+    Mutant(
+        "D22",
+        "a compaction commits no generation between its changes of the entry logs and of a separate index",
+        _compact_without_pauses,
+        "snapshots at any point",
+        2000,
+    ),
+    Mutant(
+        "D23",
+        "the writer's clock decides whether an id was reused",
+        together(_ignore_identities, _trust_the_writers_clock),
+        "reused ids",
+        400,
+    ),
+    Mutant(
+        "D24",
+        "a disk that returns ignores its identities, and retains a ledger whose deletion was undone",
+        _ignore_identities,
+        "undone deletions",
+        400,
     ),
 ]
 

@@ -70,7 +70,7 @@ _CALLS_MAX = {  # about as many I/O calls as the phase makes
     Phase.ADD: 2,
     Phase.COMMIT: 2,
     Phase.FENCE: 2,
-    Phase.FLUSH: 18,
+    Phase.FLUSH: 50,
     Phase.COMPACTION: 30,
     Phase.SCRUB: 12,
     Phase.REPAIR: 12,
@@ -223,13 +223,33 @@ class _Generator:
         return [*self.some(0.3, crash, "start"), "start", *uses]
 
     def _snapshot(self, bookie: str = "A.0") -> list[str]:
-        if self.random.random() < 0.25:
-            return [f"snapshot {bookie} {self.during(Phase.FLUSH)}", f"flush {bookie}"]
+        if self.random.random() < 0.4:
+            phase, work = self._work(bookie)
+            return [f"snapshot {bookie} {self.during(phase)}", *work]
         return [*self.some(0.5, f"flush {bookie}"), f"snapshot {bookie}"]
+
+    def _work(self, bookie: str) -> tuple[Phase, list[str]]:
+        """Choose a phase, and return it with the steps that lead through it."""
+        flush = f"flush {bookie}"
+        work = {
+            Phase.ADD: ["add A 2"],
+            Phase.COMMIT: ["add A 2"],
+            Phase.FENCE: ["fence A"],
+            Phase.FLUSH: [flush],
+            Phase.COMPACTION: [self.write("C", "A"), flush, "delete C", f"gc {bookie}"],
+            Phase.REPAIR: [flush, self.rot(), f"scrub {bookie}"],
+            Phase.START: [self.crash("", bookie), "start"],
+            Phase.STOP: [f"stop {bookie}", "start"],
+        }
+        phase = self.one(*work, *[Phase.FLUSH] * 3, *[Phase.COMPACTION] * 3)
+        return phase, work[phase]
+
+    def _clock(self) -> list[str]:
+        return self.some(0.6, f"clock {self.one(-86400, -300, -300, 300, 86400)}")
 
     def _rollback(self, bookie: str = "A.0") -> str:
         which = self.one("all", "any", "some", "some", "index")
-        return f"rollback {bookie} {which} {self.one('stop', 'stop', 'restart', 'wait')}"
+        return f"rollback {bookie} {which} {self.one('stop', 'stop', 'restart', 'wait', 'crash')}"
 
     def _outage(self, bookie: str, *meanwhile: str) -> list[str]:
         """Let a directory fail and return with its data."""
@@ -262,6 +282,15 @@ class _Generator:
         saved = [self.write(), *self._snapshot(bookie)]
         return [*saved, *self._progress(), self._rollback(bookie), *self._start_and_use()]
 
+    def snapshots_at_any_point(self) -> list[str]:
+        phase, (*before, work) = self._work("A.0")
+        old = [self.write(), *self.some(0.5, "close A" if phase is Phase.COMPACTION else "add A 1"), *before]
+        saved = [*self.some(0.3, "pause 12"), f"snapshot A.0 {self.one('', *[self.during(phase)] * 4)}"]
+        saved += self.some(0.25, f"update_snapshot A.0 {self.during(phase)}")
+        crash = self.some(0.5, self.crash(self.during(phase)))
+        rollback = f"rollback A.0 {self.one('all', 'some', 'some', 'index', 'ledgers', 'journal')} crash"
+        return [*old, *saved, *crash, work, rollback, *self._start_and_use()]
+
     def replaced_disks_return(self) -> list[str]:
         renewed = [self.write(), *self.some(0.5, "flush A.0"), "renew A.0", self.write("B")]
         return [*renewed, *self.some(0.5, "flush A.0"), self._rollback(), *self._start_and_use(), "recover B"]
@@ -271,8 +300,12 @@ class _Generator:
         return [self.write(), *unflushed, *self._outage("all"), "probe"]
 
     def reused_ids(self) -> list[str]:
-        outage = self._outage("A.0", "reuse_id A R", "close R")
-        return [self.write(), "close A", *self.some(0.5, "flush all"), *outage, "probe", "read R"]
+        reuse = [*self._clock(), "reuse_id A R", "close R"]
+        # Without an identity, a snapshot may have any ledger that is up to 30 s younger than its label.
+        rollback = ["snapshot A.0", "pause 40", *reuse, self._rollback(), "start"]
+        fault = self.one(*[self._outage("A.0", *reuse)] * 2, rollback)
+        old = [*self._clock(), self.write(), "close A", *self.some(0.5, "flush all")]
+        return [*old, *fault, "probe", "read R"]
 
     def torn_pages(self) -> list[str]:
         self.quorums = self.one(self.quorums, self.quorums, "1/1/1")
@@ -291,12 +324,13 @@ class _Generator:
         later = ["restore_store", "start", self._rollback()]
         fault = self.one(rollback, rollback, later, self._outage("A.0", "restore_store"))
         changes = [*self._progress(), *self.some(0.2, "delete A")]
-        return [self.write(), *first, "add A 1", *second, *changes, *fault, *self._start_and_use()]
+        saved = [*self._clock(), self.write(), *first, "add A 1", *second]
+        return [*saved, *changes, *fault, *self._start_and_use()]
 
     def undone_deletions(self) -> list[str]:
         name = self.one("A", "A", "B")  # the snapshot does not have B
         changes = self._progress() if name == "A" else [self.write("B"), *self.some(0.5, "flush all")]
-        deleted = [self.write(), *self._snapshot(), *changes, f"undoable_delete {name}"]
+        deleted = [*self._clock(), self.write(), *self._snapshot(), *changes, f"undoable_delete {name}"]
         rollback = [self._rollback(), *self.some(0.7, "start"), *self.some(0.3, "gc A.0")]
         rollback += [*self.some(0.2, self.crash()), "undo"]
         fault = self.one(rollback, rollback, self._outage("A.0", "undo"), [*self._outage("A.0"), "undo"])
@@ -334,6 +368,7 @@ PROFILES: dict[str, Callable[[_Generator], list[str]]] = {
         _Generator.swapped_volumes,
         _Generator.faithful_copies,
         _Generator.rolled_back_volumes,
+        _Generator.snapshots_at_any_point,
         _Generator.replaced_disks_return,
         _Generator.shared_outages,
         _Generator.reused_ids,
@@ -359,9 +394,8 @@ def plan_of(seeds: range, profile: str | None = None) -> Plan:
     """Generate one round for each seed, on the layout of the first. Each seed selects its profile."""
     one = random.Random(f"{seeds[0]}/layout").choice
     directories = one((2, 2, 3) if profile in _NEED_SEVERAL_DIRECTORIES else (2, 2, 2, 2, 3, 3, 1))
-    layout = Layout(
-        one((2, 2, 3)), directories, one((0, 0, 0, int(directories > 1))), one((0, 1)), one((0, 1))
-    )
+    separate_indexes = (0, 1, 1, 1) if profile == "snapshots at any point" else (0, 0, 0, 1)
+    layout = Layout(one((2, 2, 3)), directories, one(separate_indexes), one((0, 1)), one((0, 1)))
     names = [name for name in PROFILES if directories > 1 or name not in _NEED_SEVERAL_DIRECTORIES]
     steps: list[Step] = []
     for seed in seeds:

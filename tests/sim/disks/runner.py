@@ -2,6 +2,7 @@
 
 from unittest.mock import patch
 
+from bkctl.client import bookkeeper
 from bkctl.operations.metadata import undo_log
 from tests.sim.disks.mount_simulation import MountSimulation
 from tests.sim.disks.plans import Plan
@@ -26,6 +27,7 @@ def run(plan: Plan, world: World | None = None) -> World:
         simulation.mounts.visible(),
         simulation.oracle.watching(),
         patch.object(undo_log, "UndoLogWriter", _UndoRecord),
+        patch.object(bookkeeper, "now_ms", simulation.client_now_ms),
     ):
         try:
             simulation.run()

@@ -14,6 +14,7 @@ from bkctl.client.writer import LedgerWriter
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BkctlError, CorruptDataError, NoSuchEntryError
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import labels
 from bkctl.types import BookieId, DigestType, EntryId, MetadataState
 from tests.sim.disk import Loss
@@ -57,6 +58,7 @@ class Simulation:
         self._calls: list[tuple[Process, asyncio.Future[None]]] = []  # of the current round
         self._offline_commands: list[tuple[Process, asyncio.Future[None]]] = []
         self._collected: set[Machine] = set()  # in this round
+        self._clock_error_ms = 0  # of the application
 
     def run(self) -> None:
         """Run from the first step to the last check. Raises AssertionError when an invariant is broken."""
@@ -141,12 +143,23 @@ class Simulation:
         self.cluster.instant = self.rng.random() < 0.6
         self.world.covered["rounds"] += 1
         self.oracle.payload_bytes = PAYLOAD_BYTES
+        self._clock_error_ms = 0
+
+    def do_pause(self, delay_s: str) -> None:
+        self._sleep(int(delay_s))
 
     def do_entry_size(self, size_bytes: str) -> None:
         """Set the size of the payloads of this round's further ledgers."""
         self.oracle.payload_bytes = int(size_bytes)
 
     # -- the application -----------------------------------------------------------------------------
+
+    def do_clock(self, error_s: str) -> None:
+        """Set how far the application's clock is ahead, for this round's further ledgers."""
+        self._clock_error_ms = int(error_s) * 1000
+
+    def client_now_ms(self) -> int:
+        return now_ms() + self._clock_error_ms
 
     def do_write(self, name: str, quorums: str, digest: str, count: str, beside: str = "") -> None:
         """Create a ledger, add entries, and leave it open. It shares its directories with `beside`."""
@@ -592,6 +605,9 @@ class Simulation:
         ]
         if self.faults.store_restored:  # a bookie that has lost any directory then distrusts all open ledgers
             hit += [each for each in self.machines if each not in hit and not self.faults.is_sound(each)]
+        if any(self._may_retain(machine, ledger) for machine in hit):
+            self.world.covered["ledger retained by a bookie that owes entries"] += 1
+            return False
         doomed = {entry_id for entry_id in range(ledger.sent) if ledger.is_doomed(entry_id)}
         for delay_s in _DELAYS_S:
             if not ledger.metadata.closed:
@@ -607,6 +623,13 @@ class Simulation:
         for machine in hit:
             self._await_replicas(machine, ledger, doomed)
         return doomed.isdisjoint(range(ledger.metadata.last_entry_id + 1))
+
+    def _may_retain(self, machine: Machine, ledger: Ledger) -> bool:
+        """Return whether a bookie retains the id, and has cause to. Only an operator then ends that."""
+        retained = machine.server.storage.directory_for(ledger.ledger_id).retained.get(ledger.ledger_id)
+        if retained is None or not ledger.owed_by(machine.bookie_id):
+            return False
+        return bool(ledger.suffix) or (ledger.returned and retained.identity is None)
 
     def _await_replicas(self, machine: Machine, ledger: Ledger, doomed: set[int]) -> None:
         """Wait for the repairs. Only then read the entries, because a read would trigger a repair itself."""
