@@ -92,6 +92,7 @@ class LabelWriter:
         self._generation = max(self._committed, *(each.generation for each in plan.observed))
         self._joined = dict(plan.published.joined)
         self._wanted = asyncio.Event()
+        self._has_checkpointed = False
         self._behind = False  # the last update has failed
         self._uncommitted = True  # a volume has changed since the last generation, as at every start
         self._changed = False  # a volume has changed since the last update
@@ -116,9 +117,12 @@ class LabelWriter:
             await self._publish(create=True)
 
     def note_checkpoint(self) -> None:
-        """Note that a checkpoint has succeeded, after which stale directories may get a current label."""
+        """Note that a checkpoint has succeeded, after which `update` gives stale directories a current label.
+
+        `commit_changes` never does, because the start must first have checked them for reused ids.
+        """
+        self._has_checkpointed = True
         if self._stale:
-            self._stale.clear()
             self.request_update()
 
     def note_change(self) -> None:
@@ -186,6 +190,8 @@ class LabelWriter:
     async def update(self, guard: StoreGuard) -> None:
         """Commit a new generation if the disks and the store allow it. Raises UnexpectedLabelError."""
         self._wanted.clear()
+        if self._has_checkpointed:
+            self._stale.clear()
         was_behind, self._behind, self._changed = self._behind, True, False
         try:
             async with self._lock:

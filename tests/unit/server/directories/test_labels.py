@@ -588,3 +588,24 @@ async def test_a_journal_label_that_fails_holds_the_log_mark_unless_its_disk_is_
         kill(server)
     site.fs.unwritable.clear()
     await assert_trusted(site, 7)
+
+
+@pytest.mark.fault("F55")
+async def test_a_commit_during_the_start_leaves_a_stale_label_alone(tmp_path):
+    """After a crash, the next start must still check that directory for reused ids."""
+    site = Site(tmp_path)
+    await write(site, 7)
+    snapshot(tmp_path, ["disk-1"])
+    await write(site)
+    roll_back(tmp_path, ["disk-1"])
+    before = label_of(site, "disk-1")
+
+    async def commit_and_crash(guard):
+        await guard._commit_labels()
+        raise OSError("killed")
+
+    with patch.object(StoreGuard, "resume", commit_and_crash), pytest.raises(OSError, match="killed"):
+        await write(site)
+    assert label_of(site, "disk-1") == before
+    await write(site)
+    assert label_of(site, "disk-1") != before
