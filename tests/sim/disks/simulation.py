@@ -633,9 +633,10 @@ class Simulation:
 
     def _await_replicas(self, machine: Machine, ledger: Ledger, doomed: set[int]) -> None:
         """Wait for the repairs. Only then read the entries, because a read would trigger a repair itself."""
+        has_lost = not doomed.isdisjoint(range(ledger.metadata.last_entry_id + 1))
         for delay_s in _DELAYS_S:
             lacking = self.faults.faulty(machine, ledger) - doomed
-            if not lacking and (doomed or not machine.is_in_limbo(ledger.ledger_id)):
+            if not lacking and (has_lost or not machine.is_in_limbo(ledger.ledger_id)):
                 break
             self._sleep(delay_s)
         else:
