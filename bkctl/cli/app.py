@@ -6,9 +6,9 @@ has one, are loaded when the command is named. No command pays for the imports o
 
 import importlib
 import keyword
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 import typer
@@ -19,6 +19,7 @@ from bkctl.cli.apache_script import SCRIPT
 from bkctl.cli.conventions import apply_conventions
 from bkctl.cli.option_groups import expand_option_groups
 from bkctl.cli.options import add_shared_options
+from bkctl.cli.summaries import SUMMARIES
 from bkctl.cli.traits import Function, traits_of
 from bkctl.cli.verbs import equivalents_of, resolve_alias, suggest
 
@@ -118,6 +119,13 @@ class BkctlGroup(TyperGroup):
         return [meant] if meant else []
 
 
+class _LazyCommand(NamedTuple):
+    """Builds a command. `read_help` is cheaper, and returns at least the first paragraph of its help."""
+
+    build: Callable[[], click.Command]
+    read_help: Callable[[], str | None]
+
+
 class LazyGroup(BkctlGroup):
     """A group that builds each command only when it is needed.
 
@@ -126,7 +134,7 @@ class LazyGroup(BkctlGroup):
 
     def __init__(
         self,
-        makers: Mapping[str, Callable[[], click.Command]],
+        makers: Mapping[str, _LazyCommand],
         panels: Mapping[str, str] | None = None,
         **settings: Any,
     ) -> None:
@@ -142,10 +150,15 @@ class LazyGroup(BkctlGroup):
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self._makers)
 
+    def list_help(self) -> Iterator[tuple[str, str, str | None]]:
+        """Yield the name, the help and the panel of each command, without building any."""
+        for name, maker in self._makers.items():
+            yield name, maker.read_help() or "", self._panels.get(name)
+
     def load(self, name: str) -> click.Command | None:
         if name not in self._makers:
             return None
-        command = self._makers[name]()
+        command = self._makers[name].build()
         command.name = name
         command.rich_help_panel = self._panels.get(name)  # type: ignore[attr-defined] # as typer names it
         path = (*self.path, name)
@@ -188,13 +201,13 @@ class CommandGroup:
     def __init__(self, summary: str, panels: Mapping[str, Sequence[str]] | None = None) -> None:
         self._summary = summary
         self._panels = {name: title for title, names in (panels or {}).items() for name in names}
-        self._makers: dict[str, Callable[[], click.Command]] = {}
+        self._makers: dict[str, _LazyCommand] = {}
 
     def command(self, name: str, cls: type[TyperCommand] | None = None) -> Callable[[Function], Function]:
         """Register the decorated function as the command `name`, optionally with a class of its own."""
 
         def keep(function: Function) -> Function:
-            self._makers[name] = partial(_command_of, function, cls)
+            self._makers[name] = _LazyCommand(partial(_command_of, function, cls), lambda: function.__doc__)
             return function
 
         return keep
@@ -202,18 +215,18 @@ class CommandGroup:
     def commands_of(self, module: str, *names: str) -> None:
         """Register functions of `module` as commands. The module is imported when one of them is used.
 
-        If a name is a Python keyword, its function has a trailing underscore.
+        If a name is a Python keyword or `list`, its function has a trailing underscore.
         """
         for name in names:
-            function = name.replace("-", "_") + "_" * keyword.iskeyword(name)
-            self._makers[name] = partial(_imported_command, module, function)
+            function = name.replace("-", "_") + "_" * (keyword.iskeyword(name) or name == "list")
+            self._makers[name] = _imported_command(module, function)
 
     def group_of(self, module: str, name: str) -> None:
         """Register `module.app` as a subgroup. The module is imported when the subgroup is used."""
-        self._makers[name] = partial(_imported_app, module)
+        self._makers[name] = _LazyCommand(partial(_imported_app, module), lambda: _imported_app(module).help)
 
     def add_group(self, name: str, noun: "CommandGroup") -> None:
-        self._makers[name] = noun.click_group
+        self._makers[name] = _LazyCommand(noun.click_group, lambda: noun._summary)
 
     def click_group(self) -> LazyGroup:
         names = dict.fromkeys((*self._panels, *self._makers))
@@ -233,8 +246,11 @@ def _build(app: typer.Typer) -> click.Command:
     return typer.main.get_command(app)
 
 
-def _imported_command(module: str, function: str) -> click.Command:
-    return _command_of(getattr(importlib.import_module(module), function))
+def _imported_command(module: str, function: str) -> _LazyCommand:
+    def load() -> Any:
+        return getattr(importlib.import_module(module), function)
+
+    return _LazyCommand(lambda: _command_of(load()), lambda: load().__doc__)
 
 
 def _imported_app(module: str) -> click.Command:
@@ -272,7 +288,11 @@ def root_command() -> LazyGroup:
         help="Print the version and exit.",
     )
     root = _Root(
-        {name: partial(_imported_app, module) for part in _MODULES.values() for name, module in part.items()},
+        {
+            name: _LazyCommand(partial(_imported_app, module), partial(SUMMARIES.get, name))
+            for part in _MODULES.values()
+            for name, module in part.items()
+        },
         {name: panel for panel, part in _MODULES.items() for name in part},
         name="bkctl",
         help="Run, use and administer Apache BookKeeper bookies, ledgers and clusters.\n\n"

@@ -62,17 +62,25 @@ def _panels(context: click.Context) -> dict[str, list[_Item]]:
     command = context.command
     panels: dict[str, list[_Item]] = {}
     if isinstance(command, click.Group):
-        for name in command.list_commands(context):
-            child = command.get_command(context, name)
-            if child is not None and not child.hidden:
-                item = name, HelpText.parse(child.help or "").summary
-                panels.setdefault(_panel_of(child, "Commands"), []).append(item)
+        for name, text, panel in _subcommands(command, context):
+            panels.setdefault(panel or "Commands", []).append((name, HelpText.parse(text).summary))
     parameters = [each for each in command.get_params(context) if not getattr(each, "hidden", False)]
     for argument in (each for each in parameters if isinstance(each, click.Argument)):
         panels.setdefault("Arguments", []).append((metavar(argument, context), help_of(argument)))
     for option in (each for each in parameters if isinstance(each, click.Option)):
         panels.setdefault(_panel_of(option, "Options"), []).append(_option_item(option, context))
     return panels
+
+
+def _subcommands(group: click.Group, context: click.Context) -> Iterator[tuple[str, str, str | None]]:
+    """Yield the name, the help and the panel of each visible command."""
+    if list_help := getattr(group, "list_help", None):  # `app.LazyGroup` builds no command for this
+        yield from list_help()
+        return
+    for name in group.list_commands(context):
+        child = group.get_command(context, name)
+        if child is not None and not child.hidden:
+            yield name, child.help or "", _panel_of(child, "")
 
 
 def _panel_of(owner: object, default: str) -> str:

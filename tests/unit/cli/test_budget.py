@@ -11,6 +11,9 @@ from pathlib import Path
 import pytest
 
 from bkctl import cli
+from bkctl.cli.app import root_command
+from bkctl.cli.help_text import HelpText
+from bkctl.cli.summaries import SUMMARIES
 
 LIGHT = {"bkctl", "click", "typer", "annotated_doc", "shellingham", "typing_extensions"}
 HEAVY_OF_PYTHON = {"multiprocessing", "http", "email", "urllib.request", "xml", "unittest", "tempfile"}
@@ -53,11 +56,21 @@ def test_metadata_commands_import_nothing_heavy(uri: str, tmp_path: Path, words:
 def test_a_verb_does_not_load_what_only_others_need(uri: str, tmp_path: Path, noun: str) -> None:
     imported = imported_by([noun, "list", "-u", uri], tmp_path)
     others = {Path(file).stem for file in Path(cli.__path__[0], "commands", noun).glob("*.py")}
-    others -= {"__init__", "app", "options", "rows"}
+    others -= {"__init__", "app", "listing"}
     assert len(others) >= 5
     assert imported.isdisjoint({f"bkctl.cli.commands.{noun}.{other}" for other in others})
     assert imported.isdisjoint(f"bkctl.formats.{name}" for name in ("cookie", "log_binding", "log_segment"))
     assert "bkctl.quorum.gaps" not in imported
+
+
+def test_the_root_help_imports_no_command(tmp_path: Path) -> None:
+    assert "bkctl.cli.commands" not in imported_by(["--help"], tmp_path)
+
+
+def test_the_root_help_has_the_summary_of_each_command() -> None:
+    root = root_command()
+    commands = {name: root.load(name) for name, _, _ in root.list_help()}
+    assert {name: HelpText.parse(each.help).summary for name, each in commands.items()} == SUMMARIES
 
 
 def test_what_a_shell_asks_loads_no_command_tree(tmp_path: Path) -> None:

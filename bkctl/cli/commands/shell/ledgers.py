@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli import confirm
-from bkctl.cli.commands.ledger.app import list_ledgers
+from bkctl.cli.commands.ledger.listing import list_ as list_ledgers
 from bkctl.cli.commands.ledger.read import print_entries
 from bkctl.cli.commands.ledger.show import show
 from bkctl.cli.commands.ledger.sinks import RowSink, Sink

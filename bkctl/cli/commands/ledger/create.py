@@ -1,0 +1,61 @@
+"""`bkctl ledger create`: creates an empty ledger."""
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from bkctl.cli import confirm
+from bkctl.cli.arguments import (
+    AckQuorumSize,
+    CustomMetadata,
+    Digest,
+    EnsembleSize,
+    PasswordFile,
+    WriteQuorumSize,
+    parse_new_ledger,
+    read_password,
+)
+from bkctl.cli.context import metadata_uri_to_change
+from bkctl.cli.description import emit_sentences
+from bkctl.cli.event_loop import run
+from bkctl.cli.operation_events import show_notice
+from bkctl.cli.render import Row
+from bkctl.cli.shared import ledger_sentences
+from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, ledger_row
+from bkctl.cli.traits import Traits
+
+if TYPE_CHECKING:
+    from bkctl.operations.ledgers.create import NewLedger
+
+
+@Traits(changes=True, one_row=True)
+def create(
+    ensemble: EnsembleSize = None,
+    write_quorum: WriteQuorumSize = None,
+    ack_quorum: AckQuorumSize = None,
+    digest: Digest = "crc32c",
+    meta: CustomMetadata = None,
+    ledger_id: Annotated[
+        str | None, typer.Option("--id", metavar="LEDGER", help="The ledger id. Default: a generated one.")
+    ] = None,
+    password_file: PasswordFile = None,
+) -> None:
+    """Create an empty, open ledger for a later 'ledger write LEDGER'.
+
+    `bkctl ledger create -E 5 -Q 3 -A 2 --meta owner=me`
+    """
+
+    wanted = parse_new_ledger(
+        ensemble, write_quorum, ack_quorum, digest, meta, ledger_id, read_password(password_file)
+    )
+    uri = metadata_uri_to_change()
+    confirm.preview("creates an empty ledger" + ("" if ledger_id is None else f" with the id {ledger_id}"))
+    emit_sentences("Ledger", [run(_create(uri, wanted))], LEDGER_COLUMNS, ledger_sentences.created)
+
+
+async def _create(uri: str, wanted: "NewLedger") -> Row:
+    from bkctl.client.bookkeeper import BookKeeper
+
+    async with await BookKeeper.connect(uri) as client:
+        writer = await wanted.create(client, unclaimed=True, progress=show_notice)
+        return ledger_row(writer.ledger_id, writer.metadata)
