@@ -26,6 +26,7 @@ async def test_a_server_is_followed_to_its_new_address_and_through_failed_lookup
     name_server.records["oxia"] = ["127.0.0.2"]
     with OxiaServer() as server:
         async with silent_relay(port_of(server), "127.0.0.2") as old:
+            server.allow_authority(f"oxia:{old.port}")
             connection = connection_to(f"oxia:{old.port}")
             try:
                 await connection.open()
@@ -55,6 +56,7 @@ async def test_the_certificate_must_match_the_name_and_not_the_address(name_serv
     keys = authority().write_pem(tmp_path, "oxia.example")
     name_server.records |= {"oxia.example": ["127.0.0.1"], "other.example": ["127.0.0.1"]}
     with OxiaServer(tls=[keys["tlsKeyStore"], keys["tlsCertificatePath"]]) as server:
+        server.allow_authority(f"oxia.example:{port_of(server)}")
         right, wrong = (
             connection_to(f"{name}:{port_of(server)}", oxia_trust_store=keys["tlsTrustStore"])
             for name in name_server.records

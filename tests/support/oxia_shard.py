@@ -45,6 +45,8 @@ class ShardData:
     sessions: dict[int, Session] = field(default_factory=dict)
     log: list[Message] = field(default_factory=list)  # a batch of notifications for each offset
     next_version_id: int = 0
+    is_fenced: bool = False  # for an election
+    is_splitting: bool = False
 
     def rank(self, key: str) -> Rank:
         if self.natural_order:
