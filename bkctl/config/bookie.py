@@ -25,13 +25,15 @@ from bkctl.config.likely_mistakes import store_warnings, value_warnings
 from bkctl.config.security import SecuritySettings, remove_unsupported_provider
 from bkctl.errors import BadInputError
 from bkctl.formats.cookie import Cookie, make_cookie
-from bkctl.formats.service_uri import DEFAULT_ROOT, from_zk_servers
+from bkctl.formats.service_uri import DEFAULT_ROOT, from_zk_servers, is_oxia
 from bkctl.types import Address
 
 MIB = 1 << 20
 
 # Write caches of 32 MiB give no higher throughput, and cost each bookie 46 MiB more.
 _ARENA_MIB = 12  # half of the default write cache: one half fills while the other is flushed
+
+_OXIA_SESSION_MS = 30_000  # Oxia takes 13 s to replace a frozen leader
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,8 +48,8 @@ class BookieSettings(SecuritySettings):
     on one machine.
     """
     zk_timeout_ms: int = _setting("zkTimeout", 10_000, low=1_000)
-    """The ZooKeeper session timeout in ms. A bookie that is unresponsive for this long loses its
-    registration.
+    """The timeout of the metadata store session in ms. A bookie that is unresponsive for this long loses its
+    registration. On Oxia, the default is 30000.
     """
 
     bookie_id: str = _setting("bookieId", "")
@@ -403,6 +405,8 @@ def _settings(found: ConfigValues) -> BookieSettings:
             servers[0], found.text("zkLedgersRootPath")[0] or DEFAULT_ROOT
         )
         origins["metadataServiceUri"] = servers[1]
+    if is_oxia(values.get("metadata_uri", "")):
+        values.setdefault("zk_timeout_ms", _OXIA_SESSION_MS)
     warnings, startup_errors = _check_other_keys(found)
     startup_errors += provider_errors
     if not values.get("journal_write_data", True):

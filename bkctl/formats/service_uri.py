@@ -133,6 +133,14 @@ def parse(text: str) -> ServiceUri:
             return ServiceUri(text, driver, _root(text, path or DEFAULT_ROOT), manager)
 
 
+def is_oxia(text: str) -> bool:
+    """Return whether `text` is a valid URI of Oxia."""
+    try:
+        return parse(text).driver is Driver.OXIA
+    except BadInputError:
+        return False
+
+
 def from_zk_servers(zk_servers: str, root: str = DEFAULT_ROOT, manager_name: str = "null") -> str:
     """Return the URI that is equivalent to the keys zkServers, zkLedgersRootPath and ledgerManagerType."""
     servers = ";".join(server.strip() for server in zk_servers.split(",") if server.strip())

@@ -11,6 +11,7 @@ from bkctl.config import upstream_keys
 from bkctl.config.bookie import MIB, BookieSettings, load_bookie_settings
 from bkctl.errors import BadInputError
 from bkctl.formats.cookie import encode, make_cookie
+from tests.support.oxia_cluster import FROZEN_FAILOVER_S
 from tests.unit.configuration_files import INCLUDED, READ_ALIKE
 
 _FIELDS = {each.metadata["key"]: each.name for each in fields(BookieSettings) if each.metadata}
@@ -183,6 +184,15 @@ def test_each_key_stands_in_one_list() -> None:
 def test_an_unreadable_file_is_named(tmp_path: Path) -> None:
     with pytest.raises(BadInputError, match=r"nowhere\.conf.*-c"):
         load_bookie_settings(tmp_path / "nowhere.conf", {})
+
+
+def test_the_default_session_on_oxia_outlasts_the_replacement_of_a_frozen_leader() -> None:
+    def timeout_ms(uri: str, **more: str) -> int:
+        return load_bookie_settings(None, {"metadataServiceUri": uri, **more}).zk_timeout_ms
+
+    assert timeout_ms("metadata-store:oxia://oxia:6648/bk") == 30_000 > 2_000 * FROZEN_FAILOVER_S
+    assert timeout_ms("oxia://oxia:6648/bk", zkTimeout="10000") == 10_000
+    assert timeout_ms("metadata-store:zk:host:2181") == timeout_ms("oxia://no-port") == 10_000
 
 
 def test_the_uri_is_composed_from_zk_servers() -> None:
