@@ -31,6 +31,7 @@ from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.hosts import HostDirectory
 from bkctl.metadata.outage import Outage
 from bkctl.metadata.retry import RetryPolicy
+from bkctl.metadata.watched_bookies import WatchedBookies
 from bkctl.metadata.watcher import WatchTasks, event_watcher
 from bkctl.runtime.tasks import cancel
 from bkctl.types import Address, BookieId
@@ -75,6 +76,7 @@ class RegistrationClient:
         self._root = root
         self._watches = WatchTasks(tree)
         self.hosts = HostDirectory(self)
+        self.watched_writable = WatchedBookies(tree, root, WRITABLE_PARENT)
 
     @property
     def outage(self) -> Outage:

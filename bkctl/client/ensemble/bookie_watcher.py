@@ -9,6 +9,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from copy import copy
 from dataclasses import replace
 
@@ -157,7 +158,17 @@ class BookieWatcher:
             IncorrectParameterError: The policy does not support these quorum sizes.
             MetadataStoreError: The metadata store failed.
         """
-        cluster, avoid = await self._cluster(())
+        watched = await self._registration.watched_writable.read() if self._snapshot is None else None
+        if watched is not None:
+            self._shuffle(watched)
+            with suppress(NotEnoughBookiesError):  # the watch may not have reported a new bookie yet
+                return await self._ensemble(quorums, custom_metadata, watched)
+        return await self._ensemble(quorums, custom_metadata, await self.writable())
+
+    async def _ensemble(
+        self, quorums: Quorums, custom_metadata: Mapping[str, bytes], writable: list[BookieId]
+    ) -> tuple[BookieId, ...]:
+        cluster, avoid = await self._cluster(writable, ())
         self._require_locations(cluster.writable)
         allowed = await self.apply_isolation(cluster, custom_metadata, quorums.ensemble_size)
         while not _has_hosts_for(allowed, quorums) and (
@@ -189,7 +200,8 @@ class BookieWatcher:
         for bookie_id in failed.values():
             self.report_failure(bookie_id)
         # One of several failed bookies may stay in the ensemble, so their hosts matter.
-        cluster, avoid = await self._cluster(ensemble, failed.values() if len(failed) == 1 else ())
+        leaving = failed.values() if len(failed) == 1 else ()
+        cluster, avoid = await self._cluster(await self.writable(), ensemble, leaving)
         if dispensable:
             exclude = exclude.union(self.quarantined())
         self._require_locations({*cluster.writable, *ensemble}.difference(failed.values()))
@@ -312,7 +324,7 @@ class BookieWatcher:
             MetadataStoreError: The metadata store failed.
         """
         bookie_ids = list(bookie_ids)
-        cluster, avoid = await self._cluster(bookie_ids)
+        cluster, avoid = await self._cluster(await self.writable(), bookie_ids)
         self._require_locations([*cluster.writable, *bookie_ids])
         return self._policy, replace(cluster, writable=[b for b in cluster.writable if b not in avoid])
 
@@ -360,13 +372,13 @@ class BookieWatcher:
             await asyncio.sleep(rest_s)
 
     async def _cluster(
-        self, ensemble: Sequence[BookieId], leaving: Collection[BookieId] = ()
+        self, writable: list[BookieId], ensemble: Sequence[BookieId], leaving: Collection[BookieId] = ()
     ) -> tuple[Cluster, set[BookieId]]:
         """Return a cluster view with the candidates and their locations, and the candidates to avoid.
 
         The hosts of the members that are `leaving` are not looked up, because most are no longer registered.
         """
-        candidates, avoid = await self._candidates()
+        candidates, avoid = await self._candidates(writable)
         if self._space is not None:
             candidates = await self._space.order(candidates)
         await self._locate(candidates)
@@ -383,9 +395,8 @@ class BookieWatcher:
             await self._locations.learn(new)
             self._located.update(new)
 
-    async def _candidates(self) -> tuple[list[BookieId], set[BookieId]]:
+    async def _candidates(self, listed: list[BookieId]) -> tuple[list[BookieId], set[BookieId]]:
         """Return the candidate bookies, and those among them that are only a last resort."""
-        listed = await self.writable()
         missing = self._listed.difference(listed)
         if missing and self._registration.outage.ended_within(REREGISTRATION_S):
             missing.difference_update(await self._registration.readonly())
