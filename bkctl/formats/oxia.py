@@ -8,6 +8,7 @@ Source: Oxia's client.proto.
 
 import enum
 from bisect import bisect_left
+from copy import copy
 from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
@@ -160,8 +161,21 @@ class ShardMap:
         if not is_partition or len(self.by_id) < len(self.shards):
             raise CorruptDataError("the shards of the namespace do not cover every key exactly once")
 
+    def __contains__(self, shard: Shard) -> bool:
+        return self.by_id.get(shard.id) == shard
+
     def shard_of(self, key: str) -> Shard:
-        return self.shards[bisect_left(self._ends, key_hash(key))]
+        return self.shard_at(key_hash(key))
+
+    def shard_at(self, hashed: int) -> Shard:
+        return self.shards[bisect_left(self._ends, hashed)]
+
+    def with_leader(self, shard: Shard) -> "ShardMap":
+        """Return a copy in which one of the shards has the leader of `shard`."""
+        changed = copy(self)
+        changed.by_id = self.by_id | {shard.id: self.by_id[shard.id]._replace(leader=shard.leader)}
+        changed.shards = list(changed.by_id.values())
+        return changed
 
 
 def _shard(assignment: Message) -> Shard:

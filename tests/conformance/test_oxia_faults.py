@@ -1,8 +1,7 @@
 """The Oxia driver under the faults of a sharded store, which the test double injects."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
@@ -18,9 +17,11 @@ from bkctl.errors import (
 )
 from bkctl.formats import oxia
 from bkctl.metadata.api import ANY_VERSION, EventKind, SessionState, SetOp, WatchEvent
-from bkctl.metadata.drivers import oxia_connection
+from bkctl.metadata.drivers import oxia_calls, oxia_connection
 from bkctl.metadata.drivers.oxia import OxiaTree
+from bkctl.metadata.drivers.oxia_write_stream import Write
 from tests.conformance.tree_drivers import Events
+from tests.support.oxia_client import opened
 from tests.support.oxia_server import OxiaProcess, OxiaServer
 from tests.support.polling import eventually_async
 from tests.support.reference_cycles import cyclic_garbage
@@ -34,16 +35,6 @@ def server() -> Iterator[OxiaServer]:
     with OxiaServer() as running:
         yield running
         assert running.misrouted == []
-
-
-@asynccontextmanager
-async def opened(server: OxiaServer | OxiaProcess, timeout_ms: int = 60_000) -> AsyncIterator[OxiaTree]:
-    tree = OxiaTree(server.address, "default", session_timeout_ms=timeout_ms)
-    try:
-        await tree.open()
-        yield tree
-    finally:
-        await tree.close()
 
 
 def populate(server: OxiaServer) -> None:
@@ -62,7 +53,8 @@ async def until(condition: Any, what: str) -> None:
 
 
 @pytest.mark.parametrize("old_release", [False, True])
-async def test_a_missing_namespace_is_named(old_release: bool) -> None:
+async def test_a_missing_namespace_is_named(old_release: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(oxia_connection, "_COORDINATOR_START_S", 0.05)
     with (
         OxiaServer(["other"], old_release=old_release) as server,
         pytest.raises(NoClusterError, match="has no namespace default"),
@@ -144,7 +136,7 @@ async def test_a_write_whose_response_is_lost_is_not_sent_again(server: OxiaServ
     async with opened(server) as tree:
         await tree.create("/node", b"0")
         server.fail_next("Write", applied=True)
-        with pytest.raises(MetadataUnreachableError):
+        with pytest.raises(MetadataUnreachableError, match=r"^Oxia .* /node, so its outcome is unknown"):
             await tree.set("/node", b"1", 0)
         assert (await tree.set("/node", b"2", ANY_VERSION)).version == 2
 
@@ -205,7 +197,7 @@ async def test_closing_fails_the_calls_in_flight(server: OxiaServer) -> None:
         calls = asyncio.gather(
             tree.get("/node"), tree.sync("/"), tree.exists("/n", Events()), return_exceptions=True
         )
-        await until(lambda: server.calls["Read"] and server.calls["Write"], "the requests arrive")
+        await until(lambda: server.calls["Read"] and server.calls["WriteStream"], "the requests arrive")
         await tree.close()
         assert {type(outcome) for outcome in await calls} == {MetadataLostError}
 
@@ -213,7 +205,7 @@ async def test_closing_fails_the_calls_in_flight(server: OxiaServer) -> None:
 async def test_closing_leaves_no_task_that_would_outlive_the_event_loop(
     server: OxiaServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(oxia_connection, "_COMPLETION_S", 60.0)
+    monkeypatch.setattr(oxia_calls, "_COMPLETION_S", 60.0)
     async with opened(server) as tree:
         await tree.create("/node", ephemeral=True)
         await tree.get("/node", Events())
@@ -348,7 +340,7 @@ async def test_a_session_that_was_given_up_is_closed_after_the_election(server: 
 async def test_a_write_that_is_abandoned_in_the_queue_is_not_sent(server: OxiaServer) -> None:
     async with opened(server) as tree:
         shard = tree._connection.shards.shard_of("/node")
-        write = asyncio.create_task(tree._connection.write(shard, {"puts": [{"key": "/node"}]}))
+        write = asyncio.create_task(tree._connection.write(shard, Write("puts", {"key": "/node"})))
         await asyncio.sleep(0)
         write.cancel()
         assert await tree.create("/node") == "/node"

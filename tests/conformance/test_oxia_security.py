@@ -1,5 +1,6 @@
 """TLS and tokens of the Oxia driver, configured by settings and by Pulsar's `configFilePath`."""
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -9,7 +10,7 @@ import pytest
 from bkctl.config.security import AccessSettings
 from bkctl.errors import BadInputError, MetadataAccessError, MetadataUnreachableError
 from bkctl.formats import service_uri
-from bkctl.metadata.drivers import oxia_connection
+from bkctl.metadata.drivers import oxia_calls
 from bkctl.metadata.store import make_tree
 from bkctl.operations.metadata.recording import tree_session
 from tests.support.certificates import Authority, authority
@@ -93,8 +94,14 @@ async def test_a_server_that_cannot_be_verified_gets_no_request(tmp_path: Path, 
 async def test_a_client_certificate_is_presented(tmp_path: Path) -> None:
     files, own = tls_files(tmp_path), authority().write_pkcs12(tmp_path / "client")
     with OxiaServer(tls=files) as server:
-        with pytest.raises((MetadataUnreachableError, MetadataAccessError)):
-            await use(server.uri(), 2_000, oxia_trust_store=files[2])
+        without_key, without_tls = await asyncio.gather(
+            use(server.uri(), 2_000, oxia_trust_store=files[2]),
+            use(server.uri(), 2_000),
+            return_exceptions=True,
+        )
+        assert (type(without_key), type(without_tls)) == (MetadataUnreachableError,) * 2
+        assert str(without_key).endswith("set bkctl.oxiaKeyStore")
+        assert str(without_tls).endswith("set bkctl.oxiaTls=true")
         assert not server.calls
         await use(
             server.uri(),
@@ -106,7 +113,7 @@ async def test_a_client_certificate_is_presented(tmp_path: Path) -> None:
 
 
 async def test_a_renewed_token_is_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(oxia_connection, "_CREDENTIALS_VALID_S", 0.0)
+    monkeypatch.setattr(oxia_calls, "_CREDENTIALS_VALID_S", 0.0)
     access = AccessSettings(oxia_token=private(tmp_path / "token", "first"))
     with OxiaServer(token="first") as server:
         async with tree_session(make_tree(service_uri.parse(server.uri()), access=access)) as tree:

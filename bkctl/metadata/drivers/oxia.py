@@ -7,20 +7,21 @@ Oxia is a flat, sharded key-value store without transactions; `MetadataTree.is_f
 - A deposed leader keeps serving reads until it learns of its replacement, but cannot commit a write. An
   update therefore fails because of a read only if a write to the same shard came before that read.
 - A listing fails unless every shard has responded completely and the shards have not changed meanwhile.
-- Reads are retried for up to the session timeout. A write that has been sent is not.
+- Requests are retried for up to the session timeout, but a write only if it was certainly not applied.
 
 Source: Pulsar's OxiaMetadataStore.
 """
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, MutableSet, Sequence
 from contextlib import aclosing
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, TypeVar
 
 from bkctl.errors import (
     BadVersionError,
+    MetadataAccessError,
     MetadataStoreError,
     MetadataUnreachableError,
     NodeExistsError,
@@ -45,12 +46,15 @@ from bkctl.metadata.api import (
 )
 from bkctl.metadata.drivers.oxia_session import OxiaSession, owner_of
 from bkctl.metadata.drivers.oxia_watches import Record
+from bkctl.metadata.drivers.oxia_write_stream import Write, WriteKind
 from bkctl.metadata.drivers.validation import ancestors, check_path, check_write, parent_and_name
 
 _LEAF = re.compile(r".*/(?:ur)?L[0-9]+")  # ledgers, under-replication markers and locks have no children
+_LEDGER = re.compile(r".*/L[0-9]+")
 _LOWEST, _HIGHEST = "\x01", "\U0010ffff"  # every legal name sorts between these
 _ROOT_RECORD: Message = {"version": {}}
 _KEYS_PER_ITERATION = 5_000
+_PARENTS_MAX = 1_000  # each has up to 10,000 ledgers
 
 T = TypeVar("T")
 
@@ -90,6 +94,11 @@ class OxiaTree(OxiaSession):
     """Implements the node operations of `MetadataTree` on one Oxia namespace."""
 
     _is_order_verified = False
+
+    @cached_property
+    def _ledger_parents(self) -> MutableSet[str]:
+        """The parents of ledgers that are known to exist. Each one is watched."""
+        return set()
 
     @property
     def is_flat(self) -> bool:
@@ -179,7 +188,7 @@ class OxiaTree(OxiaSession):
     async def _collect(self, shard: Shard, method: str, request: bytes, response: Schema) -> list[Any]:
         """Return the items of all responses to a request."""
         items: list[Any] = []
-        async with aclosing(self._connection.stream(shard.leader, method, request, response)) as messages:
+        async with aclosing(self._connection.stream(shard, method, request, response)) as messages:
             async for message in messages:
                 items += message[response.fields[0].name]
         return items
@@ -233,26 +242,27 @@ class OxiaTree(OxiaSession):
         check_path(path)
         await self._retry(partial(self._on_all_shards, self._connection.sync))
 
-    async def _write(self, kind: str, fields: Message, *expected: Status) -> Message:
-        """Send one of the "puts" or "deletes", and return its result."""
-        session_id = self._session_id
+    async def _write(self, kind: WriteKind, fields: Message, *expected: Status) -> Message:
+        """Send one of the "puts" or "deletes" until a leader accepts it, and return its result."""
+        session_id, write = self._session_id, Write(kind, fields)
 
-        async def find_leader() -> Shard:
-            shard = self._connection.shards.shard_of(fields["key"])
-            await self._connection.require_leader(shard)
-            return shard
+        async def send() -> Message:
+            return await self._connection.write(self._connection.shards.shard_of(fields["key"]), write)
 
-        shard = await self._retry(find_leader)
-        results = (await self._connection.write(shard, {kind: [fields]}))[kind]
-        if len(results) != 1:
-            raise MetadataUnreachableError(f"Oxia returned {len(results)} results for one write")
-        result: Message = results[0]
-        is_own = fields.get("client_identity") == self._identity and session_id == self._session_id
-        if is_own and result.get("status") == Status.SESSION_DOES_NOT_EXIST:
-            self._lose("Oxia has ended the session")
-            self._require_session()
-        if _status(result, *expected) == Status.OK and kind == "puts" and "version" not in result:
-            raise MetadataUnreachableError("Oxia accepted a write without returning its version")
+        try:
+            result = await self._retry(send, lambda: not write.may_be_applied)
+            is_own = fields.get("client_identity") == self._identity and session_id == self._session_id
+            if is_own and result.get("status") == Status.SESSION_DOES_NOT_EXIST:
+                self._lose("Oxia has ended the session")
+                self._require_session()
+            if _status(result, *expected) == Status.OK and kind == "puts" and "version" not in result:
+                raise MetadataUnreachableError("the response has no version")
+        except (MetadataUnreachableError, MetadataAccessError) as error:
+            if not write.may_be_applied:
+                raise
+            raise MetadataUnreachableError(
+                f"Oxia has not confirmed a change of {fields['key']}, so its outcome is unknown ({error})"
+            ) from None
         return result
 
     async def _current(self, path: str, version: int = ANY_VERSION) -> Message:
@@ -303,13 +313,30 @@ class OxiaTree(OxiaSession):
 
     async def _create_parents(self, path: str) -> None:
         """Create the missing ancestors from the top down, so that an interruption leaves no gap."""
-        paths = ancestors(path)
-        records = await self._retry(partial(self._read, paths, values=False))
+        paths, is_ledger = ancestors(path), _LEDGER.fullmatch(path) is not None
+        if is_ledger:  # no client prunes these parents, and reading them would involve several shards
+            paths = [parent for parent in paths if parent not in self._ledger_parents]
+        if is_ledger and self._notifications.is_established and len(self._ledger_parents) < _PARENTS_MAX:
+            records = await _all(map(self._watch_parent, paths))
+        else:
+            records = await self._retry(partial(self._read, paths, values=False))
         for parent, record in zip(paths, records, strict=True):
             if record is None:
                 await self._put_new(parent, {})
             else:
                 _require_persistent(parent, record)
+
+    async def _watch_parent(self, path: str) -> Message | None:
+        """Return the record of a ledger's parent, and remember a persistent one until it changes."""
+        parents = self._ledger_parents
+
+        async def read() -> Message | None:
+            return (await self._read([path], values=False))[0]
+
+        record = await self._watched(path, lambda _event: parents.discard(path), read)
+        if record is not None and "session_id" not in record["version"]:
+            parents.add(path)
+        return record
 
     async def _put_new(self, key: str, fields: Message) -> bool:
         put = {"key": key, "expected_version_id": MUST_NOT_EXIST, **fields}
@@ -352,6 +379,7 @@ class OxiaTree(OxiaSession):
         check_path(path)
         parent_and_name(path)  # the root cannot be deleted
         is_leaf = _LEAF.fullmatch(path) is not None
+        self._ledger_parents.discard(path)
         while True:
             delete: Message = {"key": path}
             if version != ANY_VERSION or not is_leaf:

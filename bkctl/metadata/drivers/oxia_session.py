@@ -20,7 +20,9 @@ from bkctl.formats import oxia
 from bkctl.formats.message import Message, encode
 from bkctl.formats.oxia import Shard
 from bkctl.metadata.api import SessionState
-from bkctl.metadata.drivers.oxia_connection import RETRY_S_MAX, OxiaConnection, SessionNotFoundError
+from bkctl.metadata.drivers.oxia_calls import RETRY_S_MAX
+from bkctl.metadata.drivers.oxia_connection import OxiaConnection
+from bkctl.metadata.drivers.oxia_errors import SessionNotFoundError
 from bkctl.metadata.drivers.oxia_watches import OxiaWatches
 from bkctl.metadata.drivers.session import SessionTree
 from bkctl.security.oxia_access import OxiaAccess
@@ -117,15 +119,17 @@ class OxiaSession(SessionTree):
         self._end_sessions()
         super()._lose(because)
 
-    async def _retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Return the result of an idempotent `attempt`, which is repeated within the current session."""
+    async def _retry(
+        self, attempt: Callable[[], Awaitable[T]], may_repeat: Callable[[], bool] = lambda: True
+    ) -> T:
+        """Return the result of `attempt`, which is repeated within the current session if `may_repeat`."""
         session_id = self._session_id
 
         async def in_session() -> T:
             self._require_same_session(session_id)
             return await attempt()
 
-        return await self._connection.retry(in_session)
+        return await self._connection.retry(in_session, may_repeat)
 
     def _require_same_session(self, session_id: int) -> None:
         self._require_session()

@@ -22,7 +22,8 @@ from bkctl.formats import oxia
 from bkctl.formats.message import Message, encode
 from bkctl.formats.oxia import NotificationType, Shard
 from bkctl.metadata.api import EventKind, Stat, Watcher, WatchEvent
-from bkctl.metadata.drivers.oxia_connection import RETRY_S, RETRY_S_MAX, OxiaConnection
+from bkctl.metadata.drivers.oxia_calls import RETRY_S, RETRY_S_MAX
+from bkctl.metadata.drivers.oxia_connection import OxiaConnection
 from bkctl.metadata.drivers.session import Change, WatchTable
 from bkctl.metadata.drivers.validation import parent_and_name
 
@@ -83,6 +84,11 @@ class OxiaWatches:
         self._is_established = False
         self._failure: tuple[type[BkctlError], str] = MetadataUnreachableError, ""
         self._attempted = asyncio.Event()  # set and replaced after each attempt to open the streams
+
+    @property
+    def is_established(self) -> bool:
+        """Whether a watch can be set without waiting for the streams."""
+        return self._is_established
 
     async def close(self) -> None:
         if self._task is not None:
@@ -158,7 +164,7 @@ class OxiaWatches:
 
     async def _follow_shard(self, shard: Shard, unopened: set[Shard]) -> None:
         request = encode(oxia.NOTIFICATIONS_REQUEST, {"shard": shard.id})
-        batches = self._connection.stream(shard.leader, "GetNotifications", request, oxia.NOTIFICATIONS)
+        batches = self._connection.stream(shard, "GetNotifications", request, oxia.NOTIFICATIONS)
         try:
             async with aclosing(batches):
                 async for batch in batches:
@@ -171,7 +177,8 @@ class OxiaWatches:
                     self._deliver(batch)
         except BkctlError as error:
             log.debug("no notifications from shard %d of Oxia: %s", shard.id, error)
-            self._failure = type(error), str(error)
+            is_outage = isinstance(error, MetadataUnreachableError)
+            self._failure = MetadataUnreachableError if is_outage else type(error), str(error)
 
     def _wake_readers(self) -> None:
         attempted, self._attempted = self._attempted, asyncio.Event()

@@ -60,9 +60,7 @@ def generations(store: MetadataStore) -> Generations:
 async def test_each_id_is_one_modification_of_the_counter(server: OxiaServer) -> None:
     async with opened(server) as first, opened(server) as second:
         assert await create(first) == 1
-        writes = server.calls["Write"]
         assert sorted(await asyncio.gather(*map(create, [first, second] * 10))) == list(range(2, 22))
-        assert server.calls["Write"] - writes == 2 * 20
         assert server.record(f"{ROOT}/idgen")["modifications_count"] == 21
 
 
