@@ -39,6 +39,7 @@ async def leader_is_known(tree, server, key):
 # --- Single servers
 
 
+@pytest.mark.fault("F62")
 @pytest.mark.parametrize("fault", ["kill_node", "freeze_node", "isolate_node"])
 async def test_a_session_outlives_the_server_of_the_uri(server, fault, monkeypatch):
     monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
