@@ -225,7 +225,8 @@ class OxiaCluster:
     def fail_next(self, method: str, *, times: int = 1, skip: int = 0, applied: bool = False) -> None:
         """Fail requests of a method with UNAVAILABLE, after `skip` others.
 
-        With `applied`, a "Write" takes effect first, and a "List" or "Read" sends its first item.
+        With `applied`, a "Write" takes effect first, and a "List" or "Read" sends its first item. In a
+        write stream, `skip` counts operations, because their division into requests depends on timing.
         """
         with self.lock:
             self.faults.append(Fault(method, skip, times, applied, None))

@@ -108,13 +108,14 @@ class OxiaService:
         if self._cluster.is_closing:
             context.abort(grpc.StatusCode.UNAVAILABLE, "the server is stopping")
 
-    def _apply_faults(self, method: str, context: Any) -> bool:
+    def _apply_faults(self, method: str, context: Any, operations: int = 1) -> bool:
         fault = next((fault for fault in self._cluster.faults if fault.method == method), None)
         if fault is None:
             return False
-        if fault.skip:
-            fault.skip -= 1
+        if fault.skip >= operations:
+            fault.skip -= operations
             return False
+        fault.skip = 0
         fault.times -= 1
         if not fault.times:
             self._cluster.faults.remove(fault)
@@ -247,10 +248,12 @@ class OxiaService:
             self._led(shard, context)
             self._track(context, shard["shard"])
         for request in requests:
-            method = "Write" if request["puts"] or request["deletes"] or request["ranges"] else "EmptyWrite"
+            operations = sum(len(request[kind]) for kind in ("puts", "deletes", "ranges"))
+            method = "Write" if operations else "EmptyWrite"
             with self._lock:
                 self._receive(method, context)
-                response = self._commit(request | shard, context, fails=self._apply_faults(method, context))
+                fails = self._apply_faults(method, context, operations or 1)
+                response = self._commit(request | shard, context, fails=fails)
             yield response
 
     def _notify(self, request: Message, context: Any) -> Iterator[Message]:
