@@ -20,6 +20,7 @@ from bkctl.monitoring.disk_health import (
     median_syncs_ms,
 )
 from bkctl.monitoring.event_log import down_since_ms
+from bkctl.monitoring.settings import SYNC_SLOW_MS
 from bkctl.monitoring.snapshot import (
     Bookie,
     BookieState,
@@ -50,7 +51,6 @@ DISK_WARNING_RATIO = 0.90  # bookies become read-only at 0.95 (diskUsageThreshol
 DISK_ERROR_RATIO = 0.95
 SKEW_RATIO = 0.30  # difference between the fullest and the emptiest ledger directory of a bookie
 SKEW_USED_RATIO = 0.70  # usage of the fullest one; below this, the difference does no harm yet
-SYNC_SLOW_MS = 1_000  # 99th percentile of a journal's syncs, for which every add waits
 UNSYNCED_SLOW_MS = 5_000  # age of an unsynced record; by default, its add has timed out by then
 WORKER_STUCK_MS = 3_600_000  # time spent on one ledger; Apache BookKeeper's workers give up after minutes
 COPIED_PER_MS_MIN = 5_000  # assumed minimum copy rate in bytes, which extends the limit for large ledgers

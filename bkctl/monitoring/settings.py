@@ -6,6 +6,8 @@ from typing import Any
 PROBE_ATTEMPTS = 2  # a bookie is unreachable only after this many probes have timed out
 RESPONSE_MS = 3_000
 STREAMS_EVERY_MS = 5_000
+SYNC_SLOW_MS = 1_000  # 99th percentile of a journal's syncs, for which every add waits
+NO_RATES = 0  # as the interval of statistics: only the health checks use them
 _SCAN_MS = 5_000  # a single snapshot counts the ledgers that it has read by then
 _RATES_MS = 250  # between the two responses from which rates are computed
 _BUDGET_MS_MIN = 300
@@ -23,6 +25,7 @@ def for_single_snapshot(budget_ms: int | None) -> dict[str, Any]:
     """
     return {
         "refresh_ms": _RATES_MS,
+        "rates": False,
         "timeout_ms": RESPONSE_MS if budget_ms is None else budget_ms // 6,
         "scan_ms_max": _SCAN_MS if budget_ms is None else budget_ms * 2 // 5,
         "lac_rows_max": 0,
@@ -47,7 +50,13 @@ class PollerSettings:
     busiest_max: int = 0  # open ledgers in `Snapshot.busiest`; twice as many LACs are read at each refresh
     at_once: int = 64
     statistics: bool = True  # read the bookies' statistics
+    rates: bool = True  # False does not wait for a second sample of them, unless a health check needs it
     replication: bool = True  # read the state of autorecovery
     retries: bool = True  # poll a bookie again after it has failed
     streams_every_ms: int | None = None  # None disables reading the streams
     history_every_ms: int | None = None  # None disables reading the history of events
+
+    @property
+    def statistics_interval_ms(self) -> int:
+        """The interval at which bookies are asked to send statistics, or NO_RATES."""
+        return self.refresh_ms if self.rates else NO_RATES

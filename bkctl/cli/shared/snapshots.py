@@ -100,7 +100,7 @@ def create_poller(store: "MetadataStore", **settings: Any) -> "ClusterPoller":
     from bkctl.monitoring.sources.live import LiveSource
 
     chosen = poller_settings.PollerSettings(**settings)
-    source = LiveSource(store, interval_ms=chosen.refresh_ms, timeout_ms=chosen.timeout_ms)
+    source = LiveSource(store, interval_ms=chosen.statistics_interval_ms, timeout_ms=chosen.timeout_ms)
     return ClusterPoller(source, chosen)
 
 

@@ -5,13 +5,14 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
 
 from bkctl.admin.rpc.client import connect
 from bkctl.admin.rpc.scrub_messages import decode_scrub_status
 from bkctl.admin.v1 import admin_pb2 as pb
-from bkctl.config.security import AccessSettings
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError
 from bkctl.metadata.registration import RegistrationClient
+from bkctl.monitoring.settings import NO_RATES, SYNC_SLOW_MS
 from bkctl.monitoring.snapshot import (
     BookieStatistics,
     CacheStatistics,
@@ -23,6 +24,9 @@ from bkctl.monitoring.snapshot import (
     hit_ratio,
 )
 from bkctl.types import BookieId
+
+if TYPE_CHECKING:
+    from bkctl.config.security import AccessSettings
 
 _INTERVAL_MS_MIN, _INTERVAL_MS_MAX = 200, 60_000  # the limits of the service
 _STALL_S = 15.0  # a stream is reopened after this much silence; even a busy bookie needs less
@@ -46,18 +50,22 @@ class _Stream:
 
 
 class AdminStatistics:
-    """Keeps a statistics stream open to each bookie, and returns its latest message on request."""
+    """Keeps a statistics stream open to each bookie, and returns its latest message on request.
+
+    If `interval_ms` is NO_RATES, the first message of a stream usually suffices for repeated requests.
+    """
 
     def __init__(
         self,
         registration: RegistrationClient,
         interval_ms: int,
         clock: Callable[[], float] = time.monotonic,
-        access: AccessSettings | None = None,
+        access: "AccessSettings | None" = None,
     ) -> None:
         self._access = access
         self._registration = registration
         self._interval_ms = min(max(interval_ms, _INTERVAL_MS_MIN), _INTERVAL_MS_MAX)
+        self._wants_rates = interval_ms != NO_RATES
         self._clock = clock
         self._streams: dict[BookieId, _Stream] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -108,9 +116,18 @@ class AdminStatistics:
         return self._clock() - stream.last_message_s > max(_STALL_S, 3 * self._interval_ms / 1000)
 
     def _has_recent_message(self, stream: _Stream) -> bool:
-        if stream.newest is None or stream.messages == stream.returned == 1:
+        if stream.newest is None:
+            return False
+        if stream.messages == stream.returned == 1 and self._needs_second_message(stream.newest):
             return False
         return (self._clock() - stream.last_message_s) * 1000 < 1.5 * self._interval_ms
+
+    def _needs_second_message(self, first: pb.Stats) -> bool:
+        """Return whether rates are wanted, or a journal may be slow.
+
+        The first message covers the whole uptime, so only the second shows whether slow syncs continue.
+        """
+        return self._wants_rates or any(journal.sync.max_ms >= SYNC_SLOW_MS for journal in first.journals)
 
     async def _follow(self, bookie_id: BookieId, stream: _Stream) -> None:
         try:

@@ -121,7 +121,7 @@ class StatusOperations(AdminBase):
         )
         source = LiveSource(
             self._store,
-            interval_ms=settings.refresh_ms,
+            interval_ms=settings.statistics_interval_ms,
             timeout_ms=settings.timeout_ms,
             credentials=self._credentials,
             access=self._admin_access,

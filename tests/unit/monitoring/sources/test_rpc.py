@@ -10,6 +10,7 @@ import pytest
 from bkctl.admin.rpc.stats import _certificate
 from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.errors import BookieHandleNotAvailableError
+from bkctl.monitoring.settings import NO_RATES, SYNC_SLOW_MS
 from bkctl.monitoring.sources import rpc
 from bkctl.monitoring.sources.rpc import AdminStatistics, statistics_of
 from bkctl.security.certificate import DAY_MS
@@ -67,6 +68,23 @@ async def test_a_bookie_that_was_started_again_is_asked_again_at_once(service: S
     service.broken.clear()
     service.said = [pb.Stats(ledgers=2)]
     assert (await statistics.latest(ONE)).ledger_count == 2
+    await statistics.close()
+
+
+@pytest.mark.parametrize(
+    ("interval_ms", "slowest_sync_ms", "waits"),
+    [(NO_RATES, SYNC_SLOW_MS - 1, False), (NO_RATES, SYNC_SLOW_MS, True), (250, 1, True)],
+)
+async def test_a_second_message_is_awaited_only_for_rates_or_after_a_slow_sync(
+    service: Service, interval_ms: int, slowest_sync_ms: int, waits: bool
+) -> None:
+    statistics = AdminStatistics(cast(Any, None), interval_ms, lambda: 0.0)
+    service.said = [pb.Stats(journals=[{"sync": {"count": 1, "max_ms": slowest_sync_ms}}])]
+    await statistics.latest(ONE)
+    second = asyncio.create_task(statistics.latest(ONE))
+    await asyncio.sleep(0)
+    assert second.done() is not waits
+    second.cancel()
     await statistics.close()
 
 
