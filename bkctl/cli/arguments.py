@@ -6,10 +6,9 @@ import sys
 import uuid
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO
+from typing import TYPE_CHECKING, Annotated, BinaryIO, NamedTuple
 
 import typer
 
@@ -95,8 +94,7 @@ CustomMetadata = Annotated[
 _FILE_BYTES_MAX = 64 << 20
 
 
-@dataclass(frozen=True, slots=True)
-class LedgerRange:
+class LedgerRange(NamedTuple):
     """The entries `first` to `last` of a ledger, inclusive. If `last` is None, the range is open-ended."""
 
     ledger_id: LedgerId

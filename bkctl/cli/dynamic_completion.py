@@ -17,6 +17,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from bkctl.runtime.user_directories import user_directory
+
 if TYPE_CHECKING:
     from bkctl.config.contexts import Context
     from bkctl.metadata.store import MetadataStore
@@ -130,10 +132,8 @@ def _files(line: Sequence[str], names: tuple[str, str], key: str, suffix: str) -
 def _of_cluster(kind: str, context: "Context", deadline_s: float) -> list[Value]:
     import hashlib
 
-    import platformdirs
-
     name = f"{kind}-{hashlib.sha256(context.metadata_uri.encode()).hexdigest()[:16]}"
-    path = Path(platformdirs.user_cache_path("bkctl"), "completion", name)
+    path = user_directory("cache") / "completion" / name
     if not _is_fresh(path) and os.fork() == 0:
         _refresh_and_end(path, kind, context)
     while not _is_fresh(path) and time.monotonic() < deadline_s:

@@ -43,9 +43,11 @@ def configure_process(*sources: "AccessSettings | None") -> None:
     Raises:
         BadInputError: a key file or a security setting cannot be used.
     """
+    given = [source for source in sources if source is not None]
+    if not given and process_access() is None:
+        return  # the process is already anonymous
     from bkctl.client.transport.handshake import set_process_credentials
 
-    given = [source for source in sources if source is not None]
     set_process_credentials(_merged(given) if given else None)
 
 

@@ -18,6 +18,7 @@ from typing import Any
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
 from bkctl.formats.bounded_json import parse_json
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.user_directories import user_directory
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
@@ -62,9 +63,7 @@ class Contexts:
 
 
 def contexts_path() -> Path:
-    import platformdirs
-
-    return Path(platformdirs.user_config_path("bkctl"), "contexts.json")
+    return user_directory("config") / "contexts.json"
 
 
 def read_contexts() -> Contexts:

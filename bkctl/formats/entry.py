@@ -325,7 +325,7 @@ def _fit(digest_type: DigestType, bodies: Sequence[bytes]) -> Iterable[bool]:
 def _digests_of(digest_type: DigestType, password: bytes) -> _Digests:
     """Return a function that lazily computes the digests of (header, payload) pairs."""
     if digest_type is DigestType.CRC32C:
-        from crc32c import crc32c  # the import takes 50 ms, so only commands that handle entries pay it
+        from bkctl.runtime.crc import crc32c
 
         pack_crc32c = Struct(">I").pack
         return lambda headers, payloads: map(pack_crc32c, map(crc32c, payloads, map(crc32c, headers)))
@@ -344,7 +344,7 @@ def _digests_of(digest_type: DigestType, password: bytes) -> _Digests:
 def _crc_of(digest_type: DigestType) -> Crc | None:
     """Return the checksum function of a digest type, or None if it is not a CRC."""
     if digest_type is DigestType.CRC32C:
-        from crc32c import crc32c
+        from bkctl.runtime.crc import crc32c
 
         return crc32c
     return zlib.crc32 if digest_type is DigestType.CRC32 else None

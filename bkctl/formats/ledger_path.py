@@ -13,8 +13,8 @@ Source: upstream StringUtils and the ledger managers.
 import enum
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
 from functools import cache
+from typing import NamedTuple
 
 from bkctl.errors import CorruptDataError, IncorrectParameterError
 from bkctl.types import LedgerId
@@ -27,8 +27,7 @@ SPECIAL_CHILDREN = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Shape:
+class Shape(NamedTuple):
     """A way to split an id into path components. `digits` holds the length of each component."""
 
     digits: tuple[int, ...]

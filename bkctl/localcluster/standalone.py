@@ -17,6 +17,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, MetadataStoreError
 from bkctl.formats.small_files import LOST_AND_FOUND
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.user_directories import user_directory
 
 BOOKIE_ID = "standalone"  # not HOST:PORT, so that it can restart on another port
 
@@ -32,9 +33,7 @@ class Standalone:
     @classmethod
     def of_user(cls) -> "Standalone":
         """Return the standalone bookie of the user who runs this process. It need not exist yet."""
-        import platformdirs
-
-        return cls(Path(platformdirs.user_data_path("bkctl"), "standalone").absolute())
+        return cls((user_directory("data") / "standalone").absolute())
 
     @property
     def conf(self) -> Path:

@@ -12,10 +12,9 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-import psutil
-
 from bkctl.errors import CorruptDataError, NotFoundError
 from bkctl.formats.bounded_json import parse_json
+from bkctl.localcluster.process_table import find_process
 from bkctl.runtime.files import replace_file
 
 _FILE_NAME = "cluster.json"
@@ -25,7 +24,7 @@ _BOOKIE_TIMEOUT_S = 15.0
 
 @dataclass(frozen=True, slots=True)
 class ProcessIdentity:
-    """A local process. `started` is its start time according to psutil, in seconds."""
+    """A local process. `started` is its start time, in seconds since the epoch."""
 
     pid: int
     started: float
@@ -33,19 +32,14 @@ class ProcessIdentity:
     @classmethod
     def of(cls, pid: int) -> "ProcessIdentity | None":
         """Identify the process with this pid, or return None if it has exited."""
-        try:
-            return cls(pid, psutil.Process(pid).create_time())
-        except psutil.NoSuchProcess:
-            return None
+        process = find_process(pid)
+        return None if process is None else cls(pid, process.started)
 
     @property
     def running(self) -> bool:
-        try:
-            process = psutil.Process(self.pid)
-            # The kernel counts start times in ticks of 10 ms; psutil's boot time may round them.
-            return abs(process.create_time() - self.started) < 1 and process.status() != psutil.STATUS_ZOMBIE
-        except psutil.NoSuchProcess:
-            return False
+        process = find_process(self.pid)
+        # The kernel counts start times in ticks of 10 ms, from a boot time that it rounds.
+        return process is not None and abs(process.started - self.started) < 1 and not process.is_zombie
 
     def send(self, signal_number: int) -> None:
         """Signal the process unless it has exited or its pid has been reused."""

@@ -24,7 +24,6 @@ from bkctl.formats.ledger_path import ManagerType, is_ledger_child, is_special_c
 from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree
 from bkctl.metadata.bookie_nodes import list_bookies, no_cluster
 from bkctl.metadata.flat_store import DEPTH_IN_USE, read_outline
-from bkctl.metadata.generations import timeline_path
 from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
 
@@ -104,6 +103,8 @@ async def require_no_remains(
     path = f"{root}/{name}" if name else root
     if tree.sharding is None or await tree.exists(path) is not None:
         return
+    from bkctl.metadata.generations import timeline_path  # every command imports this module
+
     outline = await read_outline(tree, root)
     has_remains = (
         outline.has_children(f"{root}/cookies")

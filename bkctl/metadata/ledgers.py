@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from heapq import merge
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from bkctl.errors import (
     BadVersionError,
@@ -29,11 +29,13 @@ from bkctl.formats.layout import Layout
 from bkctl.formats.ledger_path import ManagerType, Shape, check_creatable, ledger_path, ledger_paths
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, Watcher
 from bkctl.metadata.flat_store import Outline
-from bkctl.metadata.ledger_ids import LedgerIdGenerator
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
 from bkctl.metadata.watcher import WatchTasks
 from bkctl.runtime.batches import batched
 from bkctl.types import LedgerId, LedgerMetadata, Versioned
+
+if TYPE_CHECKING:
+    from bkctl.metadata.ledger_ids import LedgerIdGenerator
 
 _NAMES_AT_ONCE = 1_000  # node names per batch, which occupy the event loop for 1 to 2 ms
 _SORTED_AT_ONCE = 10_000
@@ -59,10 +61,15 @@ class LedgerManager:
         self._tree = tree
         self._root = root
         self._manager = layout.manager
-        self._ids = LedgerIdGenerator(tree, root, self._manager)
         self._watches = WatchTasks(tree)
         self._instance_id: bytes | None = None
         self._recreated: set[LedgerId] = set()
+
+    @cached_property
+    def _ids(self) -> "LedgerIdGenerator":
+        from bkctl.metadata.ledger_ids import LedgerIdGenerator  # most commands create no ledger
+
+        return LedgerIdGenerator(self._tree, self._root, self._manager)
 
     def retry_policy(self, limit_ms: float | None) -> RetryPolicy:
         """Return a policy that retries during an outage for `limit_ms`, or indefinitely if that is None."""

@@ -5,7 +5,7 @@ Source: upstream MetadataDrivers, ZKMetadataDriverBase.
 
 import asyncio
 import logging
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,23 +13,23 @@ from bkctl.errors import BkctlError, NoClusterError
 from bkctl.formats import service_uri
 from bkctl.formats.layout import DEFAULT_LAYOUT, Layout, layout_of
 from bkctl.formats.service_uri import Driver, ServiceUri
-from bkctl.metadata.addresses import BookieAddresses
 from bkctl.metadata.api import MetadataTree, SessionState
 from bkctl.metadata.bookie_nodes import no_cluster
 from bkctl.metadata.cluster import init_cluster, read_layout, require_no_remains, require_same_manager
-from bkctl.metadata.cookies import CookieManager
 from bkctl.metadata.ledgers import LedgerManager
-from bkctl.metadata.maintenance import MaintenanceManager
 from bkctl.metadata.migration import PulsarMigration
 from bkctl.metadata.migration_guard import MigrationGuard, guard_of
-from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.session_cache import SessionCache
 from bkctl.metadata.shard_check import ShardCheck
-from bkctl.metadata.underreplication import Underreplication
 from bkctl.security.credentials import process_access
 
 if TYPE_CHECKING:
     from bkctl.config.security import AccessSettings
+    from bkctl.metadata.addresses import BookieAddresses
+    from bkctl.metadata.cookies import CookieManager
+    from bkctl.metadata.maintenance import MaintenanceManager
+    from bkctl.metadata.registration import RegistrationClient
+    from bkctl.metadata.underreplication import Underreplication
 
 SESSION_TIMEOUT_MS = 10_000  # upstream's zkTimeout
 
@@ -42,7 +42,8 @@ class MetadataStore:
     """A session with the metadata store, which is reopened whenever it is lost, until `close`.
 
     The managers (`ledgers`, `registration`, `cookies`, `underreplication` and others) share the session.
-    Their watches continue in a new session, and `RegistrationManager` registers the bookie again.
+    Their watches continue in a new session, and `RegistrationManager` registers the bookie again. Most
+    are imported and created at their first use, because a command needs only one or two.
     """
 
     def __init__(self, uri: ServiceUri, tree: MetadataTree, layout: Layout) -> None:
@@ -51,15 +52,40 @@ class MetadataStore:
         self.root = uri.root
         self.layout = layout
         self.ledgers = LedgerManager(tree, uri.root, layout)
-        self.registration = RegistrationClient(tree, uri.root)
-        self.addresses = BookieAddresses(tree, self.registration)
-        self.cookies = CookieManager(tree, uri.root)
-        self.underreplication = Underreplication(tree, uri.root)
-        self.maintenance = MaintenanceManager(tree, uri.root)
         self.migration = PulsarMigration(tree, uri.root)
         self.shards = ShardCheck(tree, uri.root)
         self._reopening: asyncio.Task[None] | None = None
         tree.on_session(self._session_changed)
+
+    @cached_property
+    def registration(self) -> "RegistrationClient":
+        from bkctl.metadata.registration import RegistrationClient
+
+        return RegistrationClient(self.tree, self.root)
+
+    @cached_property
+    def addresses(self) -> "BookieAddresses":
+        from bkctl.metadata.addresses import BookieAddresses
+
+        return BookieAddresses(self.tree, self.registration)
+
+    @cached_property
+    def cookies(self) -> "CookieManager":
+        from bkctl.metadata.cookies import CookieManager
+
+        return CookieManager(self.tree, self.root)
+
+    @cached_property
+    def underreplication(self) -> "Underreplication":
+        from bkctl.metadata.underreplication import Underreplication
+
+        return Underreplication(self.tree, self.root)
+
+    @cached_property
+    def maintenance(self) -> "MaintenanceManager":
+        from bkctl.metadata.maintenance import MaintenanceManager
+
+        return MaintenanceManager(self.tree, self.root)
 
     @property
     def uri(self) -> ServiceUri:
@@ -110,12 +136,9 @@ class MetadataStore:
         """Cancel all watches and end the session. Idempotent."""
         if self._reopening is not None:
             self._reopening.cancel()
-        await self.migration.close()
-        await self.addresses.close()
-        await self.ledgers.close()
-        await self.registration.close()
-        await self.underreplication.close()
-        await self.maintenance.close()
+        for name in ("migration", "addresses", "ledgers", "registration", "underreplication", "maintenance"):
+            if name in vars(self):  # it has been created
+                await getattr(self, name).close()
         await self.tree.close()
 
     def _session_changed(self, state: SessionState) -> None:

@@ -265,7 +265,7 @@ _DIGEST_FIELDS = {DigestType.CRC32C: Struct(">I"), DigestType.CRC32: Struct(">Q"
 
 def _crc(digest_type: DigestType, data: bytes) -> int:
     if digest_type is DigestType.CRC32C:
-        from crc32c import crc32c
+        from bkctl.runtime.crc import crc32c
 
         return int(crc32c(data))
     import zlib

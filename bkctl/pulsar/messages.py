@@ -202,7 +202,7 @@ def _framed(data: bytes, offset: int) -> tuple[bytes, int]:
 
 def _checked(data: bytes) -> bytes:
     """Verify the checksum and return the bytes that it covers. Raises CorruptDataError."""
-    from crc32c import crc32c
+    from bkctl.runtime.crc import crc32c
 
     start = len(_CHECKSUM) + 4
     if crc32c(data[start:]) != int.from_bytes(data[len(_CHECKSUM) : start], "big"):

@@ -1,12 +1,14 @@
 """The fast path for a sequence of add responses that belong to many ledgers."""
 
 from collections.abc import Mapping, Sequence
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from bkctl.native import loop
-from bkctl.quorum.add_pipeline import AddPipeline
 from bkctl.quorum.fast_path import FastPath
 from bkctl.types import BookieId, EntryId
+
+if TYPE_CHECKING:
+    from bkctl.quorum.add_pipeline import AddPipeline
 
 
 @loop
@@ -26,7 +28,7 @@ def note_stored(
         try:
             known = None
             if path is not None:
-                known = cast(AddPipeline, path.adds).stored_next(bookie_id, first, last)
+                known = cast("AddPipeline", path.adds).stored_next(bookie_id, first, last)
         except AssertionError:  # the writer's slow path raises it again
             known = None
         if known is None:

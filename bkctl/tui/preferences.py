@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.user_directories import user_directory
 from bkctl.tui.feed import REFRESH_MS_MAX, REFRESH_MS_MIN
 
 _FILE_BYTES_MAX = 64 * 1024
@@ -40,9 +41,7 @@ class Preferences:
 
 
 def preferences_path() -> Path:
-    import platformdirs
-
-    return Path(platformdirs.user_config_path("bkctl"), "top.json")
+    return user_directory("config") / "top.json"
 
 
 def read_preferences(path: Path) -> Preferences:

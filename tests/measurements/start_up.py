@@ -1,43 +1,96 @@
-"""Measures the startup cost of commands: user and system time in ms, as the median of ten runs.
+"""Measures the CPU time of everyday commands on a temporary local cluster, as multiples of a floor.
 
-    python -m tests.measurements.start_up                        # with a temporary SQLite store
-    python -m tests.measurements.start_up zk://h1:2181/ledgers   # with this store
+    python -m tests.measurements.start_up
+    python -m tests.measurements.start_up --compare DIR   # also the package `bkctl` that is built in DIR
 
-The targets are 100 ms for `--version`, and 200 ms for a command that reads the metadata store. All commands
-take longer on a busy machine.
+The floor is a Python process that imports typer, asyncio, sqlite3 and json. It runs between the commands,
+so that the ratios are valid on a busy machine too. The targets are 1.3 times the floor, and 1.6 times for
+`health` and `cluster status`. The idle time is the elapsed time minus the CPU time, so it includes
+waits for a CPU.
 """
 
+import argparse
 import os
 import statistics
 import subprocess
 import sys
 import tempfile
+import time
+from collections import defaultdict
 from pathlib import Path
+from typing import NamedTuple
 
-_RUNS = 10
-_LINES = ("--version", "metadata ls", "ledger list", "bookie list")
+_LINES = (
+    "ledger list",
+    "ledger show 0",
+    "ledger read 0",
+    "ledger write",
+    "bookie list",
+    "--help",
+    "ledger --help",
+    "ledger read --help",
+    "health",
+    "cluster status",
+    "top --once",
+)
+_FLOOR = [sys.executable, "-c", "import typer, asyncio, sqlite3, json"]
 _BKCTL = str(Path(sys.executable).with_name("bkctl"))  # the installed script; `python -m` is slower
 
 
-def main(uri: str = "") -> None:
+class _Run(NamedTuple):
+    cpu_ms: float
+    idle_ms: float
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--runs", type=int, default=7)
+    parser.add_argument("--compare", metavar="DIR")
+    arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="bkctl-start-up-") as home:
-        if not uri:
-            uri = f"sqlite://{home}/metadata.db"
-            subprocess.run([_BKCTL, "cluster", "init", "-u", uri], capture_output=True, check=True)
-        print(f"load of the machine: {os.getloadavg()[0]:.1f}")
+        own = {key: value for key, value in os.environ.items() if not key.startswith("BKCTL_")}
+        own.pop("PYTHONDONTWRITEBYTECODE", None)
+        own |= {f"XDG_{kind}_HOME": f"{home}/{kind}" for kind in ("CACHE", "CONFIG", "DATA", "STATE")}
+        versions = {"this": own}
+        if arguments.compare:
+            versions["other"] = own | {"PYTHONPATH": os.path.abspath(arguments.compare)}
+        entry = Path(home, "entry")
+        entry.write_text("hello\n")
+        directory = ["--dir", f"{home}/cluster"]
+        subprocess.run([_BKCTL, "cluster", "up", "-d", *directory], env=own, capture_output=True, check=True)
+        try:
+            _run([_BKCTL, "ledger", "write"], own, entry)
+            _report(versions, entry, arguments.runs)
+        finally:
+            subprocess.run([_BKCTL, "cluster", "down", *directory], env=own, capture_output=True, check=True)
+
+
+def _report(versions: dict[str, dict[str, str]], entry: Path, count: int) -> None:
+    """Print medians, which ignore a first run that compiles byte code."""
+    floors: list[float] = []
+    runs: dict[tuple[str, str], list[_Run]] = defaultdict(list)
+    for _ in range(count):
         for line in _LINES:
-            cluster = [] if line.startswith("-") else ["-u", uri]
-            times = [_cpu_ms([*line.split(), *cluster]) for _ in range(_RUNS)]
-            print(f"{line:12} {statistics.median(times):4.0f}")
+            floors.append(_run(_FLOOR, versions["this"], entry).cpu_ms)
+            for version, environment in versions.items():
+                runs[line, version].append(_run([_BKCTL, *line.split()], environment, entry))
+    floor_ms = statistics.median(floors)
+    print(f"floor: {floor_ms:.0f} ms; load of the machine: {os.getloadavg()[0]:.1f}")
+    print(f"{'COMMAND':20}{'VERSION':8}{'CPU, ms':>8}{'RATIO':>7}{'IDLE, ms':>10}")
+    for (line, version), some in runs.items():
+        cpu_ms, idle_ms = statistics.median(run.cpu_ms for run in some), min(run.idle_ms for run in some)
+        print(f"{line:20}{version:8}{cpu_ms:8.0f}{cpu_ms / floor_ms:7.2f}{max(idle_ms, 0):10.0f}")
 
 
-def _cpu_ms(arguments: list[str]) -> float:
-    nowhere = [(os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0)]
-    pid = os.posix_spawn(_BKCTL, [_BKCTL, *arguments], os.environ, file_actions=nowhere)
-    _, status, usage = os.wait4(pid, 0)
-    assert os.waitstatus_to_exitcode(status) == 0, arguments
-    return (usage.ru_utime + usage.ru_stime) * 1000
+def _run(command: list[str], environment: dict[str, str], stdin: Path) -> _Run:
+    files = [(os.POSIX_SPAWN_OPEN, 0, str(stdin), os.O_RDONLY, 0)]
+    files += [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_WRONLY, 0) for number in (1, 2)]
+    started_s = time.monotonic()
+    _, status, usage = os.wait4(os.posix_spawn(command[0], command, environment, file_actions=files), 0)
+    elapsed_s, cpu_s = time.monotonic() - started_s, usage.ru_utime + usage.ru_stime
+    assert os.waitstatus_to_exitcode(status) in (0, 11), command  # `health` may warn about this machine
+    return _Run(cpu_s * 1000, (elapsed_s - cpu_s) * 1000)
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

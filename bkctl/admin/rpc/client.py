@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 
@@ -23,7 +23,6 @@ from bkctl.admin.rpc.channel import AdminChannel, completes_within
 from bkctl.admin.rpc.scrub_messages import decode_scrub_status
 from bkctl.admin.rpc.tunnel import Tunnel
 from bkctl.admin.v1 import admin_pb2 as pb
-from bkctl.config.security import AccessSettings
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError, NotFoundError, SecurityError
 from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.scrub import ScrubStatus
@@ -31,6 +30,9 @@ from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.runtime import connection_errors, resolver
 from bkctl.types import Address, BookieId
+
+if TYPE_CHECKING:
+    from bkctl.config.security import AccessSettings
 
 _CALL_S = 5.0
 _DIRECTORY_S = 3600.0  # it may wait for a hung disk, or scan all ledger metadata
@@ -308,7 +310,7 @@ async def connect(
     bookie_id: BookieId,
     *,
     timeout_s: float = _CALL_S,
-    access: AccessSettings | None = None,
+    access: "AccessSettings | None" = None,
 ) -> AdminClient:
     """Connect to the admin service in a bookie's registration, and verify that it belongs to that bookie.
 

@@ -11,7 +11,6 @@ import tempfile
 
 from bkctl.admin.endpoint import AdminEndpoint
 from bkctl.admin.sockets import RelayProtocol
-from bkctl.admin.tls import connect_tls
 from bkctl.errors import BkctlError, SecurityError
 from bkctl.runtime.tasks import cancel
 
@@ -53,6 +52,8 @@ class Tunnel:
         task.add_done_callback(self._tasks.discard)
 
     async def _relay(self, local: "RelayProtocol") -> None:
+        from bkctl.admin.tls import connect_tls  # a client without TLS imports this module too
+
         remote = _RemoteSide(self._relays, self)
         try:
             await connect_tls(remote, self._endpoint, ["h2"])

@@ -14,6 +14,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.filters.quantities import parse_duration_ms
 from bkctl.formats.bounded_json import parse_json
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.user_directories import user_directory
 
 Mutes = Mapping[str, int | None]
 """Maps a code to the expiry of its mute in milliseconds since 1970, or to None if it never expires."""
@@ -22,9 +23,7 @@ _FILE_BYTES_MAX = 1 << 20
 
 
 def mutes_path() -> Path:
-    import platformdirs
-
-    return Path(platformdirs.user_state_path("bkctl"), "mutes.json")
+    return user_directory("state") / "mutes.json"
 
 
 def read_mutes(uri: str, now_ms: int) -> Mutes:

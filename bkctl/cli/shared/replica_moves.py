@@ -12,7 +12,6 @@ from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import NO_RESULTS, Column, Row, RowWriter
-from bkctl.cli.shared.impact import assess_impact
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import LedgerId
@@ -101,5 +100,7 @@ def describe_fencing(uri: str, ledgers: "AffectedLedgers") -> str:
     """Return the clause of a prompt that says which writers may be fenced."""
     if not ledgers.unclosed:
         return ""
+    from bkctl.cli.shared.impact import assess_impact
+
     closes = f"; closes {len(ledgers.unclosed):,} of them if their writers are idle"
     return closes + run(assess_impact(uri, ledgers.unclosed)).users

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.user_directories import user_directory
 
 if TYPE_CHECKING:
     from bkctl.monitoring.ledger_scan import ScanPosition
@@ -41,9 +42,7 @@ def save_position(uri: str, position: "ScanPosition") -> None:
 
 
 def _path() -> Path:
-    import platformdirs
-
-    return Path(platformdirs.user_state_path("bkctl"), "passes.json")
+    return user_directory("state") / "passes.json"
 
 
 def _read() -> dict[str, Any]:

@@ -29,6 +29,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
 from bkctl.errors import MetadataLostError, MetadataUnreachableError
 from bkctl.metadata.api import SessionState
@@ -172,8 +173,7 @@ def end_session(database: Database, session_id: int) -> None:
         pass  # without the row the file is never read, and its name is not reused
 
 
-@dataclass(frozen=True, slots=True)
-class _SessionRow:
+class _SessionRow(NamedTuple):
     """A row of the `session` table."""
 
     id: int

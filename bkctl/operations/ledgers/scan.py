@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import BadInputError, MetadataSerializationError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
@@ -53,8 +53,7 @@ async def all_metadata(
         yield [(ledger_id, found) for ledger_id, found in group if isinstance(found, LedgerMetadata)]
 
 
-@dataclass(frozen=True, slots=True)
-class AgeLimit:
+class AgeLimit(NamedTuple):
     """An age, and the current time on the clocks of this machine and of the metadata store."""
 
     age_ms: float

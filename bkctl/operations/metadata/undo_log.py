@@ -58,6 +58,7 @@ from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.operations.progress import ProgressCallback, notify
 from bkctl.runtime.threads import in_thread
 from bkctl.runtime.timestamps import iso_time, now_ms
+from bkctl.runtime.user_directories import user_directory
 
 FORMAT = "bkctl-changes-1"
 PART_BYTES = 16 << 20
@@ -69,9 +70,7 @@ _naming = threading.Lock()  # held from the choice of a file name until the file
 
 def undo_directory() -> Path:
     """Return the usual directory of the undo log, which may not exist yet."""
-    import platformdirs
-
-    return Path(platformdirs.user_state_path("bkctl"), "changes")
+    return user_directory("state") / "changes"
 
 
 def _fallback_directory() -> Path:

@@ -12,6 +12,7 @@ import pytest
 
 from bkctl import cli
 from bkctl.cli.app import root_command
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.help_text import HelpText
 from bkctl.cli.summaries import SUMMARIES
 
@@ -19,7 +20,7 @@ LIGHT = {"bkctl", "click", "typer", "annotated_doc", "shellingham", "typing_exte
 HEAVY_OF_PYTHON = {"multiprocessing", "http", "email", "urllib.request", "xml", "unittest", "tempfile"}
 
 
-def imported_by(arguments: list[str], config: Path) -> set[str]:
+def imported_by(arguments: list[str], config: Path, exit_code: int = 0) -> set[str]:
     """The names that the command adds to sys.modules."""
     code = (
         "import sys; before = {*sys.modules}; from bkctl.__main__ import main; code = main(sys.argv[1:]); "
@@ -30,9 +31,15 @@ def imported_by(arguments: list[str], config: Path) -> set[str]:
         capture_output=True,
         text=True,
         env={**os.environ, "XDG_CONFIG_HOME": str(config)},
-        check=True,
     )
-    return set(result.stderr.split())
+    assert result.returncode == exit_code, result.stderr
+    return set(result.stderr.splitlines()[-1].split())
+
+
+def packages_of(modules: set[str]) -> set[str]:
+    """The top-level packages outside the standard library. Cython adds modules that belong to none."""
+    names = {name.partition(".")[0] for name in modules if "cython" not in name}
+    return {name for name in names - sys.stdlib_module_names if not name.startswith("_sysconfigdata")}
 
 
 @pytest.mark.parametrize(
@@ -48,8 +55,45 @@ def imported_by(arguments: list[str], config: Path) -> set[str]:
 def test_metadata_commands_import_nothing_heavy(uri: str, tmp_path: Path, words: str) -> None:
     arguments = words.split() + (["-u", uri] if words.startswith(("bookie", "ledger", "metadata")) else [])
     imported = imported_by(arguments, tmp_path)
-    assert {name.partition(".")[0] for name in imported} - sys.stdlib_module_names <= LIGHT
+    assert packages_of(imported) <= LIGHT
     assert imported.isdisjoint({*HEAVY_OF_PYTHON, "bkctl.operations.metadata.undo_log"})
+
+
+@pytest.mark.parametrize(
+    ("words", "exit_code", "modules_max", "packages"),
+    [
+        ("--help", 0, 44, set()),
+        ("ledger --help", 0, 112, set()),
+        ("ledger read --help", 0, 67, set()),
+        ("ledger list", 0, 120, set()),
+        ("bookie list", 0, 123, set()),
+        ("ledger show 0", ExitCode.NOT_FOUND, 128, set()),
+        ("ledger read 0", ExitCode.NOT_FOUND, 222, {"uvloop"}),
+        ("health", 10, 190, set()),
+        ("cluster status", 10, 190, set()),
+    ],
+)
+def test_everyday_commands_stay_within_their_budget(
+    uri: str, tmp_path: Path, words: str, exit_code: int, modules_max: int, packages: set[str]
+) -> None:
+    """The cluster is empty, and is selected by the current context, as a local cluster is."""
+    imported_by(["context", "add", "empty", uri], tmp_path)
+    imported = imported_by(words.split(), tmp_path, exit_code)
+    assert packages_of(imported) <= LIGHT | packages
+    assert sum(name.startswith("bkctl.") for name in imported) <= modules_max
+
+
+@pytest.mark.parametrize(
+    ("module", "unwanted"),
+    [
+        ("bkctl.runtime.crc", {"crc32c", "importlib.metadata"}),
+        ("bkctl.monitoring.sources.live", {"bkctl.quorum.actions", "grpc", "numpy"}),
+        ("bkctl.monitoring.sources.rpc", {"bkctl.config.security", "bkctl.security.tls", "bkctl.server"}),
+    ],
+)
+def test_the_modules_that_reach_bookies_import_only_what_they_need(module: str, unwanted: set[str]) -> None:
+    code = f"import sys, {module}; print(*sys.modules)"
+    assert unwanted.isdisjoint(subprocess.check_output([sys.executable, "-c", code], text=True).split())
 
 
 @pytest.mark.parametrize("noun", ["bookie", "ledger"])

@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.user_directories import user_directory
 
 LINES_MAX = 10_000
 
@@ -19,9 +20,7 @@ _SECRET = re.compile(
 
 
 def history_path() -> Path:
-    import platformdirs
-
-    return Path(platformdirs.user_state_path("bkctl"), "history")
+    return user_directory("state") / "history"
 
 
 def is_private(line: str) -> bool:
