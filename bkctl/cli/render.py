@@ -3,7 +3,7 @@
 Rows are JSON-compatible dicts with snake_case keys, numeric ids, sizes in bytes, and ISO 8601 times in UTC.
 The JSON document is `{"apiVersion":"bkctl/v1","kind":…,"items":[…]}` for any number of rows. Rows are
 streamed, so memory does not grow with their number. Only `yaml`, --query, and --sort without --limit,
-buffer all rows.
+buffer all rows. A command that prints millions of rows passes them by column, as a `RowBatch`.
 
 Without `-o`, a table on a terminal is laid out for people: it has plain titles, and omits empty columns.
 Single results and objects have their own forms there; see `description`.
@@ -16,12 +16,16 @@ import shutil
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain, repeat
+from operator import add
+from types import SimpleNamespace
 from typing import Any, Literal, TextIO, TypeVar
 
 from bkctl.cli.column_names import full_title, plain_title, type_of
 from bkctl.cli.narrow_table import NarrowTable
 from bkctl.cli.options import GlobalOptions, Output, global_options
 from bkctl.cli.result_ids import noting_ids
+from bkctl.cli.row_batch import RowBatch
 from bkctl.filters.conditions import Field, column_of, find_field, normal_name, parse_condition
 from bkctl.filters.values import ValueType, time_ms_of
 from bkctl.formats.long_names import natural_sort_key
@@ -31,16 +35,16 @@ from bkctl.runtime.timestamps import now_ms
 Row = Mapping[str, Any]
 Name = TypeVar("Name", bound=str)
 
-_encode_json = json.JSONEncoder(separators=(",", ":")).encode
-
 API_VERSION = "bkctl/v1"
 NO_RESULTS = "no results"
 _MEASURED_ROWS = 200  # a table's column widths come from its first rows; longer cells may follow
 _MEASURED_CHARS = 8 << 20  # fewer rows are measured if their text is this long
+_BLOCK_CHARS = 8 << 10  # lines are joined up to the size of stdout's buffer, because it may be unbuffered
 _PIECE_CHARS = 1 << 16  # of a long string, whose JSON form can be six times as long
 _SORTED_SLACK_ROWS = 4_096  # buffered beyond the limit before they are sorted and truncated
 # Most palettes have a yellow that is illegible on a light background, so words are amber instead.
 _COLORS = {"red": "31", "green": "32", "yellow": "33", "amber": "38;5;130", "bold": "1"}
+_NESTED = (list, tuple, dict)  # a CSV cell holds these as JSON
 _WORD_KEYS = ("state", "severity", "kind", "phase")  # filters on these keys ignore case
 _WITH_UNIT = (ValueType.SIZE, ValueType.SECONDS, ValueType.RATIO)
 _STATE_COLORS = {
@@ -209,9 +213,9 @@ class RowWriter:
         self._query = options.query
         self._has_header = not options.no_headers
         self._stream = stream
-        self._shown = (
-            _SanitizedTerminal(stream) if stream.isatty() else stream
-        )  # for values that are printed verbatim
+        self._is_terminal = stream.isatty()
+        # For values that are printed verbatim.
+        self._shown = _SanitizedTerminal(stream) if self._is_terminal else stream
         self._held: list[Row] = []  # buffered for sorting, YAML or measuring the columns
         self._held_chars = 0  # of the rows that are buffered for measuring
         self._started = False
@@ -236,6 +240,7 @@ class RowWriter:
         return self._form is Output.TABLE and not (self._keys or self._tests or self.waits)
 
     def write(self, rows: Iterable[Row]) -> None:
+        """Write rows. If an iterator raises an exception, its earlier rows are written nevertheless."""
         self._write(rows, self._forward)
 
     def write_large(self, rows: Iterable[Row]) -> None:
@@ -243,14 +248,17 @@ class RowWriter:
         self._write(rows, self._forward_in_pieces)
 
     def _write(self, rows: Iterable[Row], forward: Callable[[Iterable[Row]], None]) -> None:
-        if self._tests:
-            rows = (row for row in rows if all(test(row) for test in self._tests))
+        for test in self._tests:
+            rows = filter(test, rows)
         if self._sort is not None:
             self._held.extend(rows)
             if self._left is not None and len(self._held) > self._left + _SORTED_SLACK_ROWS:
                 self._held = self._sorted()
             return
-        if self._left is not None:
+        if self._left is not None and isinstance(rows, RowBatch):
+            rows = rows.head(self._left)
+            self._left -= len(rows)
+        elif self._left is not None:
             rows = self._counted(rows)
         forward(noting_ids(self._first_key, rows))
 
@@ -301,18 +309,34 @@ class RowWriter:
         if self._query is not None or self._form is Output.YAML:
             self._held.extend(rows)
         elif self._form is Output.NAME:
-            key = self._columns[0].key
-            self._shown.writelines(_lines(rows, lambda row: f"{row[key]}\n"))
+            self._write_lines(self._shown.write, _name_lines(rows, self._columns[0].key), rows)
         elif self._form is Output.JSON:
-            for row in rows:
-                self._stream.write((",\n" if self._started else self._json_head()) + self._json(row))
+            texts = self._json_texts(rows, ",\n")
+            if (first := next(texts, None)) is not None:
+                first = (",\n" if self._started else self._json_head()) + first
                 self._started = True
+                self._write_lines(self._stream.write, chain([first], map(add, repeat(",\n"), texts)), rows)
         elif self._form is Output.JSONL:
-            self._stream.writelines(_lines(rows, lambda row: self._json(row) + "\n"))
+            self._write_lines(self._stream.write, map(add, self._json_texts(rows, "\n"), repeat("\n")), rows)
         elif self._form is Output.CSV:
             self._write_csv(rows)
         else:
             self._write_table(rows)
+
+    def _write_lines(self, write: Callable[[str], int], lines: Iterable[str], rows: Iterable[Row]) -> None:
+        """Write the lines of `rows` in blocks. A terminal shows each row of an iterator at once."""
+        size_max = 0 if self._is_terminal and isinstance(rows, Iterator) else _BLOCK_CHARS
+        block, size = [], 0
+        try:
+            for line in lines:
+                block.append(line)
+                size += len(line)
+                if size >= size_max:
+                    text, block, size = "".join(block), [], 0
+                    write(text)
+        finally:
+            if block:
+                write("".join(block))
 
     def _forward_in_pieces(self, rows: Iterable[Row]) -> None:
         if self._query is not None or self._form not in (Output.JSON, Output.JSONL):
@@ -334,8 +358,14 @@ class RowWriter:
     def _json_head(self) -> str:
         return f'{{"apiVersion":"{API_VERSION}","kind":"{self._kind}","items":['
 
-    def _json(self, row: Row) -> str:
-        return _encode_json(self._picked(row))
+    def _json_texts(self, rows: Iterable[Row], separator: str) -> Iterator[str]:
+        """Return the JSON objects of the rows. Those of a RowBatch are one text, joined by `separator`."""
+        from bkctl.cli import compact_json
+
+        if isinstance(rows, RowBatch) and not self._unlisted:
+            batch = RowBatch({key: rows.column(key) for key in self._keys}) if self._keys else rows
+            return iter([compact_json.batch_text(batch, separator)] if batch else [])
+        return compact_json.json_texts(map(self._picked, rows) if self._keys or self._unlisted else rows)
 
     def _document(self) -> dict[str, Any]:
         items = [dict(self._picked(row)) for row in self._held]
@@ -350,14 +380,17 @@ class RowWriter:
     def _write_csv(self, rows: Iterable[Row]) -> None:
         import csv
 
-        writer = csv.writer(self._shown, lineterminator="\n")
+        line_of = csv.writer(SimpleNamespace(write=str), lineterminator="\n").writerow  # returns the line
         keys = self._keys or self._known
         if not self._started and self._has_header:
-            writer.writerow(keys)
+            self._shown.write(line_of(keys))
         self._started = True
-        for row in rows:
-            values = (row.get(key) for key in keys)
-            writer.writerow([json.dumps(v) if isinstance(v, list | tuple | dict) else v for v in values])
+        records: Iterable[Iterable[Any]]
+        if isinstance(rows, RowBatch):
+            records = zip(*(_csv_cells(rows.column(key)) for key in keys), strict=True)
+        else:
+            records = (_csv_cells(map(row.get, keys)) for row in rows)
+        self._write_lines(self._shown.write, map(line_of, records), rows)
 
     def _write_table(self, rows: Iterable[Row]) -> None:
         if not self._started:
@@ -370,7 +403,7 @@ class RowWriter:
             else:
                 return
             self._write_table_head()
-        self._stream.writelines(_lines(rows, lambda row: self._table_line(self._cells(row), row)))
+        self._write_lines(self._stream.write, (self._table_line(self._cells(row), row) for row in rows), rows)
 
     def _write_whole_table(self) -> None:
         """Write a table whose rows are all known, so that a terminal can omit what is empty."""
@@ -397,9 +430,7 @@ class RowWriter:
             head = self._narrow.head()
         if self._has_header:
             self._stream.write((f"\x1b[1m{head}\x1b[0m" if self._color else head) + "\n")
-        self._stream.writelines(
-            self._table_line(cells, row) for cells, row in zip(lines, self._held, strict=True)
-        )
+        self._write_lines(self._stream.write, map(self._table_line, lines, self._held), self._held)
         self._held = []
         self._started = True
 
@@ -470,10 +501,6 @@ class _SanitizedTerminal:
     def write(self, text: str) -> int:
         return self._stream.write("\n".join(map(one_line, text.split("\n"))))
 
-    def writelines(self, lines: Iterable[str]) -> None:
-        for line in lines:
-            self.write(line)
-
 
 def use_color(stream: TextIO, wish: str) -> bool:
     """Return whether to use colour for `wish`, the value of --color. NO_COLOR disables `auto`."""
@@ -486,23 +513,31 @@ def colored(text: str, color: str) -> str:
     return f"\x1b[{_COLORS[color]}m{text}\x1b[0m"
 
 
-def _lines(rows: Iterable[Row], line_of: Callable[[Row], str]) -> Iterable[str]:
-    """Return the text of the rows. A list becomes one piece, because stdout may be unbuffered."""
-    return ["".join(map(line_of, rows))] if isinstance(rows, list) else map(line_of, rows)
+def _name_lines(rows: Iterable[Row], key: str) -> Iterable[str]:
+    """Return the lines of `-o name`. A row that lacks the key has an empty line."""
+    if isinstance(rows, RowBatch) and key in rows.columns and key not in rows.optional:
+        return ["%s\n" * len(rows) % tuple(rows.columns[key])]
+    return (f"{row.get(key, '')}\n" for row in rows)
+
+
+def _csv_cells(values: Iterable[Any]) -> list[Any]:
+    return [json.dumps(value) if isinstance(value, _NESTED) else value for value in values]
 
 
 def _json_pieces(row: Row) -> Iterator[str]:
     """Yield the JSON form of a row in short pieces."""
+    from bkctl.cli.compact_json import json_text
+
     yield "{"
     for number, (key, value) in enumerate(row.items()):
-        yield f"{',' if number else ''}{_encode_json(key)}:"
+        yield f"{',' if number else ''}{json_text(key)}:"
         if isinstance(value, str):
             yield '"'
             for start in range(0, len(value), _PIECE_CHARS):
-                yield _encode_json(value[start : start + _PIECE_CHARS])[1:-1]
+                yield json_text(value[start : start + _PIECE_CHARS])[1:-1]
             yield '"'
         else:
-            yield _encode_json(value)
+            yield json_text(value)
     yield "}"
 
 

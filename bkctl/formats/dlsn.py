@@ -12,9 +12,11 @@ import base64
 import binascii
 import re
 import struct
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from bkctl.errors import BadInputError, CorruptDataError
+from bkctl.native import loop
 
 _LAYOUT = struct.Struct(">bqqq")
 _OLD_BYTES = 200
@@ -47,6 +49,12 @@ class Dlsn(NamedTuple):
 
 FIRST = Dlsn(1, 0, 0)
 BEFORE_FIRST = Dlsn(1, 0, -1)
+
+
+@loop
+def format_positions(positions: Iterable[Dlsn]) -> list[str]:
+    """Return `str` of each position. The fields must fit into 64 bits."""
+    return list(map(str, positions))
 
 
 def parse(text: str) -> Dlsn:

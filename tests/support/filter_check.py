@@ -2,11 +2,13 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from unittest.mock import patch
 
 import pytest
 
 from bkctl.cli.render import Column, RowWriter
+from bkctl.cli.row_batch import RowBatch
 from bkctl.errors import BadInputError
 from bkctl.filters.conditions import parse_condition
 from bkctl.filters.values import ValueType, time_ms_of
@@ -50,8 +52,12 @@ def all_columns_filterable() -> Iterator[None]:
         return row
 
     def sample_and_write(writer, rows):
-        sampled = (sample(writer, row) for row in rows)
-        write(writer, list(sampled) if isinstance(rows, list) else sampled)
+        if isinstance(rows, list | RowBatch):
+            for row in rows:
+                sample(writer, row)
+        else:
+            rows = map(partial(sample, writer), rows)
+        write(writer, rows)
 
     with (
         patch.object(RowWriter, "__init__", create_and_keep),

@@ -133,7 +133,9 @@ def frame_entries(payloads: Sequence[bytes], framing: Framing) -> bytes:
     if framing is Framing.LINE:
         return b"\n".join([*payloads, b""])
     if framing is Framing.LEN:
-        lengths = map(_LENGTH.pack, map(len, payloads))
-        return b"".join(chain.from_iterable(zip(lengths, payloads, strict=True)))
+        parts = [b""] * (2 * len(payloads))
+        parts[::2] = map(_LENGTH.pack, map(len, payloads))
+        parts[1::2] = payloads
+        return b"".join(parts)
     assert framing is Framing.NONE, framing
     return b"".join(payloads)

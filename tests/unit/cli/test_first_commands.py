@@ -79,3 +79,11 @@ def test_fish_sources_its_completions_without_an_error(tmp_path: Path) -> None:
         check=False,
     )
     assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("command", ["read", "read --unconfirmed", "tail"])
+def test_raw_entries_end_at_the_limit(bkctl: Bkctl, uri: str, command: str) -> None:
+    with scripted_cluster(uri) as cluster:
+        cluster.ledger(1, [b"one", b"two", b"three", b"four"], state=MetadataState.OPEN, lac=2)
+        result = bkctl("ledger", *command.split(), "1", "--raw", "--limit", "2", "--timeout", "30")
+        assert (result.code, result.out) == (0, "one\ntwo\n")

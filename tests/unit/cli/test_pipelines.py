@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli.commands.log import read as log_read
+from bkctl.cli.shared.payload_sinks import RawPayloadSink
 from bkctl.streams import BlockingLogNamespace, Dlsn, LedgerShape
 from tests.support.command_line import CommandLine
 from tests.support.polling import eventually
@@ -187,7 +187,7 @@ def test_a_failed_write_commits_only_the_earlier_records(
         if error := next(flushes):
             raise error
 
-    monkeypatch.setattr(log_read._RawSink, "flush", flush)
+    monkeypatch.setattr(RawPayloadSink, "flush", flush)
     assert (bkctl(*READ).code, position(bkctl)) == (1, "1,0,0")
 
 
@@ -201,7 +201,7 @@ def test_a_commit_that_is_due_precedes_the_next_batch(
     committed = []
     with BlockingLogNamespace(uri) as logs:
         monkeypatch.setattr(
-            log_read._RawSink, "write", lambda *_: committed.append(logs.upkeep("jobs").position("me"))
+            RawPayloadSink, "write", lambda *_: committed.append(logs.upkeep("jobs").position("me"))
         )
         assert bkctl(*READ).code == 0
     assert committed == [None, Dlsn(1, 0, 0)]

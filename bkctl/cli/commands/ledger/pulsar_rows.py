@@ -1,6 +1,7 @@
 """Prints the Pulsar data in entries, for `bkctl ledger read --decode pulsar`."""
 
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from bkctl.cli.commands.ledger.sinks import RowSink
@@ -52,8 +53,7 @@ class PulsarSink(RowSink):
         self._over_limit: str | None = None  # describes the first entry that exceeded a decoding limit
 
     def write(self, entries: "Sequence[Entry]") -> None:
-        for entry in entries:
-            self._rows.write(self._of(entry))
+        self._rows.write(chain.from_iterable(map(self._of, entries)))
 
     def end(self) -> None:
         """Finish the output. Raises RefusedError if it lacks the messages of an entry because of a limit."""
@@ -75,3 +75,6 @@ class PulsarSink(RowSink):
             if isinstance(error, DecodeLimitError) and self._over_limit is None:
                 self._over_limit = f"entry {entry.entry_id} was not decoded: {error}"
             yield common | self._payload(entry.payload) | {"error": str(error)}
+
+    def _payload(self, payload: bytes) -> dict[str, Any]:
+        return {key: value for key, (value,) in self._payload_fields([payload]).items()}

@@ -4,7 +4,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, aclosing, nullcontext
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Annotated, Any, Protocol
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -18,13 +18,15 @@ from bkctl.cli.commands.log.namespace import (
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import Output, global_options
-from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.options import global_options
+from bkctl.cli.render import Column
 from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS
+from bkctl.cli.shared.payload_sinks import PayloadRowSink, RawPayloadSink
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, NoClusterError, NotFoundError, RefusedError
 from bkctl.filters.quantities import parse_since
-from bkctl.operations.ledgers.framing import Framing, frame_entries
+from bkctl.formats import dlsn
+from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
@@ -186,7 +188,6 @@ def _check_subscriber(request: _Request, sink: "_Sink") -> None:
 
 def _start(first: str | None, txid: int | None, since: str | None) -> "Start | None":
     """Return the start position that the options select, if any. Raises BadInputError."""
-    from bkctl.formats import dlsn
     from bkctl.streams.start import AtTime, AtTxid
 
     if sum(option is not None for option in (first, txid, since)) > 1:
@@ -198,77 +199,20 @@ def _start(first: str | None, txid: int | None, since: str | None) -> "Start | N
     return None if txid is None else AtTxid(txid)
 
 
-class _Sink(Protocol):
-    """Prints records to stdout. If `is_document` is set, the output is usable only after `end`."""
-
-    is_document: bool
-
-    @property
-    def full(self) -> bool: ...
-    def write(self, records: "Sequence[LogRecord]") -> None: ...
-    def flush(self) -> None: ...
-    def end(self) -> None: ...
-
-
-class _RawSink:
-    """Prints payloads as raw bytes."""
-
-    full = is_document = False
-
-    def __init__(self, framing: Framing) -> None:
-        self._framing = framing
-
-    def write(self, records: "Sequence[LogRecord]") -> None:
-        if records:
-            sys.stdout.buffer.write(frame_entries([record.payload for record in records], self._framing))
-
-    def flush(self) -> None:
-        sys.stdout.buffer.flush()
-
-    def end(self) -> None:
-        self.flush()
-
-
-class _RowSink:
+class _RowSink(PayloadRowSink["LogRecord"]):
     def __init__(self, *, hexadecimal: bool) -> None:
-        default = Output.TABLE if sys.stdout.isatty() else Output.JSONL
-        self._rows = RowWriter(
-            "LogRecordList",
-            _COLUMNS,
-            global_options(),
-            default=default,
-            stream=sys.stdout,
-            empty="no records",
-        )
-        self._hexadecimal = hexadecimal
-        self.is_document = self._rows.waits or global_options().output is Output.JSON
+        super().__init__("LogRecordList", _COLUMNS, hexadecimal=hexadecimal, empty="no records")
 
-    @property
-    def full(self) -> bool:
-        return self._rows.full
-
-    def write(self, records: "Sequence[LogRecord]") -> None:
-        self._rows.write(map(self._row, records))
-
-    def flush(self) -> None:
-        self._rows.flush()
-
-    def end(self) -> None:
-        self._rows.end()
-
-    def _row(self, record: "LogRecord") -> Row:
-        row: dict[str, Any] = {
-            "dlsn": str(record.dlsn),
-            "txid": record.txid,
-            "sequence_id": record.sequence_id,
-            "length": len(record.payload),
+    def _fields(self, items: "Sequence[LogRecord]", lengths: list[int]) -> dict[str, list[Any]]:
+        return {
+            "dlsn": dlsn.format_positions([item.dlsn for item in items]),
+            "txid": [item.txid for item in items],
+            "sequence_id": [item.sequence_id for item in items],
+            "length": lengths,
         }
-        if not self._hexadecimal:
-            try:
-                return row | {"payload": record.payload.decode()}
-            except UnicodeDecodeError:
-                pass
-        return row | {"payload_hex": record.payload.hex()}
+
+
+_Sink = RawPayloadSink["LogRecord"] | _RowSink
 
 
 def _sink(raw: bool, framing: Framing, hexadecimal: bool) -> _Sink:
@@ -276,7 +220,7 @@ def _sink(raw: bool, framing: Framing, hexadecimal: bool) -> _Sink:
         raise BadInputError("this command does not write files; use --entry-per line, len or none")
     if raw and hexadecimal:
         raise BadInputError("--raw and --hex are mutually exclusive")
-    return _RawSink(framing) if raw else _RowSink(hexadecimal=hexadecimal)
+    return RawPayloadSink(framing) if raw else _RowSink(hexadecimal=hexadecimal)
 
 
 async def _read(request: _Request, sink: _Sink) -> None:
@@ -333,7 +277,6 @@ async def _subscribe(logs: "LogNamespace", request: _Request, reader: "LogReader
     if request.subscriber_id is None:
         return None
     from bkctl.cli.commands.log.subscription import Subscription
-    from bkctl.formats.dlsn import FIRST
     from bkctl.streams.start import Last
 
     upkeep = logs.upkeep(request.stream)
@@ -347,7 +290,7 @@ async def _subscribe(logs: "LogNamespace", request: _Request, reader: "LogReader
         return None
     subscription = Subscription(upkeep, request.subscriber_id)
     # Without its start, a subscriber that receives no record would miss those before its next run.
-    if is_new and (reader.position > FIRST or isinstance(request.start, Last)):
+    if is_new and (reader.position > dlsn.FIRST or isinstance(request.start, Last)):
         subscription.flushed = reader.position
     return subscription
 
@@ -355,8 +298,8 @@ async def _subscribe(logs: "LogNamespace", request: _Request, reader: "LogReader
 async def _print_records(
     reader: "LogReader", sink: _Sink, subscription: "Subscription | None", *, follows: bool
 ) -> None:
-    # Rows are otherwise limited by their writer, after --filter and --sort.
-    left = global_options().limit if subscription is not None or isinstance(sink, _RawSink) else None
+    # The sink applies --limit too, but a subscriber must know which record was printed last.
+    left = None if subscription is None else global_options().limit
     last = None
     async with aclosing(reader.batches()) as batches:
         async for batch in batches:
