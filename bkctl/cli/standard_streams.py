@@ -4,6 +4,7 @@ import codecs
 import io
 import os
 import sys
+from typing import Any
 
 _ERRORS = "bkctl"
 _PLAIN = str.maketrans(
@@ -14,12 +15,26 @@ _PLAIN = str.maketrans(
 )
 
 
+class _UnbufferedOutput(io.FileIO):
+    """Replaces the stdout of PYTHONUNBUFFERED, which drops the rest of a short write, as on a full disk."""
+
+    def write(self, data: Any, /) -> int:
+        rest = whole = memoryview(data).cast("B")
+        while rest:
+            rest = rest[os.write(self.fileno(), rest) :]
+        return len(whole)
+
+
 def prepare_streams() -> None:
     """Configure the streams. Call this once, before anything is written."""
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:  # otherwise a file or socket reuses the descriptor, and uvloop aborts
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 # for as long as the program runs
     codecs.register_error(_ERRORS, _encodable)
+    original = sys.__stdout__
+    if original is not None and original is sys.stdout and isinstance(original.buffer, io.FileIO):
+        file = _UnbufferedOutput(original.fileno(), "w", closefd=False)
+        sys.stdout = io.TextIOWrapper(file, original.encoding, original.errors, write_through=True)
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors in ("strict", "surrogateescape"):
         sys.stdout.reconfigure(errors=_ERRORS)
     if isinstance(sys.stdin, io.TextIOWrapper) and sys.stdin.errors == "strict":

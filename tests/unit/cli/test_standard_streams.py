@@ -34,3 +34,17 @@ def test_names_of_files_keep_their_bytes() -> None:
     code = "from bkctl.cli.standard_streams import prepare_streams as p; p(); print('b\\udcf6\\u2713\\u4e2d')"
     environment = os.environ | {"PYTHONIOENCODING": "latin-1"}
     assert subprocess.check_output([sys.executable, "-c", code], env=environment) == b"b\xf6+?\n"
+
+
+@pytest.mark.parametrize("write", ["write('x' * 2000)", "buffer.write(bytes(2000))"])
+def test_a_short_write_to_unbuffered_output_is_an_error(write, tmp_path):
+    code = (
+        "import resource, sys; from bkctl.cli.standard_streams import prepare_streams; prepare_streams();"
+        f"resource.setrlimit(resource.RLIMIT_FSIZE, (1000, 1000)); sys.stdout.{write}"
+    )
+    with (tmp_path / "out").open("wb") as file:
+        result = subprocess.run(
+            [sys.executable, "-u", "-c", code], stdout=file, stderr=subprocess.PIPE, check=False
+        )
+    assert (result.returncode, b"File too large" in result.stderr) == (1, True)
+    assert (tmp_path / "out").stat().st_size == 1000
