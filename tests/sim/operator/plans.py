@@ -334,9 +334,12 @@ class _ShardGenerator(_Generator):
         return [self.write(), self.write("B"), "close A", "crash all", *splits, fault, *self.afterwards()]
 
     def shards_before_a_new_disk(self) -> list[str]:
-        moved = [self.one("recover A", "close A"), f"move {(member := self.member())}"]
-        lost = ["crash all", f"replace_disks {self.one(member, self.bookie())}", "start"]
-        return [self.write(), "snapshot", *moved, *lost, "rollback A", *self.afterwards(), "recover A"]
+        """The older shard names a bookie that has since given its replica away and lost its disks."""
+        bookie = self.bookie()
+        moved = [self.one("recover A", "close A"), f"move {bookie}", f"replace_disks {bookie}"]
+        back = ["crash all", "rollback A", f"start {bookie}", "accept_store"]
+        alone = [f"start {self.one(bookie, bookie, 'all')}", "recover A"]
+        return [self.write(), "snapshot", *moved, *back, *alone, *self.afterwards()]
 
     def random_commands_on_shards(self) -> list[str]:
         dangerous = self.one(self.undo_during_gc, self.moves_back_and_forth, self.restore_after_a_move)
@@ -381,14 +384,10 @@ def plan_of(seed: int, profile: str | None = None) -> Plan:
         choices = _SHARD_PROFILES if profile else list(PROFILES)
         profile = choices[seed % len(choices)]
     maintenance = PROFILES[profile] in vars(_MaintenanceGenerator).values()
-    kind = (
-        _MaintenanceGenerator
-        if maintenance
-        else _ShardGenerator
-        if profile in _SHARD_PROFILES
-        else _Generator
-    )
-    generator = kind(seed)
+    if maintenance:
+        generator: _Generator = _MaintenanceGenerator(seed)
+    else:
+        generator = _ShardGenerator(seed) if profile in _SHARD_PROFILES else _Generator(seed)
     steps = generator.varied(PROFILES[profile](generator))
     lost_replies = generator.one(0, 0, 0, 0.05)
     return Plan(seed, generator.bookies, lost_replies, tuple(steps), profile, maintenance, generator.shards)
