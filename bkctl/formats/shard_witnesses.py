@@ -72,12 +72,17 @@ def choose_layout(parent: str, shards: tuple[range, ...]) -> WitnessLayout:
     return WitnessLayout(tuple(edges), tuple(name for name in inner if name not in edges))
 
 
+def shards_without_edge(parent: str, layout: WitnessLayout, shards: Sequence[range]) -> list[range]:
+    """Return the shards that splits have created after the generation of `layout`, and that have no edge."""
+    edges = [key_hash(f"{parent}/{name}") for name in layout.edges]
+    return [shard for shard in shards if edges and not any(hashed in shard for hashed in edges)]
+
+
 def needed_witnesses(
     parent: str, layout: WitnessLayout, shards: Sequence[range]
 ) -> tuple[list[int], tuple[range, ...]]:
     """Return the inner witnesses of the shards that have no edge, and the shards without any witness."""
-    edges = [key_hash(f"{parent}/{name}") for name in layout.edges]
-    without_edge = [shard for shard in shards if not any(hashed in shard for hashed in edges)]
+    without_edge = shards_without_edge(parent, layout, shards)
     hashes = {name: key_hash(f"{parent}/{name}") for name in layout.inner} if without_edge else {}
     inner = [name for name, hashed in hashes.items() if any(hashed in shard for shard in without_edge)]
     unproven = (shard for shard in without_edge if not any(hashes[name] in shard for name in inner))

@@ -153,13 +153,28 @@ class Generations:
     def _witnesses(self, bookie_id: BookieId) -> "ShardWitnesses":
         from bkctl.metadata.shard_witnesses import ShardWitnesses
 
-        return ShardWitnesses(self._tree, f"{self._timeline}/witnesses/{bookie_id}")
+        return ShardWitnesses(self._tree, self._witnesses_path(bookie_id))
 
     async def witnesses_by_shard(self, bookie_id: BookieId) -> "dict[range, Witness]":
         """Return the bookie's newest witness on each shard that has one, by the shard's hashes."""
         if (sharding := self._tree.sharding) is None:
             return {}
         return await self._witnesses(bookie_id).newest_by_shard(sharding.ranges)
+
+    async def current_shards(self, bookie_id: BookieId, generation: int) -> list[range]:
+        """Return the hashes of the shards that provably have not gone back before this generation."""
+        stored = await self.read(bookie_id)
+        if stored.sharding is None or stored.testimony is None:
+            return []
+        from bkctl.formats.shard_witnesses import shards_without_edge
+
+        parent, layout = self._witnesses_path(bookie_id), stored.testimony.layout
+        is_latest = stored.number >= generation
+        younger = shards_without_edge(parent, layout, stored.sharding.ranges) if is_latest else []
+        witnesses = await self.witnesses_by_shard(bookie_id)
+        return [
+            shard for shard, each in witnesses.items() if each.generation >= generation or shard in younger
+        ]
 
     async def bookies_with_older_shards(self) -> list[BookieId]:
         """Return the bookies whose generation shows that some shards are older, unless that was accepted.
@@ -293,6 +308,9 @@ class Generations:
 
     def _counter_path(self, high: int) -> str:
         return f"{self._long_ids}/{hob_name(high)}" if high else self._short_ids
+
+    def _witnesses_path(self, bookie_id: BookieId) -> str:
+        return f"{self._timeline}/witnesses/{bookie_id}"
 
     def _accepted_path(self, bookie_id: BookieId) -> str:
         return f"{self._timeline}/accepted/{bookie_id}"

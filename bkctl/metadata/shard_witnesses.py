@@ -43,7 +43,7 @@ class ShardWitnesses:
 
     async def read(self, number: int, layout: WitnessLayout, shards: Sequence[range]) -> Testimony:
         """Read the witnesses of generation `number` that these shards need, if it has any."""
-        inner, unproven = fmt.needed_witnesses(self._parent, layout, shards if layout.edges else ())
+        inner, unproven = fmt.needed_witnesses(self._parent, layout, shards)
         nodes = await self._get([*layout.edges, *inner])
         found = {name: None if node is None else self._decode(name, node) for name, node in nodes.items()}
         return Testimony(

@@ -24,7 +24,7 @@ import asyncio
 import logging
 import time
 from array import array
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -38,6 +38,7 @@ from bkctl.errors import (
     BookieStartError,
     CorruptDataError,
     MetadataLostError,
+    NoSuchLedgerOnMetadataServerError,
     RefusedError,
 )
 from bkctl.formats.bookie_history import RESTORE_IDS_MAX, GenerationRecord, owner_of
@@ -74,6 +75,7 @@ _POLL_S = 0.25  # unlike ZooKeeper, SQLite and a shard can go back in time witho
 _NEAR_COUNTER = 50_000  # an id that is further above the store's counter was chosen by a client
 _ID_MARGIN = 1_000  # ids that the store may have generated since the bookie last read its counter
 _LEDGERS_AT_ONCE = 256  # before yielding to the event loop
+_NEVER_MS = (1 << 63) - 1
 
 
 class OlderStoreError(BookieStartError):
@@ -92,6 +94,8 @@ class CheckedStore:
         record: The bookie's last generation.
         restored: Whether the store was restored or accepted since that generation.
         missed_a_restore: Whether the disks have gone back, and so have lost the ids of the retained ledgers.
+        repeats_an_empty_start: Whether a start with empty disks has failed before its first generation. The
+            store may since have gone back unnoticed, and name the bookie for further ledgers.
     """
 
     store: MetadataStore
@@ -102,6 +106,7 @@ class CheckedStore:
     record: GenerationRecord
     restored: bool
     missed_a_restore: bool
+    repeats_an_empty_start: bool
 
 
 async def check_store(
@@ -123,6 +128,7 @@ async def check_store(
         owner_of(bookie_id, instance_id),
     )
     record = history.record or GenerationRecord(owner, False, time.time_ns())
+    repeats = record.began_empty and not record.generation and not empty
     if record.owner != owner:  # the bookie was renamed
         record = replace(record, owner=owner, generation=0)
     restored = missed_a_restore = False
@@ -137,7 +143,7 @@ async def check_store(
         record = replace(record, began_empty=True, incarnation=time.time_ns())
         await run_in(pool, history.save_record, record, on_cancel=Cancel.WAIT)
     return CheckedStore(
-        store, bookie_id, instance_id, history, generations, record, restored, missed_a_restore
+        store, bookie_id, instance_id, history, generations, record, restored, missed_a_restore, repeats
     )
 
 
@@ -230,6 +236,9 @@ class StoreGuard:
             await self._retain(await self._still_retained(local))
             await self._retain_unconfirmed()
             await self._retain_unproven(stored)
+            if self._checked.repeats_an_empty_start:
+                ledgers = read_all_ledgers(self.store.ledgers)
+                await self._put_in_limbo({i: m async for i, m in ledgers if m and self._is_open_here(m)})
             if self._checked.missed_a_restore:
                 known = [ledger_id async for ledger_id, _ in read_all_ledgers(self.store.ledgers)]
                 await self.add_retained(np.setdiff1d(local, known))
@@ -256,29 +265,43 @@ class StoreGuard:
         record, history = self._record, self.history
         predates_a_loss = await self._loss_test()
         # Without a generation, no time is known.
-        restored_ms = await self.cookie_created_ms() if record.generation else np.iinfo(np.int64).max
+        restored_ms = await self.cookie_created_ms() if record.generation else _NEVER_MS
         known_ms = max(record.raised_ms, restored_ms)
         known_if_retained_ms = max(record.retained_since_ms, restored_ms)
         retained_before = set(history.retained.tolist())
-        known, in_limbo = array("q"), 0
+        current = await self.generations.current_shards(self.bookie_id, record.generation)
+        known, incomplete = array("q"), dict[LedgerId, LedgerMetadata]()
         async for ledger_id, metadata in read_all_ledgers(self.store.ledgers):
             since_ms = known_if_retained_ms if ledger_id in retained_before else known_ms
+            if current and ledger_id not in retained_before and self._is_named(metadata):
+                # A shard that has not gone back rightly has ledgers that are younger than the generation.
+                since_ms = _NEVER_MS if self.store.ledgers.is_in(ledger_id, current) else since_ms
             if metadata is not None and self._is_reused(ledger_id, metadata, since_ms):
                 continue
             known.append(ledger_id)
-            if metadata is None or metadata.closed or self.bookie_id not in metadata.last_segment.ensemble:
+            if metadata is None or not self._is_open_here(metadata):
                 continue
             if predates_a_loss(ledger_id) or history.was_handed_off(ledger_id) or history.deleted(ledger_id):
-                apply_loss_action(self._storage, ledger_id, LossAction.FENCED, master_key_of(metadata))
-                in_limbo += 1
-        log.warning("the metadata store was restored; %d unclosed ledgers are in limbo here", in_limbo)
-        if in_limbo:
-            await run_in(self._pool, self._storage.set_needs_integrity_check, True, on_cancel=Cancel.WAIT)
-            await self._flush()
+                incomplete[ledger_id] = metadata
+        log.warning("the metadata store was restored; %d unclosed ledgers are in limbo here", len(incomplete))
+        await self._put_in_limbo(incomplete)
         if record.generation and not retained_before:
             self._record = replace(record, retained_since_ms=known_ms)
         await self._retain(np.setdiff1d(local, known, assume_unique=True))
         await self.generations.skip_lost_ids(max(record.next_ledger_id, self._newest_ledger_id + 1))
+
+    def _is_named(self, metadata: LedgerMetadata | None) -> bool:
+        return metadata is not None and any(self.bookie_id in each.ensemble for each in metadata.segments)
+
+    def _is_open_here(self, metadata: LedgerMetadata) -> bool:
+        return not metadata.closed and self.bookie_id in metadata.last_segment.ensemble
+
+    async def _put_in_limbo(self, ledgers: Mapping[LedgerId, LedgerMetadata]) -> None:
+        for ledger_id, metadata in ledgers.items():
+            apply_loss_action(self._storage, ledger_id, LossAction.FENCED, master_key_of(metadata))
+        if ledgers:
+            await run_in(self._pool, self._storage.set_needs_integrity_check, True, on_cancel=Cancel.WAIT)
+            await self._flush()
 
     async def _loss_test(self) -> Callable[[LedgerId], bool]:
         """Return a test for whether a ledger's metadata may be from before the bookie lost a directory."""
@@ -338,17 +361,20 @@ class StoreGuard:
             await self._retain_missing(await run_in(self._pool, in_those_shards, on_cancel=Cancel.WAIT))
 
     async def _retain_missing(self, ledger_ids: Sequence[int]) -> list[int]:
-        """Retain and return those of the ledgers that have entries here, and that the store does not have."""
-        missing = [
-            ledger_id
-            for ledger_id in map(LedgerId, ledger_ids)
-            if self._storage.ledger(ledger_id) is not None
-            and not await self.store.ledgers.exists(ledger_id)
-            and (await held_entries(self._storage, ledger_id)).size
-        ]
+        """Retain and return the ledgers that have entries here, but no metadata or that of another ledger."""
+        missing: list[int] = []
+        stored = [LedgerId(each) for each in ledger_ids if self._storage.ledger(each) is not None]
+        async for group in self.store.ledgers.read_many([*filter(self.store.ledgers.can_exist, stored)]):
+            for ledger_id, found in group:
+                if isinstance(found, LedgerMetadata):
+                    is_missing = self._is_reused(ledger_id, found, _NEVER_MS)
+                else:
+                    is_missing = isinstance(found, NoSuchLedgerOnMetadataServerError)
+                if is_missing and (await held_entries(self._storage, ledger_id)).size:
+                    missing.append(ledger_id)
         if missing:
             await self.add_retained(np.array(missing, np.int64))
-        return [*missing]
+        return missing
 
     async def add_retained(self, ledger_ids: LedgerIdArray) -> None:
         """Retain these ledgers too."""
