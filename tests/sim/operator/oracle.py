@@ -39,6 +39,7 @@ class Ledger:
     protected: bool = True
     deleted_at: int = 0  # the number of its last deletion
     end_in_doubt: bool = False  # a bookie may be unable to say whether it had the last entries
+    mixed: bool = False  # its id was generated again before every running bookie had checked the store
     hit: set[int] = field(default_factory=set)  # entries that lost a replica to a fault
     unreadable: set[int] = field(default_factory=set)  # entries that may have no replica in their write set
     destroyed: set[int] = field(default_factory=set)  # entries that may have no replica at all
@@ -70,6 +71,7 @@ class Oracle:
         self.ledgers: dict[str, Ledger] = {}
         self.deletions = 0  # of ledgers, so far
         self._wiped: set[BookieId] = set()  # by a fault
+        self.is_rollback_unnoticed: Callable[[], bool] = lambda: False
         self._store.begin_session(self._changed)
 
     def add_bookie(self, bookie: SimBookie) -> None:
@@ -111,8 +113,10 @@ class Oracle:
         before, returns = ledger.metadata, not ledger.exists
         ledger.path, ledger.ledger_id = path, LedgerId(int(path[-4:]) + 10_000 * int(path.split("/")[-2]))
         ledger.metadata, ledger.exists = after, True
-        if sum(other.path == path for other in self.ledgers.values()) > 1:
+        if len(same_id := [other for other in self.ledgers.values() if other.path == path]) > 1:
             ledger.end_in_doubt = True  # a bookie that retains the earlier ledger does not serve this id
+            if before is None and self.is_rollback_unnoticed():
+                self._mix(same_id)
         self._world.log(
             "metadata", f"{ledger.name} ({ledger.ledger_id}) v{node.version} {_describe_metadata(after)}"
         )
@@ -126,6 +130,12 @@ class Oracle:
             assert len(set(segment.ensemble)) == after.ensemble_size, f"I7: {ledger.name} has {segment}"
         if before is not None:
             self._check_change(ledger, before, after)
+
+    def _mix(self, ledgers: Sequence[Ledger]) -> None:
+        """Excuse the documented limit: adds carry only the id, so such a bookie takes both for one ledger."""
+        self._world.covered["id reused before a bookie has checked"] += 1
+        for ledger in ledgers:
+            ledger.mixed, ledger.protected = True, False
 
     def _check_change(self, ledger: Ledger, before: LedgerMetadata, after: LedgerMetadata) -> None:
         legal = before.state is after.state or (before.state, after.state) in _LEGAL

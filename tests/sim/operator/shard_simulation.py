@@ -79,6 +79,15 @@ class ShardSimulation(Simulation):
         )
         self.world.covered["shards rolled back"] += 1
         self.do_sleep("300")
+        # Every other bookie has had the time to check the store.
+        held = [
+            (each, each.server) for each in self.bookies if each.server and each.process and each.process.held
+        ]
+        stalled = [(bookie, server, server.guard.history.record) for bookie, server in held]
+        self.oracle.is_rollback_unnoticed = lambda: any(
+            bookie.server is server and server.guard.history.record == record
+            for bookie, server, record in stalled
+        )
 
     def _run(self, step: Step) -> None:
         super()._run(step)

@@ -393,7 +393,7 @@ class Simulation:
     async def _accept_store(self) -> None:
         async with metadata_store(URI) as store:
             nodes = generations.Generations(store.tree, store.root, store.layout.manager)
-            if await nodes.refusing_bookies():
+            if await store.shards.newer_bookies():
                 await nodes.accept_older_store()
                 self.world.covered["older store accepted"] += 1
 
@@ -501,7 +501,7 @@ class Simulation:
     async def _read_all(self) -> None:
         async with await BookKeeper.connect(URI) as client:
             for ledger in list(self.oracle.ledgers.values()):
-                if ledger.exists:
+                if ledger.exists and not ledger.mixed:
                     await self._read(client, ledger)
 
     def _can_accept_loss(self) -> bool:
