@@ -8,6 +8,7 @@ import pytest
 from bkctl.errors import MetadataAccessError, MetadataUnreachableError
 from bkctl.metadata.api import ANY_VERSION, SessionState
 from bkctl.metadata.drivers import oxia_connection, oxia_write_stream
+from bkctl.security.oxia_access import OxiaAccess
 from tests.conformance.tree_drivers import Events
 from tests.support.oxia_client import opened
 from tests.support.oxia_server import OxiaServer
@@ -83,9 +84,10 @@ async def test_a_server_that_is_not_initialized_is_an_outage_only_for_new_connec
         server.fail_over()
         server.restart_node(0, None)
         await tree.sync("/")
-        with pytest.raises(MetadataUnreachableError, match="not initialized"):
-            async with opened(server, 2_000):
-                pass
+        connection = oxia_connection.OxiaConnection(server.address, "default", OxiaAccess(), 1_000)
+        with pytest.raises(MetadataUnreachableError, match=r"within 3 s: .* is not initialized"):
+            await connection.open()
+        await connection.close()
         assert tree.session_state is SessionState.CONNECTED
     server.rejoin_node(0)
     async with opened(server) as tree:

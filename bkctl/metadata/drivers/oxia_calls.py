@@ -26,7 +26,7 @@ from bkctl.formats import oxia
 from bkctl.formats.message import Message, Schema, decode, encode
 from bkctl.formats.oxia import Shard, ShardMap
 from bkctl.metadata.drivers.oxia_channel import OxiaChannel
-from bkctl.metadata.drivers.oxia_errors import Failure, error_of
+from bkctl.metadata.drivers.oxia_errors import Failure, NotInitializedError, error_of
 from bkctl.metadata.drivers.oxia_write_stream import Write, WriteStream
 from bkctl.runtime import connection_errors
 from bkctl.runtime.tasks import cancel
@@ -37,6 +37,7 @@ from bkctl.security.secrets import warn_once
 RETRY_S, RETRY_S_MAX = 0.02, 0.5
 _CREDENTIALS_VALID_S = 10.0  # tokens expire, and their files are replaced
 _DECODED_ON_LOOP_BYTES_MAX = 64 << 10  # a listing comes in messages of 2 MiB, which take 100 ms each
+_INITIALIZATION_TIMEOUTS = 3  # the coordinator reaches a started server only after a backoff of up to 30 s
 _COMPLETION_S = 0.05
 _SYNC = {"key": "/bkctl-sync", "expected_version_id": 1 << 62}  # a delete that never matches
 _TLS_PREFIX = "tls://"
@@ -82,10 +83,14 @@ class OxiaCalls:
     async def retry(
         self, attempt: Callable[[], Awaitable[T]], may_repeat: Callable[[], bool] = lambda: True
     ) -> T:
-        """Repeat `attempt` while it raises MetadataUnreachableError and `may_repeat`, up to the timeout."""
+        """Repeat `attempt` while it raises MetadataUnreachableError and `may_repeat`, up to the timeout.
+
+        The timeout is longer if a server responds that it is not initialized yet.
+        """
         pause_s, reason = RETRY_S, ""
+        started_s, timeout_s = asyncio.get_running_loop().time(), self._timeout_s
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with asyncio.timeout(timeout_s) as limit:
                 while True:
                     try:
                         return await attempt()
@@ -93,12 +98,15 @@ class OxiaCalls:
                         if not may_repeat():
                             raise
                         reason = str(error)
+                        if isinstance(error, NotInitializedError) and not limit.expired():
+                            timeout_s = _INITIALIZATION_TIMEOUTS * self._timeout_s
+                            limit.reschedule(started_s + timeout_s)
                     await asyncio.sleep(pause_s)
                     pause_s = min(2 * pause_s, RETRY_S_MAX)
         except TimeoutError as error:
             reason = reason or connection_errors.reason(error, late="no response")
         raise MetadataUnreachableError(
-            f"Oxia at {self.address} did not respond within {self._timeout_s:g} s: {reason}"
+            f"Oxia at {self.address} did not respond within {timeout_s:g} s: {reason}"
         )
 
     async def call(self, shard: Shard, method: str, request: bytes, response: Schema) -> Message:

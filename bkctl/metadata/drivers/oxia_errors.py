@@ -44,6 +44,10 @@ class UnknownServiceError(MetadataUnreachableError):
     """The server does not offer the gRPC service under the name that was tried."""
 
 
+class NotInitializedError(MetadataUnreachableError):
+    """A server has started, but the coordinator has not reached it yet."""
+
+
 class UnassignedError(MetadataUnreachableError):
     """A server's assignments lack the namespace, or the name by which the server was addressed.
 
@@ -70,6 +74,8 @@ def error_of(failure: Failure, address: str, namespace: str) -> BkctlError:
     if _TLS_REJECTED.search(text):
         advice = "check that this port uses TLS, and bkctl.oxiaTrustStore"
         return MetadataAccessError(f"TLS with Oxia at {address} failed ({text}); {advice}")
+    if "oxia: server not initialized yet" in text:
+        return NotInitializedError(f"{address} is not initialized; check that Oxia's coordinator reaches it")
     if "oxia: session not found" in text:
         return SessionNotFoundError("Oxia has ended the session")
     if "oxia: namespace not found" in text:
