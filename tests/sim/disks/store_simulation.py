@@ -106,7 +106,7 @@ class StoreSimulation(Simulation):
         """
         for ledger in self._ledgers.values():
             for machine in self.machines:
-                if self._may_lack(machine, ledger) or (machine in self._collected and not ledger.exists):
+                if self._may_lack(machine, ledger) or not ledger.exists:  # bookies also collect by themselves
                     ledger.excuse_unneeded(machine.bookie_id)
 
 
