@@ -132,7 +132,8 @@ SECTIONS = {
         ),
         "F80": (
             "A shard of Oxia loses its data or goes back in time",
-            "Bookies with newer data exit and delete nothing. A split raises no alarm.",
+            "Bookies with newer data exit and delete nothing, commands that rely on a missing key refuse,"
+            " and `health` reports it. A split raises no alarm.",
         ),
         "F33": ("A bookie is formatted after a writer was fenced", "The writer stays fenced."),
         "F34": (

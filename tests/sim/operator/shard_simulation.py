@@ -78,16 +78,15 @@ class ShardSimulation(Simulation):
             acknowledged, versions_too=True, concerns=lambda path: self._store.shard_of(path) in shards
         )
         self.world.covered["shards rolled back"] += 1
-        self.do_sleep("300")
-        # Every other bookie has had the time to check the store.
-        held = [
-            (each, each.server) for each in self.bookies if each.server and each.process and each.process.held
+        # A bookie that has checked the store either exits or raises its generation.
+        running = [
+            (each, each.server, each.server.guard.history.record) for each in self.bookies if each.server
         ]
-        stalled = [(bookie, server, server.guard.history.record) for bookie, server in held]
         self.oracle.is_rollback_unnoticed = lambda: any(
             bookie.server is server and server.guard.history.record == record
-            for bookie, server, record in stalled
+            for bookie, server, record in running
         )
+        self.do_sleep("300")
 
     def _run(self, step: Step) -> None:
         super()._run(step)
