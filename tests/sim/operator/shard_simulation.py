@@ -99,6 +99,12 @@ class ShardSimulation(Simulation):
         self._restore_structure()
         super()._end()
 
+    def _needs_acceptance(self) -> bool:
+        """Return whether the operator checks the shards. Only a lost bookie may have had witnesses there."""
+        return super()._needs_acceptance() or (
+            self._has_gone_back and any(each.retired for each in self.bookies)
+        )
+
     def _restore_structure(self) -> None:
         """Put back what an operator can: the cluster's own nodes, and the cookies of existing bookies."""
         cookies = [

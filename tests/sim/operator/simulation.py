@@ -471,7 +471,7 @@ class Simulation:
         self._stop_clients()
         self.machines.instant = True
         self._run(Step("gc"))
-        if any(bookie.server is None and not bookie.retired for bookie in self.bookies):
+        if self._needs_acceptance():
             for step in Step("start"), Step("accept_store"), Step("start"):
                 self._run(step)
         self._add_bookies()
@@ -479,6 +479,9 @@ class Simulation:
         if any(ledger.required is not None for ledger in self.oracle.ledgers.values()):
             self._run(Step("gc"))  # the recoveries have closed ledgers, so more replicas look superfluous
         self.oracle.check_stored()
+
+    def _needs_acceptance(self) -> bool:
+        return any(bookie.server is None and not bookie.retired for bookie in self.bookies)
 
     def _add_bookies(self) -> None:
         """Replace lost bookies with new ones, as far as the recoveries of unclosed ledgers need them."""
