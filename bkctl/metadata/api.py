@@ -95,11 +95,15 @@ class SessionState(enum.Enum):
 
 
 class CreateOp(NamedTuple):
-    """Creates a node as part of a transaction."""
+    """Creates a node as part of a transaction.
+
+    Only a flat store accepts `first_version`, and only for an empty, persistent node whose parent exists.
+    """
 
     path: str
     data: bytes = b""
     ephemeral: bool = False
+    first_version: int = 0
 
 
 class SetOp(NamedTuple):

@@ -145,30 +145,36 @@ async def _write(
     version: int,
     history: VersionHistory | None,
 ) -> None:
-    first: list[Op] = [CreateOp(path)] if start is None else []
-    if history is not None:
-        first.append(history.note(version, version))
+    notes = [] if history is None else [history.note(version, version)]
     if tree.is_flat:
-        await _write_in_steps(tree, first, path, data, start or 0, version)
+        await _write_in_steps(tree, notes, path, data, start, version)
         return
+    first: list[Op] = [CreateOp(path), *notes] if start is None else [*notes]
     last = [SetOp(path, data, version - 1)]
     await commit(tree, chain([first], version_bumps(path, b"", start or 0, version - 1), [last]))
 
 
 async def _write_in_steps(
-    tree: MetadataTree, first: list[Op], path: str, data: bytes, start: int, version: int
+    tree: MetadataTree, notes: Sequence[Op], path: str, data: bytes, start: int | None, version: int
 ) -> None:
-    """Raise the version while the node is empty, so that a failure never leaves data at a low version."""
-    for op in first:
+    """Reach the version while the node is empty, so that a failure never leaves data at a low version.
+
+    A new node skips the low versions, at which the compare-and-set of a former writer would succeed.
+    """
+    if start is None:
+        await create_parent(tree, path)
+        await tree.multi([CreateOp(path, first_version=version - 1)])
+    for op in notes:
         if isinstance(op, CreateOp):
             await tree.create(op.path, op.data, parents=True)
         else:
             await tree.multi([op])
-    try:
-        await tree.multi([SetOp(path, b"", start, new_version=version - 1)])
-    except UnsupportedByStoreError:
-        await tree.delete(path, start + 1)
-        raise
+    if start is not None:
+        try:
+            await tree.multi([SetOp(path, b"", start, new_version=version - 1)])
+        except UnsupportedByStoreError:
+            await tree.delete(path, start + 1)
+            raise
     await tree.set(path, data, version - 1)
 
 

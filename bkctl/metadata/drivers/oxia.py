@@ -311,6 +311,16 @@ class OxiaTree(OxiaSession):
             raise NodeExistsError(f"metadata node {path} exists")
         return path
 
+    async def _create_at(self, path: str, version: int) -> None:
+        check_path(path)
+        put = {"key": path, "expected_version_id": MUST_NOT_EXIST, "override_modifications_count": version}
+        result = await self._write("puts", put, Status.UNEXPECTED_VERSION_ID)
+        if result.get("status"):
+            raise NodeExistsError(f"metadata node {path} exists")
+        if (created := _stat(result["version"]).version) != version:
+            await self.delete(path, created)
+            raise _cannot_set_version(path)
+
     async def _create_parents(self, path: str) -> None:
         """Create the missing ancestors from the top down, so that an interruption leaves no gap."""
         paths, is_ledger = ancestors(path), _LEDGER.fullmatch(path) is not None
@@ -367,9 +377,7 @@ class OxiaTree(OxiaSession):
         stat = _stat(result["version"])
         if op.new_version is not None:
             if stat.version != op.new_version and not persist:
-                raise UnsupportedByStoreError(
-                    f"cannot raise the version of {op.path}, which needs Oxia 0.16 or newer; upgrade Oxia"
-                )
+                raise _cannot_set_version(op.path)
         elif op.version != ANY_VERSION and stat.version != op.version + 1:
             # Pulsar's migration copies version ids without advancing Oxia's counter, so an id can repeat.
             raise BadVersionError(f"metadata node {op.path} was changed concurrently")
@@ -400,6 +408,8 @@ class OxiaTree(OxiaSession):
         match ops:
             case []:
                 pass
+            case [CreateOp() as op] if op.first_version:
+                await self._create_at(op.path, op.first_version)
             case [CreateOp() as op]:
                 await self.create(op.path, op.data, ephemeral=op.ephemeral)
             case [SetOp() as op]:
@@ -412,6 +422,12 @@ class OxiaTree(OxiaSession):
                 raise UnsupportedByStoreError(
                     f"cannot change {ops[0].path} together with other nodes, because Oxia has no transactions"
                 )
+
+
+def _cannot_set_version(path: str) -> UnsupportedByStoreError:
+    return UnsupportedByStoreError(
+        f"cannot raise the version of {path}, which needs Oxia 0.16 or newer; upgrade Oxia"
+    )
 
 
 def _require_persistent(path: str, record: Message) -> None:

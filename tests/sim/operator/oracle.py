@@ -106,6 +106,8 @@ class Oracle:
                     ledger.unreadable |= ledger.hit  # a bookie may now collect the only intact replica
                     ledger.destroyed |= ledger.hit
             return
+        if not node.data:  # a restore on a flat store writes the data in a second step
+            return
         after = ledger_metadata.decode(node.data)
         ledger = self.ledgers[after.custom_metadata[NAME_KEY].decode()]
         if not ledger.exists and not ledger.sent and node.version == 0:

@@ -117,7 +117,9 @@ class ShardedStore(Store):
             case []:
                 pass
             case [CreateOp() as op]:
-                self.create(op, owner if op.ephemeral else 0, sequential=False, parents=False)
+                change = self._create(op.path, op.data, owner if op.ephemeral else 0)
+                self._nodes[op.path].version = op.first_version
+                self._announce([change])
             case [SetOp() as op]:
                 change = self._set(op.path, op.data, op.version)
                 if op.new_version is not None:

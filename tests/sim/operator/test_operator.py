@@ -30,6 +30,11 @@ def test_no_invariant_breaks(profile):
         pytest.param(7637, "older store", id="two bookies retain a reused id"),
         pytest.param(10331, "two operators", id="a writer needs the stopping bookie as a replacement"),
         pytest.param(14350, "missed entries", id="the last spare is lost during a decommission"),
+        pytest.param(3, "shards before a new disk", id="a start with empty disks fails before a rollback"),
+        pytest.param(37, "splits during a stop", id="a current shard has a ledger without an identity"),
+        pytest.param(
+            1814, "random commands on shards", id="a former writer updates a ledger during a restore"
+        ),
     ],
 )
 def test_no_invariant_breaks_in_a_rare_case(seed, profile):

@@ -12,6 +12,7 @@ from bkctl.errors import (
     CorruptDataError,
     MetadataLostError,
     MetadataUnreachableError,
+    NoNodeError,
     UnsupportedByStoreError,
 )
 from bkctl.formats.maintenance import Reservation
@@ -168,6 +169,8 @@ async def test_a_recreated_ledger_has_its_data_only_at_the_high_version(
         with suppress(MetadataUnreachableError):
             await recreate()
         server.clear_faults()
+        with pytest.raises((NoNodeError, BadVersionError)):  # the update of the ledger's former writer
+            await store.tree.set(FIRST, b"stale", 0)
         if not (server.record(FIRST) or {}).get("value"):
             await recreate()
         node = await store.tree.get(FIRST)
