@@ -450,6 +450,18 @@ class BlockingLedgerReader(Closeable):
         """
         yield from self._loop.iterate(self._reader.batches(first, last))
 
+    def payloads(self, first: int = FIRST_ENTRY_ID, last: int | None = None) -> Iterator[list[bytes]]:
+        """Iterate over only the payloads of the same batches as `batches`; see `LedgerReader.payloads`.
+
+        Args:
+            first: The id of the first entry.
+            last: The id of the last entry, inclusive. Defaults to the current `last_add_confirmed`.
+
+        Yields:
+            Lists with the payloads of consecutive entries, in order.
+        """
+        yield from self._loop.iterate(self._reader.payloads(first, last))
+
     def entries(self, first: int = FIRST_ENTRY_ID, last: int | None = None) -> Iterator[Entry]:
         """Iterate over a range of confirmed entries, with a read-ahead that is limited in bytes.
 

@@ -11,7 +11,6 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import groupby
-from operator import itemgetter
 from types import TracebackType
 from typing import Any, NamedTuple, Self, TypeVar, cast
 
@@ -38,7 +37,7 @@ from bkctl.errors import (
     UnauthorizedAccessError,
     given_up_error,
 )
-from bkctl.formats.entry import Digester
+from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.loss_record import KEY as LOSS_RECORD_KEY
 from bkctl.formats.loss_record import LossRecord
@@ -73,8 +72,6 @@ _OUTAGE = (
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-
-_payload_of = itemgetter(1)
 
 
 class PollResult(NamedTuple):
@@ -253,15 +250,15 @@ class LedgerReader:
         if first == last and not self._stopped:
             if self._dispatcher is None:
                 self._dispatcher = ReadDispatcher(
-                    self.metadata, self._segments, self._advance, self._check_batch
+                    self.metadata, self._segments, self._advance, self._finish_read
                 )
             return [await self._dispatcher.read(first)]
         if last - first < self._batch_entries and self._batch_end(first, last) == last:
-            return await self._read_batch(entry_ids_between(first, last))
+            return self._digester.unpack(Entry, await self._read_batch(entry_ids_between(first, last)))
         found: list[Entry] = []
         async with aclosing(self._batches_of(first, last)) as batches:
             async for batch in batches:
-                found += batch
+                found += self._digester.unpack(Entry, batch)
         return found
 
     async def entries(
@@ -302,38 +299,65 @@ class LedgerReader:
         Raises:
             BookKeeperError: The range is not confirmed, or an entry cannot be read; see `read`.
         """
-        last = self._lac if last is None else last
-        if last < first:
-            return
-        self._require_confirmed(first, last)
-        async with aclosing(self._batches_of(first, last)) as batches:
+        async with aclosing(self._confirmed_batches(first, last)) as batches:
             async for batch in batches:
-                yield batch
+                yield self._digester.unpack(Entry, batch)
+
+    async def payloads(
+        self, first: int = FIRST_ENTRY_ID, last: int | None = None
+    ) -> AsyncGenerator[list[bytes], None]:
+        """Iterate over only the payloads of the same batches as `batches`, which is the fastest way to read.
+
+        Args:
+            first: The id of the first entry.
+            last: The id of the last entry; see `entries`.
+
+        Yields:
+            Non-empty lists with the payloads of consecutive entries.
+
+        Raises:
+            BookKeeperError: The range is not confirmed, or an entry cannot be read; see `read`.
+        """
+        async with aclosing(self._confirmed_batches(first, last)) as batches:
+            async for batch in batches:
+                yield self._digester.payloads(batch)
+
+    def _confirmed_batches(self, first: int, last: int | None) -> AsyncGenerator[Sequence[bytes], None]:
+        last = self._lac if last is None else last
+        if first <= last:
+            self._require_confirmed(first, last)
+        return self._batches_of(first, last)
 
     async def _batches_of(
         self, first: int, last: int, previous: Extent | None = None
-    ) -> AsyncGenerator[list[Entry], None]:
-        """Yield the range in batches, and read ahead. `previous` describes the entries before `first`."""
+    ) -> AsyncGenerator[Sequence[bytes], None]:
+        """Yield the range as verified batches, and read ahead. `previous` describes the entries before it."""
         settings = self._settings
-        if not self._schedule.striped and not settings.parallel_reads:
+        if first <= last and not self._schedule.striped and not settings.parallel_reads:
             prefix = await self._read_prefix(first, min(last, first + settings.read_batch_entries - 1))
-            first, previous = first + len(prefix), _extent_of(prefix)
+            first, previous = first + len(prefix), self._extent_of(prefix)
             yield prefix
             del prefix
         if first <= last:
             limits = ReadLimits(
                 settings.read_batch_entries, settings.read_batch_bytes, settings.read_ahead_batches
             )
-            ahead = ReadAhead(self.metadata, limits, self._read_batch, _extent_of, batch_end=self._batch_end)
+            ahead = ReadAhead(
+                self.metadata, limits, self._read_batch, self._extent_of, batch_end=self._batch_end
+            )
             async with aclosing(ahead.batches(range(first, last + 1), previous=previous)) as batches:
                 async for batch in batches:
                     yield batch
 
-    async def _read_prefix(self, first: int, last: int) -> list[Entry]:
+    async def _read_prefix(self, first: int, last: int) -> Sequence[bytes]:
         """Read one or more entries from `first` on, in one round trip and within `read_batch_bytes`."""
         before, entry_ids = self.metadata, entry_ids_between(first, self._batch_end(first, last))
         read = await self._segments.read_prefix(before.segment_at(entry_ids[0]).ensemble, entry_ids)
         return await self._check_batch(before, read)
+
+    def _extent_of(self, batch: Sequence[bytes]) -> Extent:
+        last = read_header(batch[-1])
+        return Extent(last.entry_id, last.length, len(batch), self._digester.payload_bytes(batch))
 
     @property
     def _batch_entries(self) -> int:
@@ -352,13 +376,16 @@ class LedgerReader:
                 return EntryId(segment.first_entry_id - 1)
         return EntryId(end)
 
-    async def _read_batch(self, ids: Sequence[int]) -> list[Entry]:
+    async def _read_batch(self, ids: Sequence[int]) -> Sequence[bytes]:
         """Read entries of one segment. The ids must be ascending."""
         before, entry_ids = self.metadata, cast(Sequence[EntryId], ids)
         read = await self._segments.read(before.segment_at(entry_ids[0]).ensemble, entry_ids)
         return await self._check_batch(before, read)
 
-    async def _check_batch(self, before: LedgerMetadata, read: SegmentRead) -> list[Entry]:
+    async def _finish_read(self, before: LedgerMetadata, read: SegmentRead) -> list[Entry]:
+        return self._digester.unpack(Entry, await self._check_batch(before, read))
+
+    async def _check_batch(self, before: LedgerMetadata, read: SegmentRead) -> Sequence[bytes]:
         """Return the entries of a read, which is retried if its ensemble has changed since `before`."""
         entry_ids = read.entry_ids
         first, last = entry_ids[0], entry_ids[-1]
@@ -375,7 +402,9 @@ class LedgerReader:
                 read = await self._segments.read(ensemble, entry_ids)
         if read.error is not None:
             raise self._explained(read.error, read.failed_entry_id)
-        return self._entries_of(read)
+        self._entry_bytes = max(1, self._digester.payload_bytes(read.verified()) // len(entry_ids))
+        self._advance(read.last_add_confirmed)
+        return read.verified()
 
     def _explained(self, error: BookKeeperError, entry_id: int) -> BookKeeperError:
         """Return a new error, because raising the one that the read holds would create a reference cycle."""
@@ -383,13 +412,6 @@ class LedgerReader:
             why = LossRecord.of(self.metadata).explain(entry_id)
             return given_up_error(type(error), f"ledger {self.ledger_id}: {why}")
         return type(error)(*error.args)
-
-    def _entries_of(self, read: SegmentRead) -> list[Entry]:
-        entries = read.entries()
-        _, payloads, lacs, _ = zip(*entries, strict=True)
-        self._entry_bytes = max(1, sum(map(len, payloads)) // len(payloads))
-        self._advance(max(lacs))
-        return entries
 
     async def _moved(
         self, before: LedgerMetadata, first: EntryId, last: EntryId
@@ -618,8 +640,8 @@ class LedgerReader:
                         async for batch in batches:
                             if self._stopped:
                                 raise self._closed_error()
-                            next_id, previous = next_id + len(batch), _extent_of(batch)
-                            yield batch
+                            next_id, previous = next_id + len(batch), self._extent_of(batch)
+                            yield self._digester.unpack(Entry, batch)
                 elif (entry := (await self.poll(next_id, POLL_TIMEOUT_MS)).entry) is not None:
                     next_id, previous = next_id + 1, Extent(next_id, entry.length, 1, len(entry.payload))
                     yield [entry]
@@ -662,11 +684,6 @@ class LedgerReader:
 def _check_range(first: int, last: int) -> None:
     if not 0 <= first <= last:
         raise IncorrectParameterError(f"entries {first}..{last}: need 0 <= first <= last")
-
-
-def _extent_of(batch: list[Entry]) -> Extent:
-    last = batch[-1]
-    return Extent(last.entry_id, last.length, len(batch), sum(map(len, map(_payload_of, batch))))
 
 
 def _read_failure(ledger_id: LedgerId, error: BookKeeperError | None) -> BookKeeperError:

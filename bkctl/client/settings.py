@@ -92,7 +92,7 @@ class ClientSettings(AccessSettings):
     """The maximum size of the outstanding adds per writer. It acts like `outstanding_entries_max`."""
     lagging_bytes_max: int = 64 * _MIB
     """The maximum number of unsent bytes for one slow bookie. Beyond it, the writer waits."""
-    read_batch_entries: int = 500
+    read_batch_entries: int = 1000
     """The maximum number of entries in one batch of reads."""
     read_batch_bytes: int = 1 * _MIB
     """The average size of a batch of reads. A batch of one entry may be larger."""

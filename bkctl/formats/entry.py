@@ -24,9 +24,10 @@ from functools import partial
 from itertools import accumulate, chain, count, repeat
 from operator import eq
 from struct import Struct
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar, cast
 
 from bkctl.errors import DigestMatchError, IncorrectParameterError
+from bkctl.formats.entry_batch import RawEntries, items_of, raw, total_size
 from bkctl.formats.frame import FRAME_BYTES_MAX, LENGTH_BYTES
 from bkctl.formats.request_v2 import ADD_ENTRY, ADD_PREFIX, READ_HEADER, RESPONSE, VERSION, pack_header
 from bkctl.native import loop
@@ -49,6 +50,7 @@ Crc = Callable[..., int]
 _Opened = tuple[int, bytes, int, int]  # entry id, payload, LAC, length
 _OpenOne = Callable[[int, int, object], _Opened | None]  # ledger id, entry id, entry
 _Kind = TypeVar("_Kind", bound=tuple[object, ...])
+_Error = TypeVar("_Error", bound=Exception)
 _Digests = Callable[[Iterable[bytes], Iterable[Payload]], Iterable[bytes]]  # of (header, payload) pairs
 
 
@@ -59,6 +61,13 @@ class EntryHeader(NamedTuple):
     entry_id: int
     lac: int
     length: int
+
+
+class BatchVerdict(NamedTuple):
+    """The positions of the invalid entries of a batch, and the highest LAC in the others, or -1."""
+
+    invalid: list[int]
+    lac: int
 
 
 def read_header(body: bytes) -> EntryHeader:
@@ -222,41 +231,43 @@ class Digester:
         return opened
 
     def _open_one(self, ledger_id: int, entry_id: int, body: object) -> _Opened | None:
-        payload = self._try_open(body, ledger_id, entry_id) if isinstance(body, bytes) else None
-        if not isinstance(body, bytes) or not isinstance(payload, bytes):
+        if not isinstance(body, bytes) or self.verify_batch(ledger_id, (entry_id,), (body,)).invalid:
             return None
-        return entry_id, payload, *read_header(body)[2:]
+        return entry_id, body[self._payload_offset :], *read_header(body)[2:]
 
-    def open_entries(
-        self, bodies: Sequence[bytes], ledger_id: int, entry_ids: Sequence[int]
-    ) -> list[bytes | DigestMatchError]:
-        """Return the payload or the error of each entry. This is faster than `open_entry` for each."""
-        if bodies and min(map(len, bodies)) >= self._payload_offset:
-            headers, digests, payloads = zip(*self._cut(bodies), strict=True)
-            ledger_ids, ids, _, _ = zip(*HEADER.iter_unpack(b"".join(headers)), strict=True)
-            if (
-                ledger_ids.count(ledger_id) == len(ids)
-                and ids == tuple(entry_ids)
-                and list(digests) == list(self._digests(headers, payloads))
-            ):
-                return list(payloads)
-        return [
-            self._try_open(body, ledger_id, entry_id)
-            for body, entry_id in zip(bodies, entry_ids, strict=True)
-        ]
+    def verify_batch(
+        self, ledger_id: int, entry_ids: Sequence[int], entries: Sequence[object]
+    ) -> BatchVerdict:
+        """Verify the digests and ids of many entries without copying them. Anything but bytes is invalid."""
+        return BatchVerdict(
+            *verify_batch(self._digest, self.digest_bytes, ledger_id, entry_ids, raw(entries))
+        )
 
-    def _cut(self, bodies: Sequence[bytes]) -> Iterable[tuple[bytes, bytes, bytes]]:
-        """Split each entry into (header, digest, payload), with a fast path for entries of equal size."""
-        offset, size = self._payload_offset, len(bodies[0])
-        if set(map(len, bodies)) == {size}:
-            return map(Struct(f"{HEADER_BYTES}s{self.digest_bytes}s{size - offset}s").unpack, bodies)
-        return ((body[:HEADER_BYTES], body[HEADER_BYTES:offset], body[offset:]) for body in bodies)
+    def unpack(self, kind: type[_Kind], verified: Sequence[bytes]) -> list[_Kind]:
+        """Return the result of `open_one` for each verified entry, as a tuple of this type."""
+        return cast(list[_Kind], unpack_batch(kind, self._payload_offset, raw(verified)))
 
-    def _try_open(self, body: bytes, ledger_id: int, entry_id: int) -> bytes | DigestMatchError:
+    def payloads(self, verified: Sequence[bytes]) -> list[bytes]:
+        """Return the payload of each verified entry."""
+        return cast(list[bytes], unpack_batch(None, self._payload_offset, raw(verified)))
+
+    def payload_bytes(self, verified: Sequence[bytes]) -> int:
+        """Return the total size of the payloads of verified entries."""
+        return total_size(verified) - len(verified) * self._payload_offset
+
+    def error_of(self, response: bytes | _Error, ledger_id: int, entry_id: int) -> DigestMatchError | _Error:
+        """Return why `verify_batch` has found a response invalid, which may itself be an error."""
+        if not isinstance(response, bytes):
+            return response
         try:
-            return self.open_entry(body, ledger_id, entry_id)
+            self.open_entry(response, ledger_id, entry_id)
         except DigestMatchError as error:
             return error
+        raise AssertionError(f"ledger {ledger_id} entry {entry_id} is valid")
+
+    def _digest(self, header: bytes, payload: bytes) -> bytes:
+        (digest,) = self._digests([header], [payload])
+        return digest
 
     def open_last_entry(self, body: bytes, ledger_id: int) -> EntryHeader:
         """Verify the digest and ledger id of a bookie's last entry, whatever its id, and return its header.
@@ -273,8 +284,7 @@ class Digester:
                 f"ledger {ledger_id}: entry of {len(body)} bytes, at least {offset} expected"
             )
         header = read_header(body)
-        (digest,) = self._digests([body[:HEADER_BYTES]], [body[offset:]])
-        if digest != body[HEADER_BYTES:offset]:
+        if self._digest(body[:HEADER_BYTES], body[offset:]) != body[HEADER_BYTES:offset]:
             raise DigestMatchError(
                 f"ledger {ledger_id} entry {header.entry_id}: {self.digest_type.name} digest does not match"
             )
@@ -285,7 +295,7 @@ class Digester:
     def pack_lac(self, ledger_id: int, lac: int) -> bytes:
         """Return the LAC packet that announces `lac` as confirmed."""
         header = LAC_HEADER.pack(ledger_id, lac)
-        return header + b"".join(self._digests([header], [b""]))
+        return header + self._digest(header, b"")
 
     def open_lac(self, body: bytes, ledger_id: int) -> int:
         """Verify the digest and ledger id of a LAC packet, and return its LAC.
@@ -297,7 +307,7 @@ class Digester:
         if len(body) < end:
             raise DigestMatchError(f"ledger {ledger_id}: LAC packet of {len(body)} bytes, {end} expected")
         header = body[: LAC_HEADER.size]
-        if b"".join(self._digests([header], [b""])) != body[LAC_HEADER.size : end]:
+        if self._digest(header, b"") != body[LAC_HEADER.size : end]:
             raise DigestMatchError(f"ledger {ledger_id}: digest of the LAC packet does not match")
         packet_ledger_id, lac = LAC_HEADER.unpack(header)
         if packet_ledger_id != ledger_id:
@@ -400,3 +410,43 @@ def open_checked(crc: Crc, digest_bytes: int, ledger_id: int, entry_id: int, bod
     if digest != body[HEADER_BYTES:offset] or found_ledger_id != ledger_id or found_entry_id != entry_id:
         return None
     return entry_id, payload, lac, length
+
+
+@loop
+def verify_batch(
+    digest_of: Callable[[bytes, bytes], bytes],
+    digest_bytes: int,
+    ledger_id: int,
+    entry_ids: Sequence[int],
+    entries: RawEntries,
+) -> tuple[list[int], int]:
+    """Implement `Digester.verify_batch`.
+
+    `digest_of` takes a header and a payload. The compiled loop calls it only for a MAC.
+    """
+    offset, invalid, lac = HEADER_BYTES + digest_bytes, [], -1
+    bodies = chain(items_of(entries), repeat(None))
+    for position, (entry_id, body) in enumerate(zip(entry_ids, bodies, strict=False)):
+        if (
+            isinstance(body, bytes)
+            and len(body) >= offset
+            and read_header(body)[:2] == (ledger_id, entry_id)
+            and digest_of(body[:HEADER_BYTES], body[offset:]) == body[HEADER_BYTES:offset]
+        ):
+            lac = max(lac, read_header(body).lac)
+        else:
+            invalid.append(position)
+    return invalid, lac
+
+
+@loop
+def unpack_batch(kind: type[_Kind] | None, offset: int, entries: RawEntries) -> list[_Kind | bytes]:
+    """Implement `Digester.unpack`, or `Digester.payloads` if `kind` is None. Raises ValueError."""
+    found: list[_Kind | bytes] = []
+    for body in items_of(entries):
+        if not isinstance(body, bytes) or not HEADER_BYTES <= offset <= len(body):
+            raise ValueError("unpack_batch: expected verified entries")
+        _, entry_id, lac, length = HEADER.unpack_from(body)
+        payload = body[offset:]
+        found.append(payload if kind is None else tuple.__new__(kind, (entry_id, payload, lac, length)))
+    return found

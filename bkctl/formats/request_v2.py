@@ -20,9 +20,10 @@ Source: upstream BookieProtocol, BookieProtoEncoding.
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from struct import Struct, error, iter_unpack
+from struct import Struct, error
 
 from bkctl.errors import CorruptDataError
+from bkctl.formats.entry_batch import EntryBatch
 from bkctl.formats.frame import LENGTH_BYTES, pack_frame
 
 # The values below are part of the wire protocol and must not change.
@@ -288,30 +289,7 @@ def unpack_records(records: bytes | memoryview) -> list[bytes]:
     Raises:
         CorruptDataError: The sizes do not add up to the length of `records`.
     """
-    alike = _alike(records)
-    return _one_by_one(records) if alike is None else alike
-
-
-def _alike(records: bytes | memoryview) -> list[bytes] | None:
-    """Split records of equal size in one step, or return None if their sizes differ."""
-    record_bytes = LENGTH_BYTES + int.from_bytes(records[:LENGTH_BYTES])
-    if record_bytes > len(records) or len(records) % record_bytes:
-        return None
-    rows = list(iter_unpack(f">{LENGTH_BYTES}s{record_bytes - LENGTH_BYTES}s", records))
-    sizes, entries = zip(*rows, strict=True)
-    return list(entries) if sizes.count(sizes[0]) == len(sizes) else None
-
-
-def _one_by_one(records: bytes | memoryview) -> list[bytes]:
-    entries, offset = [], 0
-    while offset < len(records):
-        body = offset + LENGTH_BYTES
-        size = int.from_bytes(records[offset:body], signed=True)
-        if body > len(records) or not 0 <= size <= len(records) - body:
-            raise CorruptDataError(f"records: entry of {size} bytes at {body} of {len(records)}")
-        offset = body + size
-        entries.append(bytes(records[body:offset]))
-    return entries
+    return [*EntryBatch(records)]
 
 
 def first_records(records: bytes, count: int) -> bytes:

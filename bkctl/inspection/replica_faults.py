@@ -11,10 +11,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from bkctl.errors import BkctlError, BookKeeperError, DigestMatchError
-from bkctl.formats.entry import Digester, read_header
+from bkctl.formats.entry import Digester
 from bkctl.formats.loss_record import LossRecord
 from bkctl.quorum.lac import NEGATIVE
-from bkctl.types import BookieId, DigestType
+from bkctl.quorum.reads import verified_entry
+from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 
 EntryRequests = Mapping[BookieId, Sequence[int]]  # entry ids, ascending
 EntryResponses = Mapping[BookieId, Sequence[bytes | BookKeeperError]]
@@ -46,16 +47,13 @@ def find_bad_replicas(
     ledger_id: int, requests: EntryRequests, responses: EntryResponses, digester: Digester
 ) -> list[BadReplica]:
     """Return the bad replicas, ordered by entry and then as in `requests`."""
-    if not requests:  # none of the selected bookies has any of these entries
-        return []
-    opened = {b: _open_entries(ledger_id, ids, responses[b], digester) for b, ids in requests.items()}
-    contents = list(opened.values())
-    same_ids = all(list(ids) == list(next(iter(requests.values()))) for ids in requests.values())
-    if same_ids and all(c == contents[0] for c in contents) and all(type(c) is tuple for c in contents[0]):
+    if _are_identical_and_intact(ledger_id, requests, responses, digester):
         return []
     by_entry: dict[int, list[tuple[BookieId, Content | BkctlError]]] = {}
     for bookie_id, ids in requests.items():
-        for entry_id, content in zip(ids, opened[bookie_id], strict=True):
+        for entry_id, content in zip(
+            ids, _contents(ledger_id, ids, responses[bookie_id], digester), strict=True
+        ):
             by_entry.setdefault(entry_id, []).append((bookie_id, content))
     return [bad for entry_id in sorted(by_entry) for bad in _compare_replicas(entry_id, by_entry[entry_id])]
 
@@ -76,19 +74,31 @@ def apply_loss_record(bad: list[BadReplica], requests: EntryRequests, record: Lo
     ]
 
 
-def _open_entries(
+def _are_identical_and_intact(
+    ledger_id: int, requests: EntryRequests, responses: EntryResponses, digester: Digester
+) -> bool:
+    """Decide the common case, in which all replicas have the same bytes, with one digest for each entry."""
+    replicas = [(ids, responses[bookie_id]) for bookie_id, ids in requests.items()]
+    if replicas and replicas.count(replicas[0]) == len(replicas):
+        return not digester.verify_batch(ledger_id, *replicas[0]).invalid
+    by_bookie = [dict(zip(ids, results, strict=True)) for ids, results in replicas]
+    merged: dict[int, bytes | BookKeeperError] = {}
+    for entries in by_bookie:
+        merged |= entries
+    agree = all(entries.items() <= merged.items() for entries in by_bookie)
+    return agree and not digester.verify_batch(ledger_id, [*merged], [*merged.values()]).invalid
+
+
+def _contents(
     ledger_id: int, entry_ids: Sequence[int], results: Sequence[bytes | BookKeeperError], digester: Digester
 ) -> list[Content | BkctlError]:
-    bodies = [(i, a) for i, a in zip(entry_ids, results, strict=True) if isinstance(a, bytes)]
-    payloads = iter(digester.open_entries([body for _, body in bodies], ledger_id, [i for i, _ in bodies]))
-    found: list[Content | BkctlError] = []
-    for result in results:
-        if isinstance(result, bytes):
-            payload = next(payloads)
-            found.append((read_header(result).length, payload) if isinstance(payload, bytes) else payload)
-        else:
-            found.append(result)
-    return found
+    contents: list[Content | BkctlError] = []
+    for entry_id, result in zip(entry_ids, results, strict=True):
+        entry = verified_entry(digester, LedgerId(ledger_id), EntryId(entry_id), result)
+        contents.append(
+            digester.error_of(result, ledger_id, entry_id) if entry is None else (entry.length, entry.payload)
+        )
+    return contents
 
 
 def _compare_replicas(

@@ -8,7 +8,7 @@ newer metadata.
 import asyncio
 import enum
 import random
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import aclosing
@@ -25,6 +25,7 @@ from bkctl.errors import (
     ReadError,
 )
 from bkctl.formats.entry import HEADER_BYTES, Digester, read_header
+from bkctl.formats.entry_batch import entries_among, total_size
 from bkctl.formats.loss_record import LossRecord
 from bkctl.inspection.bookie_status import checked_digester, query_bookies, read_valid_metadata
 from bkctl.inspection.facts import BookieStatuses, known_end
@@ -41,7 +42,7 @@ from bkctl.inspection.replica_faults import (
 )
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.spans import Extent
-from bkctl.replicas.reader import BATCH_BYTES, LIMITS, ReplicaReader
+from bkctl.replicas.reader import BATCH_BYTES, ReplicaReader
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Versioned
 
 _REREAD_S = 1.0  # the metadata is not read more often
@@ -230,7 +231,7 @@ class _Verifier:
         )
         if scope.bookies:
             ids = (entry_id for entry_id in ids if self._requests_for([entry_id]))
-        ahead = ReadAhead(self._stored.value, LIMITS, self._fetch_limited, self._extent_of)
+        ahead = ReadAhead(self._stored.value, self._reader.limits, self._fetch_limited, self._extent_of)
 
         def found(runs: Iterator[BadRange]) -> None:
             for run in runs:
@@ -243,11 +244,9 @@ class _Verifier:
                     requests, responses, bad = await self._find_bad_with_retries(batch, requests, responses)
                     found(joiner.batch(requests, bad))
                     check.entries += len(set().union(*requests.values())) if scope.bookies else len(batch)
-                    bodies = [
-                        len(a) for results in responses.values() for a in results if isinstance(a, bytes)
-                    ]
-                    check.copies += len(bodies)
-                    check.size_bytes += sum(bodies)
+                    for bodies in map(entries_among, responses.values()):
+                        check.copies += len(bodies)
+                        check.size_bytes += total_size(bodies)
                     on_checked(check.entries)
         finally:
             found(joiner.end())
@@ -281,10 +280,17 @@ class _Verifier:
         """Return the entries of the batch that each bookie should have."""
         segments, wanted = self._stored.value.segments, self._scope.bookies
         requests: dict[BookieId, list[int]] = {}
-        for entry_id in batch:
-            ensemble = segments[bisect_right(self._firsts, entry_id) - 1].ensemble
-            for index in self._schedule.write_set(EntryId(entry_id)):
-                requests.setdefault(ensemble[index], []).append(entry_id)
+        start = 0
+        while start < len(batch):
+            # These entries share their bookies: all of a segment, unless the ledger is striped.
+            following, end = bisect_right(self._firsts, batch[start]), len(batch)
+            if self._schedule.striped:
+                end = start + 1
+            elif following < len(segments):
+                end = bisect_left(batch, self._firsts[following], start)
+            for index in self._schedule.write_set(EntryId(batch[start])):
+                requests.setdefault(segments[following - 1].ensemble[index], []).extend(batch[start:end])
+            start = end
         return {b: ids for b, ids in requests.items() if b in wanted} if wanted else requests
 
     async def _fetch_limited(self, batch: Sequence[int]) -> _Fetched:
@@ -296,9 +302,11 @@ class _Verifier:
         _, requests, responses = fetched
         extents = []
         for bookie_id, results in responses.items():
-            bodies = [body for body in results if isinstance(body, bytes) and len(body) >= HEADER_BYTES]
-            if bodies and (last := read_header(bodies[-1])).entry_id in requests[bookie_id]:
-                extents.append(Extent(last.entry_id, last.length, len(bodies), sum(map(len, bodies))))
+            bodies = entries_among(results)
+            if bodies and len(body := bodies[-1]) >= HEADER_BYTES:
+                last = read_header(body)
+                if last.entry_id in reversed(requests[bookie_id]):
+                    extents.append(Extent(last.entry_id, last.length, len(bodies), total_size(bodies)))
         return max(extents, default=None)
 
     async def _fetch(self, batch: Sequence[int]) -> _Fetched:

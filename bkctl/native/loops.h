@@ -143,6 +143,14 @@ static inline unsigned char *write_i64(unsigned char *at, int64_t value)
 /* Write the digest of an entry's header and payload, in `size` bytes. Return 0, or -1 on error. */
 int write_digest(PyObject *crc, const unsigned char *header, PyObject *payload, unsigned char *at, Py_ssize_t size);
 
+/* Append `item`, stealing its reference. Return -1 if it is NULL, or on error. */
+static inline int append_stolen(PyObject *list, PyObject *item)
+{
+    int result = item ? PyList_Append(list, item) : -1;
+    Py_XDECREF(item);
+    return result;
+}
+
 /* Return a 3-tuple, stealing the references. Return NULL if one of them is NULL, or on error. */
 static inline PyObject *tuple_of(PyObject *first, PyObject *second, PyObject *third)
 {
@@ -196,13 +204,17 @@ typedef struct {
 
 void summarize_part(GroupSummary *summary, const unsigned char *at, size_t size, int has_records);
 
-/* Return whether the entry has a valid CRC32 or CRC32C. This does not need the GIL. */
+/* Return whether the entry has a valid CRC32, a valid CRC32C, or either. These do not need the GIL. */
+int entry_matches_crc32(const unsigned char *entry, Py_ssize_t size);
+int entry_matches_crc32c(const unsigned char *entry, Py_ssize_t size);
 int entry_matches_crc(const unsigned char *entry, Py_ssize_t size);
 
 extern PyType_Spec append_queue_spec, bucket_counts_spec, record_buffer_spec, ledger_state_spec, outcome_spec,
     read_cache_spec, record_index_spec;
 
 PyObject *add_few(PyObject *module, PyObject *arguments);
+PyObject *copy_records(PyObject *module, PyObject *records);
+PyObject *count_records(PyObject *module, PyObject *records);
 PyObject *decode_ledger(PyObject *module, PyObject *arguments);
 PyObject *fetch_reads(PyObject *module, PyObject *arguments);
 PyObject *first_add(PyObject *module, PyObject *arguments);
@@ -232,7 +244,9 @@ PyObject *stored_runs(PyObject *module, PyObject *arguments);
 PyObject *take_add_run(PyObject *module, PyObject *arguments);
 PyObject *summarize_group(PyObject *module, PyObject *arguments);
 PyObject *time_response(PyObject *module, PyObject *arguments);
+PyObject *unpack_batch(PyObject *module, PyObject *arguments);
 PyObject *user_records(PyObject *module, PyObject *arguments);
+PyObject *verify_batch(PyObject *module, PyObject *arguments);
 PyObject *without_crc(PyObject *module, PyObject *entries);
 #ifdef __linux__
 extern PyType_Spec group_queue_spec, job_queue_spec, located_fetch_spec;

@@ -5,6 +5,8 @@
 
 static PyMethodDef methods[] = {
     {"add_few", add_few, METH_VARARGS, NULL},
+    {"copy_records", copy_records, METH_O, NULL},
+    {"count_records", count_records, METH_O, NULL},
     {"decode_ledger", decode_ledger, METH_VARARGS, NULL},
     {"fetch_reads", fetch_reads, METH_VARARGS, NULL},
     {"first_add", first_add, METH_VARARGS, NULL},
@@ -34,7 +36,9 @@ static PyMethodDef methods[] = {
     {"take_add_run", take_add_run, METH_VARARGS, NULL},
     {"summarize_group", summarize_group, METH_VARARGS, NULL},
     {"time_response", time_response, METH_VARARGS, NULL},
+    {"unpack_batch", unpack_batch, METH_VARARGS, NULL},
     {"user_records", user_records, METH_VARARGS, NULL},
+    {"verify_batch", verify_batch, METH_VARARGS, NULL},
     {"without_crc", without_crc, METH_O, NULL},
 #ifdef __linux__
     {"prepare_fetch", prepare_fetch, METH_VARARGS, NULL},

@@ -119,19 +119,27 @@ static uint32_t advance_crc32c(uint32_t crc, const unsigned char *at, Py_ssize_t
     return by_table(crc32c_table, crc, at, size);
 }
 
+int entry_matches_crc32(const unsigned char *entry, Py_ssize_t size)
+{
+    const Py_ssize_t offset = HEADER_BYTES + CRC32_BYTES;
+    if (size < offset || read_u32(entry + HEADER_BYTES) != 0) /* a CRC32 is stored in 64 bits */
+        return 0;
+    uint32_t header = by_table(crc32_table, UINT32_MAX, entry, HEADER_BYTES);
+    return (uint32_t)~by_table(crc32_table, header, entry + offset, size - offset) == read_u32(entry + offset - 4);
+}
+
+int entry_matches_crc32c(const unsigned char *entry, Py_ssize_t size)
+{
+    const Py_ssize_t offset = HEADER_BYTES + CRC32C_BYTES;
+    if (size < offset)
+        return 0;
+    uint32_t header = advance_crc32c(UINT32_MAX, entry, HEADER_BYTES);
+    return (uint32_t)~advance_crc32c(header, entry + offset, size - offset) == read_u32(entry + HEADER_BYTES);
+}
+
 int entry_matches_crc(const unsigned char *entry, Py_ssize_t size)
 {
-    if (size < HEADER_BYTES + CRC32C_BYTES)
-        return 0;
-    const unsigned char *digest = entry + HEADER_BYTES;
-    size -= HEADER_BYTES;
-    if (size >= CRC32_BYTES && read_u32(digest) == 0) { /* a CRC32 is stored in 64 bits */
-        uint32_t header = by_table(crc32_table, UINT32_MAX, entry, HEADER_BYTES);
-        if ((uint32_t)~by_table(crc32_table, header, digest + CRC32_BYTES, size - CRC32_BYTES) == read_u32(digest + 4))
-            return 1;
-    }
-    uint32_t header = advance_crc32c(UINT32_MAX, entry, HEADER_BYTES);
-    return (uint32_t)~advance_crc32c(header, digest + CRC32C_BYTES, size - CRC32C_BYTES) == read_u32(digest);
+    return entry_matches_crc32(entry, size) || entry_matches_crc32c(entry, size);
 }
 
 PyObject *has_crc(PyObject *module, PyObject *entry)

@@ -4,14 +4,6 @@
 
 enum { HEADER_BYTES = 20 }; /* i64 meta, i64 transaction id, i32 length */
 
-/* Append `item`, stealing its reference. Return nonzero if it is NULL, or on error. */
-static int append(PyObject *list, PyObject *item)
-{
-    int failed = item == NULL || PyList_Append(list, item) < 0;
-    Py_XDECREF(item);
-    return failed;
-}
-
 /* Return 1 if the records fill exactly `size` bytes, 0 if they do not, or -1 on error. */
 static int split(const unsigned char *at, Py_ssize_t size, PyObject *metas, PyObject *txids, PyObject *payloads)
 {
@@ -22,8 +14,9 @@ static int split(const unsigned char *at, Py_ssize_t size, PyObject *metas, PyOb
         uint32_t length = read_u32(at + 16);
         if (length > INT32_MAX || (Py_ssize_t)length > end - at - HEADER_BYTES)
             return 0;
-        if (append(metas, PyLong_FromLongLong(read_i64(at))) || append(txids, PyLong_FromLongLong(read_i64(at + 8)))
-            || append(payloads, PyBytes_FromStringAndSize((const char *)at + HEADER_BYTES, (Py_ssize_t)length)))
+        if (append_stolen(metas, PyLong_FromLongLong(read_i64(at)))
+            || append_stolen(txids, PyLong_FromLongLong(read_i64(at + 8)))
+            || append_stolen(payloads, PyBytes_FromStringAndSize((const char *)at + HEADER_BYTES, (Py_ssize_t)length)))
             return -1;
         at += HEADER_BYTES + length;
     }

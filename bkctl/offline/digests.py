@@ -93,7 +93,7 @@ class KnownDigests:
 
 def digest_matches(digester: Digester, ledger_id: int, entry_id: int, entry: bytes) -> bool:
     """Return whether the entry has these ids and a valid digest."""
-    return isinstance(digester.open_entries([entry], ledger_id, [entry_id])[0], bytes)
+    return not digester.verify_batch(ledger_id, [entry_id], [entry]).invalid
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,13 +144,10 @@ class DigestCheck:
             return
         if first:
             entry_ids, positions, entries = entry_ids[first:], positions[first:], entries[first:]
-        opened = digester.open_entries(entries, ledger_id, entry_ids)
-        good = len(opened)
-        for index, payload in enumerate(opened):
-            if type(payload) is not bytes:
-                good -= 1
-                self._found_bad(digester, ledger_id, entry_ids[index], positions[index], entries[index])
-        self.good += good
+        invalid = digester.verify_batch(ledger_id, entry_ids, entries).invalid
+        for index in invalid:
+            self._found_bad(digester, ledger_id, entry_ids[index], positions[index], entries[index])
+        self.good += len(entries) - len(invalid)
 
     def settle(self) -> None:
         """Classify the entries that were seen before their ledger's digest type was known."""

@@ -9,7 +9,6 @@ Source: upstream ReadOpBase, PendingReadOp.
 
 import enum
 from collections.abc import Collection, Sequence
-from itertools import repeat
 from typing import NamedTuple, cast
 
 from bkctl.errors import (
@@ -17,10 +16,10 @@ from bkctl.errors import (
     BookKeeperError,
     DigestMatchError,
 )
-from bkctl.formats.entry import HEADER, Digester
+from bkctl.formats.entry import Digester
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
+from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
 
 
 class Entry(NamedTuple):
@@ -104,9 +103,10 @@ class SegmentRead:
         self._digester = digester
         self._ledger_id = ledger_id
         self.entry_ids = entry_ids
-        self._bodies: list[bytes] = [b""] * len(entry_ids)  # empty until the entry is read
-        self._payloads: list[bytes] = [b""] * len(self._bodies)
-        self._missing = len(self._bodies)
+        self._bodies = [b""] * len(entry_ids)  # empty until the entry is read
+        self._verified: Sequence[bytes] = self._bodies  # or the one response that had all entries
+        self._missing = len(entry_ids)
+        self.last_add_confirmed = INVALID_ENTRY_ID  # the highest that an entry has carried
         self._start_index = start_index
         self._avoid = avoid
         self._near = near
@@ -123,12 +123,10 @@ class SegmentRead:
         """Whether all entries were read or `error` is set."""
         return self._missing == 0 or self.error is not None
 
-    def entries(self) -> list[Entry]:
-        """Return the entries in order. The read must have succeeded."""
+    def verified(self) -> Sequence[bytes]:
+        """Return the entries in order, for `Digester.unpack`. The read must have succeeded."""
         assert self._missing == 0
-        _, entry_ids, lacs, lengths = zip(*map(HEADER.unpack_from, self._bodies), strict=True)
-        rows = zip(entry_ids, self._payloads, lacs, lengths, strict=True)
-        return [*map(tuple.__new__, repeat(Entry), rows)]  # half the cost of Entry() or Entry._make
+        return self._verified
 
     def _order(self, entry_id: int) -> list[BookieIndex]:
         return replicas_in_order(
@@ -157,37 +155,29 @@ class SegmentRead:
         self, index: BookieIndex, entry_ids: Sequence[EntryId], responses: Sequence[bytes | BookKeeperError]
     ) -> Groups:
         """Process a bookie's entry or error for each of `entry_ids`, and return the follow-up reads."""
-        opened = self._open(entry_ids, responses)
-        if len(entry_ids) == self._missing == len(self._bodies) and set(map(type, opened)) == {bytes}:
-            self._bodies, self._payloads, self._missing = list(responses), list(opened), 0  # type: ignore[arg-type]
+        if self.done:
+            return {}
+        invalid, lac = self._digester.verify_batch(self._ledger_id, entry_ids, responses)
+        self.last_add_confirmed = max(self.last_add_confirmed, EntryId(lac))
+        if len(entry_ids) == len(responses) == self._missing == len(self._bodies) and not invalid:
+            self._verified, self._missing = cast(Sequence[bytes], responses), 0
             return {}
         groups: Groups = {}
         position = {entry_id: at for at, entry_id in enumerate(self.entry_ids)}
-        for entry_id, body, payload in zip(entry_ids, responses, opened, strict=True):
+        invalid_ids = {entry_ids[each] for each in invalid}
+        for entry_id, response in zip(entry_ids, responses, strict=True):
             at = position[entry_id]
             if self._bodies[at] or self.error is not None:
                 continue
-            if isinstance(payload, BookKeeperError):
-                if isinstance(payload, DigestMatchError):
+            if entry_id in invalid_ids:
+                error = self._digester.error_of(response, self._ledger_id, entry_id)
+                if isinstance(error, DigestMatchError):
                     self.digest_mismatches.append((index, entry_id))
-                self._fail(at, payload, groups)
-            elif isinstance(body, bytes):
-                self._bodies[at], self._payloads[at] = body, payload
+                self._fail(at, error, groups)
+            else:
+                self._bodies[at] = cast(bytes, response)
                 self._missing -= 1
         return groups
-
-    def _open(
-        self, entry_ids: Sequence[EntryId], responses: Sequence[bytes | BookKeeperError]
-    ) -> Sequence[bytes | BookKeeperError]:
-        bodies = [response for response in responses if isinstance(response, bytes)]
-        if len(bodies) == len(responses):
-            return self._digester.open_entries(bodies, self._ledger_id, entry_ids)
-        return [
-            self._digester.open_entries([response], self._ledger_id, [entry_id])[0]
-            if isinstance(response, bytes)
-            else response
-            for entry_id, response in zip(entry_ids, responses, strict=True)
-        ]
 
     def _fail(self, at: int, error: BookKeeperError, groups: Groups) -> None:
         self._errors[at] = first_error(self._errors.get(at), error)
@@ -209,7 +199,7 @@ class SegmentRead:
     def speculate(self) -> Groups:
         """Return speculative reads of the next replica for the entries that have no response yet."""
         groups: Groups = {}
-        if self.error is None:
+        if not self.done:
             for at, body in enumerate(self._bodies):
                 if not body and at not in self._failures:
                     self._try_next_replica(at, groups)

@@ -6,22 +6,25 @@ from functools import partial
 from itertools import islice
 from typing import TypeVar
 
+from bkctl.client.read.batch_reads import read_in_batches
 from bkctl.client.read.in_parts import Part, read_in_parts
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, RequestTimeoutError
 from bkctl.quorum.spans import ReadLimits
+from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.types import BookieId
 
 NO_RESPONSE = (BookieHandleNotAvailableError, RequestTimeoutError)
 BATCH_BYTES = 1 << 20
-LIMITS = ReadLimits(batch_entries=64, batch_bytes=BATCH_BYTES // 2, batches=4)  # for each replica
+_BATCH_ENTRIES = 1_000
+_SINGLE_READS = 64  # at once, because an older bookie serves them sequentially and rejects a long queue
 _CHECKED_FIRST, _CHECKED_MAX = 16, 256  # entries in flight while checking their presence
 _FAILURES_MAX = 2  # consecutive batches without a response, after which the back-off starts
 _BACKOFF_S = 30.0
 
 T = TypeVar("T")
-Responses = list[bytes | BookKeeperError]
+Responses = Sequence[bytes | BookKeeperError]
 
 
 class ReplicaReader:
@@ -29,6 +32,7 @@ class ReplicaReader:
 
     Attributes:
         limiter: The rate limit, which counts entries and not replicas. Callers of `read` apply it.
+        limits: The read-ahead for each replica. With a rate limit, batches are small, so that it is even.
     """
 
     def __init__(
@@ -36,12 +40,15 @@ class ReplicaReader:
     ) -> None:
         self._channel = channel
         self.limiter = RateLimiter(entries_per_s)
+        self.limits = ReadLimits(
+            _SINGLE_READS if self.limiter.is_limited else _BATCH_ENTRIES, BATCH_BYTES // 2, batches=4
+        )
         self._failures: dict[BookieId, int] = {}
         self._left_alone: dict[BookieId, tuple[float, BookKeeperError]] = {}
 
     async def read(self, bookie_id: BookieId, ledger_id: int, entry_ids: Sequence[int]) -> Responses:
         """Return a body or an error for each entry. If the request fails, each entry gets its error."""
-        found = await self._request(bookie_id, lambda channel: channel.read_entries(ledger_id, entry_ids))
+        found = await self._request(bookie_id, partial(_read_all, ledger_id, entry_ids))
         return [found] * len(entry_ids) if isinstance(found, BookKeeperError) else found
 
     async def unreadable(
@@ -85,3 +92,13 @@ class ReplicaReader:
             return failure
         self._failures[bookie_id] = 0
         return found
+
+
+async def _read_all(ledger_id: int, entry_ids: Sequence[int], channel: BookieChannel) -> Responses:
+    batch = await read_in_batches(channel, ledger_id, entry_ids, BATCH_BYTES)
+    if len(batch) == len(entry_ids):
+        return batch
+    found: list[bytes | BookKeeperError] = [*batch]
+    for some in batched(entry_ids[len(found) :], _SINGLE_READS):
+        found += await channel.read_entries(ledger_id, some)
+    return found

@@ -104,12 +104,11 @@ class ReplicaSampler:
         errors: list[BookKeeperError] = []
 
         def check(part: Part) -> None:
-            bodies = {entry_id: result for entry_id, result in part if isinstance(result, bytes)}
-            errors.extend(e for _, e in part if isinstance(e, BookKeeperError) and not isinstance(e, bad))
-            payloads = digester.open_entries([*bodies.values()], ledger_id, [*bodies])
-            intact.update(
-                e for e, payload in zip(bodies, payloads, strict=True) if isinstance(payload, bytes)
-            )
+            ids, responses = [entry_id for entry_id, _ in part], [response for _, response in part]
+            invalid = dict(map(part.__getitem__, digester.verify_batch(ledger_id, ids, responses).invalid))
+            failures = (each for each in invalid.values() if isinstance(each, BookKeeperError))
+            errors.extend(error for error in failures if not isinstance(error, bad))
+            intact.update(set(ids).difference(invalid))
 
         while asked := list(islice(left, at_once)):
             intact.clear()

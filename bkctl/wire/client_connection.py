@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from itertools import repeat
 
 from bkctl.errors import BookKeeperError, ReadError, WriteError
+from bkctl.formats.entry_batch import EntryBatch
 from bkctl.formats.frame import FRAME_BYTES_MAX, LENGTH_BYTES, V3_FIRST_BYTE, FrameDecoder
 from bkctl.formats.request_v2 import (
     ADD_ENTRY,
@@ -31,7 +32,6 @@ from bkctl.formats.request_v2 import (
     BatchReadRequest,
     decode_response,
     unpack_header,
-    unpack_records,
 )
 from bkctl.formats.result_code import error_from_rc, explain_unauthenticated
 from bkctl.native import loop
@@ -136,7 +136,7 @@ class ClientConnectionV2:
     ) -> tuple[int, bytes]:
         """Return a request id and the frame of a batch read.
 
-        The response is a non-empty list of entries starting at `first_entry_id`. `bytes_max` limits the whole
+        The response is a non-empty `EntryBatch` starting at `first_entry_id`. `bytes_max` limits the whole
         response, including its header and a four-byte size per entry.
         """
         self._track_sole_read()
@@ -256,7 +256,7 @@ class ClientConnectionV2:
             self.ignored_count += 1
             return
         del self._pending[request_id]
-        value: list[bytes] | BookKeeperError = unpack_records(frame[BATCH_READ_RESPONSE.size :])
+        value: EntryBatch | BookKeeperError = EntryBatch(frame[BATCH_READ_RESPONSE.size :])
         if rc:
             value = self._error(rc, ReadError, "read", ledger_id, entry_id)
         elif not value:

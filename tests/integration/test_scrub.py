@@ -70,7 +70,9 @@ async def verify_replicas(client: BookKeeper, ledger_id: LedgerId) -> None:
         entry_ids = [EntryId(e) for e in range(ENTRIES) if (position - e) % 3 < 2]
         bodies = await client.pool.channel(bookie_id).read_entries(ledger_id, entry_ids)
         stored = [body for body in bodies if isinstance(body, bytes)]
-        assert Digester.of(metadata).open_entries(stored, ledger_id, entry_ids) == [*map(payload, entry_ids)]
+        digester = Digester.of(metadata)
+        assert digester.verify_batch(ledger_id, entry_ids, stored).invalid == []
+        assert digester.payloads(stored) == [*map(payload, entry_ids)]
 
 
 async def scenario(uri: str, running: list[BookieProcess]) -> None:

@@ -22,8 +22,10 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.formats.entry import Digester
-from bkctl.formats.request_v2 import AddResponse, unpack_records
+from bkctl.formats.entry_batch import EntryBatch
+from bkctl.formats.request_v2 import AddResponse
 from bkctl.native.ledger_state import LedgerState
+from bkctl.quorum.reads import Entry
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.fs import OsFs
@@ -228,12 +230,9 @@ def _reads(home: Path, digester: Digester) -> Iterator[tuple[str, float]]:
     )
     records, _ = directory.load_records(7, 500, count, 1 << 20)
     storage.close()
-    entries = unpack_records(records)
-    yield "client: a batch cut", _alone(lambda: unpack_records(records), count)
-    yield (
-        "client: digests and ids checked",
-        _alone(lambda: digester.open_entries(entries, 7, range(500, 500 + count)), count),
-    )
+    batch, entry_ids = EntryBatch(records), range(500, 500 + count)
+    yield "client: digests and ids checked", _alone(lambda: digester.verify_batch(7, entry_ids, batch), count)
+    yield "client: a batch unpacked", _alone(lambda: digester.unpack(Entry, batch), count)
 
 
 # -- floors ----------------------------------------------------------------------------------------

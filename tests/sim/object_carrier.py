@@ -13,6 +13,8 @@ from bkctl.client.transport.channel import AddSink
 from bkctl.client.transport.handshake import NO_CREDENTIALS
 from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, RequestTimeoutError
 from bkctl.formats.availability import Availability
+from bkctl.formats.entry_batch import EntryBatch
+from bkctl.formats.request_v2 import pack_records
 from bkctl.server.requests.reads import LAST_ENTRY
 from bkctl.types import BookieId
 from bkctl.wire.events import LongPollResponse
@@ -168,7 +170,7 @@ class ObjectChannel:
 
     async def batch_read(
         self, ledger_id: int, first_entry_id: int, count_max: int, _bytes_max: int
-    ) -> list[bytes]:
+    ) -> EntryBatch:
         def read(node: BookieNode, reply: Reply) -> None:
             found: list[bytes] = []
             for entry_id in range(first_entry_id, first_entry_id + count_max):
@@ -179,7 +181,7 @@ class ObjectChannel:
                 found.append(entry)
             reply(found)
 
-        return list(await self._call(read))
+        return EntryBatch(pack_records(await self._call(read)))
 
     async def read_lac(self, ledger_id: int) -> tuple[bytes | None, bytes | None]:
         response: tuple[bytes | None, bytes | None] = await self._call(

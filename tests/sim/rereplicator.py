@@ -129,7 +129,7 @@ class Rereplicator(Program):
         if read.error is not None:
             raise _SegmentSkippedError("an entry cannot be read")
         self._cover("entries read")
-        return read.entries()
+        return self._reads.digester.unpack(Entry, read.verified())
 
     # -- replicas --------------------------------------------------------------------------------
 

@@ -3,7 +3,7 @@
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, RowWriter
@@ -13,13 +13,8 @@ from bkctl.operations.ledgers.framing import Framing, frame_entries
 _BATCH_BYTES = 256 << 10  # of the payloads that are formatted at once; their JSON can be six times as long
 _LARGE_BYTES = 1 << 20  # a larger payload is formatted in pieces
 
-
-class _HasPayload(Protocol):
-    @property
-    def payload(self) -> bytes: ...
-
-
-Item = TypeVar("Item", bound=_HasPayload)
+Item = TypeVar("Item")
+"""What belongs to each payload: a record, or the id of an entry."""
 
 
 class RawPayloadSink(Generic[Item]):
@@ -35,12 +30,12 @@ class RawPayloadSink(Generic[Item]):
     def full(self) -> bool:
         return self._left == 0
 
-    def write(self, items: Sequence[Item]) -> None:
+    def write(self, items: Sequence[Item], payloads: list[bytes]) -> None:
         if self._left is not None:
-            items = items[: self._left]
-            self._left -= len(items)
-        if items:
-            sys.stdout.buffer.write(self._frame([item.payload for item in items], items[0]))
+            payloads = payloads[: self._left]
+            self._left -= len(payloads)
+        if payloads:
+            sys.stdout.buffer.write(self._frame(payloads, items[0]))
 
     def flush(self) -> None:
         sys.stdout.buffer.flush()
@@ -70,8 +65,7 @@ class PayloadRowSink(ABC, Generic[Item]):
     def full(self) -> bool:
         return self._rows.full
 
-    def write(self, items: Sequence[Item]) -> None:
-        payloads = [item.payload for item in items]
+    def write(self, items: Sequence[Item], payloads: list[bytes]) -> None:
         self._write(items, payloads, list(map(len, payloads)))
 
     def flush(self) -> None:

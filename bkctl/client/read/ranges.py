@@ -10,6 +10,7 @@ from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
+from bkctl.client.read.batch_reads import is_run, read_in_batches
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError
@@ -85,7 +86,8 @@ class RangeReader:
             except (BookKeeperError, TimeoutError):  # the general path tries the next replica first
                 pass
             else:
-                bodies = bodies[: len(entry_ids)]
+                if len(bodies) > len(entry_ids):
+                    bodies = bodies[: len(entry_ids)]
                 return await self.resume(ensemble, entry_ids[: len(bodies)], index, bodies)
         return await self.read(ensemble, entry_ids[:1])
 
@@ -171,18 +173,12 @@ class RangeReader:
         """Return the entry or an error for each id. Use batch reads if the bookie supports them."""
         channel = self.pool.channel(bookie_id)
         found: list[bytes | BookKeeperError] = []
-        is_run = _is_run(entry_ids)
-        if is_run and channel.supports_batch_reads:
-            try:
-                while len(found) < len(entry_ids):
-                    rest = len(entry_ids) - len(found)
-                    limit = self.settings.frame_bytes_max
-                    found += await channel.batch_read(self.ledger_id, entry_ids[len(found)], rest, limit)
-                return found
-            except BookKeeperError:  # the bookie is too old or one entry failed; single reads tell which
-                pass
-        at_once = _SINGLE_READS if is_run else len(entry_ids)
+        at_once = _SINGLE_READS if is_run(entry_ids) else len(entry_ids)
         try:
+            batch = await read_in_batches(channel, self.ledger_id, entry_ids, self.settings.frame_bytes_max)
+            if len(batch) == len(entry_ids):
+                return batch
+            found += batch
             while len(found) < len(entry_ids):
                 some = entry_ids[len(found) : len(found) + at_once]
                 found += await channel.read_entries(self.ledger_id, some)
@@ -190,7 +186,3 @@ class RangeReader:
             self.chooser.report_failure(bookie_id)
             return found + [error] * (len(entry_ids) - len(found))
         return found
-
-
-def _is_run(entry_ids: Sequence[EntryId]) -> bool:
-    return len(entry_ids) > 1 and entry_ids[-1] - entry_ids[0] == len(entry_ids) - 1

@@ -8,7 +8,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import chain
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.read.in_parts import Part, read_in_parts
@@ -82,7 +82,9 @@ class EntryCopier:
             return source[1] in quarantined, self._reads_in_flight[source[1]], turn
 
         for index, bookie_id in sorted(sources.items(), key=rank):
-            wanted = [e for e in entry_ids if e not in found]
+            if len(found) == len(entry_ids):
+                break
+            wanted = [e for e in entry_ids if e not in found] if found else entry_ids
             if schedule.striped:
                 wanted = [e for e in wanted if index in schedule.write_set(e)]
             if not wanted or bookie_id in failed:
@@ -268,9 +270,10 @@ class _SourceRead:
     def _intact(
         self, entry_ids: Sequence[EntryId], responses: Sequence[bytes | BookKeeperError]
     ) -> dict[EntryId, bytes]:
-        bodies = {e: body for e, body in zip(entry_ids, responses, strict=False) if isinstance(body, bytes)}
-        opened = self._digester.open_entries([*bodies.values()], self._ledger_id, [*bodies])
-        return {e: bodies[e] for e, payload in zip(bodies, opened, strict=True) if isinstance(payload, bytes)}
+        found = dict(zip(entry_ids, responses, strict=False))  # a batch read may return fewer
+        for position in self._digester.verify_batch(self._ledger_id, [*found], responses).invalid:
+            del found[entry_ids[position]]
+        return cast(dict[EntryId, bytes], found)
 
 
 def _frames(master_key: bytes, bodies: Collection[bytes]) -> bytes:

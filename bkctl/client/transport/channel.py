@@ -215,14 +215,14 @@ class BookieChannel:
 
     async def batch_read(
         self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int
-    ) -> list[bytes]:
+    ) -> Sequence[bytes]:
         """Read consecutive entries: at least one, and as many as the bookie has within the limits."""
         bytes_max = min(bytes_max, self._response_bytes_max)
 
         def request(machine: ClientConnectionV2) -> tuple[int, bytes]:
             return machine.batch_read(ledger_id, first_entry_id, count_max, bytes_max)
 
-        return list(await self._request(Release.BATCH_READS, request))
+        return cast(Sequence[bytes], await self._request(Release.BATCH_READS, request))
 
     async def read_last(self, ledger_id: int, *, fence_key: bytes | None = None) -> bytes:
         """Read the bookie's last entry of a ledger; see `read_entry`."""

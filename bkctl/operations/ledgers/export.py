@@ -1,8 +1,10 @@
 """Exports ledgers with all their entries to an archive, and resumes an export that was interrupted."""
 
+from bisect import bisect_left
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
+from itertools import accumulate
 from typing import TYPE_CHECKING, BinaryIO
 
 from bkctl.client.reader import FIRST_ENTRY_ID
@@ -136,17 +138,31 @@ async def _read_batches(
             notify(progress, f"ledger {ledger_id}: {why}")
         found = existing or ArchivedLedger(ledger_id, metadata, FIRST_ENTRY_ID)
         yield found, []
-        payloads: list[bytes] = []
-        size, last = 0, metadata.last_entry_id
+        last = metadata.last_entry_id
         with report_step(progress, f"ledger {ledger_id}", last + 1) as update:
-            async with aclosing(reader.entries(found.next_entry_id, last)) as entries:
-                async for entry in entries:
-                    payloads.append(entry.payload)
-                    size += len(entry.payload)
-                    if size >= _BATCH_BYTES or len(payloads) == _BATCH_ENTRIES or entry.entry_id == last:
-                        yield found, payloads
-                        found = found._replace(next_entry_id=EntryId(entry.entry_id + 1))
-                        update(found.next_entry_id, count_of(found.next_entry_id, "entry"))
-                        payloads, size = [], 0
+            async with aclosing(_regrouped(reader.payloads(found.next_entry_id, last))) as members:
+                async for payloads in members:
+                    yield found, payloads
+                    found = found._replace(next_entry_id=EntryId(found.next_entry_id + len(payloads)))
+                    update(found.next_entry_id, count_of(found.next_entry_id, "entry"))
     if not found.complete:
         raise CorruptDataError(f"ledger {ledger_id} ends before entry {last}")
+
+
+async def _regrouped(batches: AsyncGenerator[list[bytes], None]) -> AsyncGenerator[list[bytes], None]:
+    """Yield the payloads for each member of the archive. The entry that reaches a limit ends a member."""
+    payloads: list[bytes] = []
+    size = 0
+    async with aclosing(batches):
+        async for batch in batches:
+            payloads += batch
+            size += sum(map(len, batch))
+            while size >= _BATCH_BYTES or len(payloads) >= _BATCH_ENTRIES:
+                count = _BATCH_ENTRIES
+                if size >= _BATCH_BYTES:
+                    count = min(count, bisect_left([*accumulate(map(len, payloads))], _BATCH_BYTES) + 1)
+                yield payloads[:count]
+                del payloads[:count]
+                size = sum(map(len, payloads))
+    if payloads:
+        yield payloads

@@ -157,8 +157,7 @@ class LogScan:
             if digester is None or digester.digest_type is DigestType.DUMMY:
                 continue
             entries = [bytes(window.data[at : at + size]) for at, size in rows[["offset", "size"]].tolist()]
-            opened = digester.open_entries(entries, ledger_id, rows["entry_id"].tolist())
-            bad = rows[[not isinstance(payload, bytes) for payload in opened]]
+            bad = rows[digester.verify_batch(ledger_id, rows["entry_id"].tolist(), entries).invalid]
             self._add_ranges(bad["offset"] + window.position, bad["offset"] + window.position + bad["size"])
             keys += entry_keys(bad["ledger_id"], bad["entry_id"])
         return keys

@@ -16,7 +16,6 @@ from bkctl.cli.row_batch import RowBatch
 from bkctl.cli.shared import payload_sinks
 from bkctl.errors import CorruptDataError
 from bkctl.formats.dlsn import Dlsn
-from bkctl.quorum.reads import Entry
 from bkctl.streams.reader_state import LogRecord
 
 CHARACTERS = '"\\/%,{} !#[]~\0\b\t\n\f\r\x1b\x1f\x7f\x80é\u07ff\u0800\u2028\uffff\U00010000😀\U0010ffff'
@@ -190,14 +189,14 @@ def test_sinks_print_what_a_dict_for_each_row_would(form, monkeypatch):
         fields = [{"length": len(each)} | payload_field(each, hexadecimal) for each in payloads]
         if seed % 2:
             sink, twin = (RowSink(hexadecimal=hexadecimal, marked=True) for _ in range(2))
-            items = [Entry(n, each, -1, 0) for n, each in enumerate(payloads)]
+            items = range(len(payloads))
             rows = [{"entry_id": n, "length": 0, "confirmed": True} | each for n, each in enumerate(fields)]
         else:
             sink, twin = (log_read._RowSink(hexadecimal=hexadecimal) for _ in range(2))
             items = [LogRecord(Dlsn(1, 7, n), 5, each, n) for n, each in enumerate(payloads)]
             rows = [{"dlsn": f"1,7,{n}", "txid": 5, "sequence_id": n} | each for n, each in enumerate(fields)]
-        for part in items[:1], [], items[1:]:
-            sink.write(part)
+        for part in slice(1), slice(0), slice(1, None):
+            sink.write(items[part], payloads[part])
         sink.end()
         found = stream.getvalue()
         twin._rows.write(rows)

@@ -18,7 +18,8 @@ from bkctl.errors import (
 )
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import read_header
-from bkctl.formats.request_v2 import ADD_PREFIX, RECOVERY_ADD
+from bkctl.formats.entry_batch import EntryBatch
+from bkctl.formats.request_v2 import ADD_PREFIX, RECOVERY_ADD, pack_records
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.pending import entries_in, frames_in
@@ -175,7 +176,7 @@ class FakeChannel:
 
     async def batch_read(
         self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int
-    ) -> list[bytes]:
+    ) -> EntryBatch:
         """Like a bookie: a prefix, here of at most 400 entries, and within `bytes_max`."""
         assert self.supports_batch_reads
         self._bookie.reads.append(list(range(first_entry_id, first_entry_id + count_max)))
@@ -191,7 +192,7 @@ class FakeChannel:
             if found and bytes_max < 0:
                 break
             found.append(answer)
-        return found
+        return EntryBatch(pack_records(found))
 
     async def read_entry(
         self, ledger_id: int, entry_id: int, *, fence_key: bytes | None = None, high_priority: bool = False

@@ -58,7 +58,7 @@ async def test_reads_are_split_where_segments_begin() -> None:
 async def test_a_batch_is_asked_of_one_bookie_at_once_and_batches_go_round() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(2000)
-    async with cluster.client() as client:
+    async with cluster.client(read_batch_entries=500) as client:
         reader = await client.open_ledger(ledger_id)
         assert len(await reader.read(EntryId(0), EntryId(1999))) == 2000
         assert all(bookie.reads for bookie in cluster.bookies.values())

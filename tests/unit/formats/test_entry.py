@@ -34,7 +34,7 @@ def test_frames_and_entries_of_a_batch_agree(
         assert read_header(body) == EntryHeader(7, entry_id, first - 1, length)
         assert digester.open_entry(body, 7, entry_id) == payload
         assert digester.open_one(7, entry_id, body) == (entry_id, payload, first - 1, length)
-    assert digester.open_entries(bodies, 7, range(first, first + len(bodies))) == payloads
+    assert digester.verify_batch(7, range(first, first + len(bodies)), bodies).invalid == []
 
 
 @pytest.mark.parametrize("digest_type", DigestType)
@@ -166,8 +166,7 @@ def test_one_flipped_bit_anywhere_is_noticed(digest_type: DigestType, bit: int, 
     damaged[bit // 8 % len(body)] ^= 1 << bit % 8
     with pytest.raises(DigestMatchError):
         digester.open_entry(bytes(damaged), 1, 0)
-    (opened,) = digester.open_entries([bytes(damaged)], 1, [0])
-    assert isinstance(opened, DigestMatchError)
+    assert digester.verify_batch(1, [0], [bytes(damaged)]).invalid == [0]
 
 
 def test_the_password_protects_only_mac() -> None:
@@ -215,14 +214,11 @@ def test_one_bad_entry_does_not_spoil_the_others() -> None:
     digester = Digester(DigestType.CRC32C, b"")
     bodies, _ = digester.pack_entries(1, 0, -1, 0, [b"a", b"b", b"c", b"d"])
     damaged = [bodies[0], bodies[1][:-1] + b"X", bodies[2][:35], bodies[3]]
-    opened = digester.open_entries(damaged, 1, [0, 1, 2, 3])
-    assert opened[0] == b"a"
-    assert opened[3] == b"d"
-    assert "digest does not match" in str(opened[1])
-    assert "35 bytes, at least 36" in str(opened[2])
-    swapped = digester.open_entries([bodies[0], bodies[2]], 1, [0, 1])
-    assert swapped[0] == b"a"
-    assert "got entry 2" in str(swapped[1])
+    assert digester.verify_batch(1, [0, 1, 2, 3], damaged).invalid == [1, 2]
+    assert "digest does not match" in str(digester.error_of(damaged[1], 1, 1))
+    assert "35 bytes, at least 36" in str(digester.error_of(damaged[2], 1, 2))
+    assert digester.verify_batch(1, [0, 1], [bodies[0], bodies[2]]).invalid == [1]
+    assert "got entry 2" in str(digester.error_of(bodies[2], 1, 1))
 
 
 @pytest.mark.parametrize("digest_type", DigestType)

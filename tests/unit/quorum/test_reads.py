@@ -67,7 +67,7 @@ def test_what_one_replica_lacks_is_asked_of_the_next() -> None:
     assert not read.done
     read.record_response(I2, [EntryId(4)], _bodies(4, 4))
     assert read.done
-    assert [entry.payload for entry in read.entries()] == [b"0", b"1", b"2", b"3", b"4", b"5"]
+    assert DIGESTER.payloads(read.verified()) == [b"0", b"1", b"2", b"3", b"4", b"5"]
 
 
 def test_a_range_fails_when_all_replicas_of_one_entry_failed() -> None:
@@ -169,4 +169,4 @@ def test_the_first_good_answer_ends_a_parallel_read() -> None:
     read = _range(last=1, parallel=True)
     read.start()
     assert read.record_response(I2, [EntryId(0), EntryId(1)], _bodies(0, 1)) == {}
-    assert [entry.payload for entry in read.entries()] == [b"0", b"1"]
+    assert DIGESTER.payloads(read.verified()) == [b"0", b"1"]

@@ -14,7 +14,6 @@ from bkctl.types import LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.quorum.reads import Entry
 
 _COLUMNS = [
     Column("entry_id"),
@@ -52,8 +51,8 @@ class PulsarSink(RowSink):
         self._decoder = decoder
         self._over_limit: str | None = None  # describes the first entry that exceeded a decoding limit
 
-    def write(self, entries: "Sequence[Entry]") -> None:
-        self._rows.write(chain.from_iterable(map(self._of, entries)))
+    def write(self, items: Sequence[int], payloads: list[bytes]) -> None:
+        self._rows.write(chain.from_iterable(map(self._of, items, payloads)))
 
     def end(self) -> None:
         """Finish the output. Raises RefusedError if it lacks the messages of an entry because of a limit."""
@@ -61,20 +60,20 @@ class PulsarSink(RowSink):
         if self._over_limit is not None:
             raise RefusedError(f"{self._over_limit}; use --raw to read its bytes")
 
-    def _of(self, entry: "Entry") -> Iterator[Row]:
+    def _of(self, entry_id: int, payload: bytes) -> Iterator[Row]:
         common: dict[str, Any] = dict.fromkeys(column.key for column in _COLUMNS)
-        common |= {"entry_id": entry.entry_id, "length": len(entry.payload)}
+        common |= {"entry_id": entry_id, "length": len(payload)}
         if self._marked:
             common["confirmed"] = self.confirmed
         try:
-            for row in self._decoder.rows(entry.payload):
+            for row in self._decoder.rows(payload):
                 if isinstance(row.get("payload"), bytes):
                     row |= self._payload(row.pop("payload"))
                 yield common | row
         except CorruptDataError as error:
             if isinstance(error, DecodeLimitError) and self._over_limit is None:
-                self._over_limit = f"entry {entry.entry_id} was not decoded: {error}"
-            yield common | self._payload(entry.payload) | {"error": str(error)}
+                self._over_limit = f"entry {entry_id} was not decoded: {error}"
+            yield common | self._payload(payload) | {"error": str(error)}
 
     def _payload(self, payload: bytes) -> dict[str, Any]:
         return {key: value for key, (value,) in self._payload_fields([payload]).items()}

@@ -1,7 +1,7 @@
 """`bkctl ledger read` and `tail`: print the entries of a ledger."""
 
-from collections.abc import Awaitable, Callable
-from contextlib import aclosing, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager, suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -219,7 +219,8 @@ async def _print_with_unconfirmed(
     next_id = max(wanted.first, end + 1)
     while not sink.full and (wanted.last is None or next_id <= wanted.last):
         try:
-            sink.write(await reader.read_unconfirmed(EntryId(next_id), EntryId(next_id)))
+            (entry,) = await reader.read_unconfirmed(EntryId(next_id), EntryId(next_id))
+            sink.write([next_id], [entry.payload])
         except (NoSuchEntryError, NoSuchLedgerError):  # a bookie knows a ledger only after its first add
             if wanted.last is not None:
                 raise
@@ -243,15 +244,24 @@ async def print_entries(reader: "LedgerReader", first: EntryId, last: EntryId, s
 
 
 async def _print_range(reader: "LedgerReader", first: EntryId, last: EntryId, sink: Sink) -> None:
-    try:
-        async with aclosing(reader.batches(first, last)) as batches:
-            async for batch in batches:
-                sink.write(batch)
+    next_id: int = first
+    with suggest_ranges(reader.ledger_id, sink.flush):
+        async with aclosing(reader.payloads(first, last)) as batches:
+            async for payloads in batches:
+                sink.write(range(next_id, next_id + len(payloads)), payloads)
+                next_id += len(payloads)
                 if sink.full:
                     break
+
+
+@contextmanager
+def suggest_ranges(ledger_id: LedgerId, flush: Callable[[], None]) -> Iterator[None]:
+    """At an entry that was given up, flush the output, and say how to read the entries after it."""
+    try:
+        yield
     except EntryGivenUpError as error:
-        sink.flush()
-        error.add_note(f"read the other entries by range, as {reader.ledger_id}:FIRST-LAST")
+        flush()
+        error.add_note(f"read the other entries by range, as {ledger_id}:FIRST-LAST")
         raise
 
 
@@ -267,7 +277,7 @@ async def _tail(
             first = max(0, reader.last_add_confirmed + 1 - count)
         async with aclosing(reader.tail(EntryId(first))) as entries:
             async for entry in entries:
-                sink.write([entry])
+                sink.write([entry.entry_id], [entry.payload])
                 sink.flush()
                 if sink.full:
                     break

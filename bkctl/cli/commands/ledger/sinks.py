@@ -1,17 +1,13 @@
 """Prints the entries of a ledger as raw bytes or as rows."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from bkctl.cli.render import Column
 from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS
 from bkctl.cli.shared.payload_sinks import PayloadRowSink, RawPayloadSink
 from bkctl.operations.ledgers.framing import Framing, frame_lines
 from bkctl.operations.ledgers.unterminated_lines import UnterminatedLines
-
-if TYPE_CHECKING:
-    from bkctl.quorum.reads import Entry
-
 
 _COLUMNS = [
     Column("entry_id"),
@@ -26,27 +22,27 @@ class Sink(Protocol):
     @property
     def full(self) -> bool: ...
 
-    def write(self, entries: "Sequence[Entry]") -> None: ...
+    def write(self, entry_ids: Sequence[int], payloads: list[bytes], /) -> None: ...
 
     def flush(self) -> None: ...
 
     def end(self) -> None: ...
 
 
-class RawSink(RawPayloadSink["Entry"]):
+class RawSink(RawPayloadSink[int]):
     """Prints payloads as raw bytes, and no newline after the entries in `unended`."""
 
     def __init__(self, framing: Framing, unended: UnterminatedLines) -> None:
         super().__init__(framing)
         self._unended = unended
 
-    def _frame(self, payloads: Sequence[bytes], first: "Entry") -> bytes:
+    def _frame(self, payloads: Sequence[bytes], first: int) -> bytes:
         if self._framing is Framing.LINE:
-            return frame_lines(payloads, first.entry_id, self._unended)
+            return frame_lines(payloads, first, self._unended)
         return super()._frame(payloads, first)
 
 
-class RowSink(PayloadRowSink["Entry"]):
+class RowSink(PayloadRowSink[int]):
     """Prints entries as rows in the format of -o. With `marked`, each row has the field `confirmed`."""
 
     def __init__(
@@ -57,8 +53,8 @@ class RowSink(PayloadRowSink["Entry"]):
         self._marked = marked
         self.confirmed = True  # applies to the entries that are written next
 
-    def _fields(self, items: "Sequence[Entry]", lengths: list[int]) -> dict[str, list[Any]]:
-        fields: dict[str, list[Any]] = {"entry_id": [item.entry_id for item in items], "length": lengths}
+    def _fields(self, items: Sequence[int], lengths: list[int]) -> dict[str, list[Any]]:
+        fields: dict[str, list[Any]] = {"entry_id": [*items], "length": lengths}
         if self._marked:
             fields["confirmed"] = [self.confirmed] * len(items)
         return fields

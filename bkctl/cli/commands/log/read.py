@@ -306,7 +306,7 @@ async def _print_records(
             records = batch if left is None else batch[:left]
             if subscription is not None:
                 await subscription.wait_for_turn()
-            sink.write(records)
+            sink.write(records, [record.payload for record in records])
             last = records[-1].dlsn if records else last
             if follows or (subscription is not None and not sink.is_document):
                 sink.flush()

@@ -1,7 +1,9 @@
 """Implements the shell commands listledgers, ledgermetadata and readledger."""
 
 import sys
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -9,9 +11,9 @@ import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.commands.ledger.listing import list_ as list_ledgers
-from bkctl.cli.commands.ledger.read import print_entries
+from bkctl.cli.commands.ledger.read import print_entries, suggest_ranges
 from bkctl.cli.commands.ledger.show import show
-from bkctl.cli.commands.ledger.sinks import RowSink, Sink
+from bkctl.cli.commands.ledger.sinks import RowSink
 from bkctl.cli.commands.shell.settings import (
     ShellSettings,
     cluster_uri,
@@ -34,6 +36,7 @@ from bkctl.operations.progress import report_step
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
+    from bkctl.client.reader import LedgerReader
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations import BookKeeperAdmin, RestoreResult
     from bkctl.quorum.reads import Entry
@@ -202,41 +205,40 @@ def readledger(
     if bookie_id is not None:
         run(read_stored(uri, bookie_id, ledger_id, first, last, body=body, recover=recover))
         return
-    sink: Sink = (
-        RowSink(hexadecimal=shell_settings().entry_format == "hex")
+    print_range: _PrintRange = (
+        partial(print_entries, sink=RowSink(hexadecimal=shell_settings().entry_format == "hex"))
         if uses_bkctl_output()
-        else _TextSink(ledger_id, body)
+        else _TextPrinter(ledger_id, body).print_range
     )
-    run(_read(uri, ledger_id, EntryId(first), last, sink, recover=recover), busy=True)
+    run(_read(uri, ledger_id, EntryId(first), last, print_range, recover=recover), busy=True)
 
 
-class _TextSink:
+_PrintRange = Callable[["LedgerReader", EntryId, EntryId], Awaitable[None]]
+
+
+class _TextPrinter:
     """Prints entries as upstream does; `EntrySize` is the length of the ledger up to the entry."""
-
-    full = False
 
     def __init__(self, ledger_id: LedgerId, body: bool) -> None:
         self._settings = shell_settings()
         self._ledger_id = self._settings.ledger_id_text(ledger_id)
         self._body = body
 
-    def write(self, entries: "Sequence[Entry]") -> None:
-        print_lines(line for entry in entries for line in self._lines(entry))
+    async def print_range(self, reader: "LedgerReader", first: EntryId, last: EntryId) -> None:
+        with suggest_ranges(reader.ledger_id, sys.stdout.flush):
+            async with aclosing(reader.batches(first, last)) as batches:
+                async for entries in batches:
+                    print_lines(line for entry in entries for line in self._lines(entry))
+        sys.stdout.flush()
 
     def _lines(self, entry: "Entry") -> Iterator[str]:
         yield f"--------- Lid={self._ledger_id}, Eid={entry.entry_id}, EntrySize={entry.length} ---------"
         if self._body:
             yield from payload_lines(entry.payload, self._settings)
 
-    def flush(self) -> None:
-        sys.stdout.flush()
-
-    def end(self) -> None:
-        self.flush()
-
 
 async def _read(
-    uri: str, ledger_id: LedgerId, first: EntryId, last: int, sink: Sink, *, recover: bool
+    uri: str, ledger_id: LedgerId, first: EntryId, last: int, print_range: _PrintRange, *, recover: bool
 ) -> None:
     """Read up to the last confirmed entry, even if `last` is higher."""
     async with client_to_change(uri) as client:
@@ -244,7 +246,7 @@ async def _read(
             await client.recover_ledger(ledger_id)
         reader = await open_reader(client, ledger_id, None)
         end = reader.last_add_confirmed
-        await print_entries(reader, first, end if last < 0 else EntryId(min(last, end)), sink)
+        await print_range(reader, first, end if last < 0 else EntryId(min(last, end)))
 
 
 COMMANDS = {command.__name__: command for command in (listledgers, ledgermetadata, readledger)}
