@@ -208,6 +208,8 @@ class DiskMonitor:
             total, usable = 0, 0
             trouble = trouble or f"cannot be read: {error.strerror or error}"
         if trouble is not None:
+            with suppress(OSError):  # it may have gone between two checks, which is the better reason
+                trouble = self._run(self._missing, path) or trouble
             reason = f"{role} directory {path} {trouble}"
             return DirectoryReport(
                 path, role, DirectoryState.FAILED, total, usable, reserve, reason, recovery_adds=False
