@@ -416,10 +416,10 @@ rollback, except in these cases:
 | Rollback | Writes that can be missing unnoticed |
 |---|---|
 | After a crash, to a snapshot that is younger than the last label update | At most the last 10 s |
-| The same, while the disk of a directory in service is full | Those since the last checkpoint before it filled |
+| The same, while a disk in service is full | Those since the last checkpoint before it filled |
 | Of all volumes, after the bookie stopped during a metadata outage | Those since the outage began |
 | Of all volumes, with a metadata store that is at least as old | All since the snapshot |
-| Within a period in which Apache BookKeeper, a release without labels or an offline repair ran | Those of that period |
+| Within a run of Apache BookKeeper, a release without labels or an offline repair | Those of that run |
 
 After such a rollback, delete `current/bkctl-label` in the journal directories, so that the next start puts
 all ledgers in limbo. If there are no labels, start the bookie on empty directories instead.
