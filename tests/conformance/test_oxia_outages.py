@@ -40,7 +40,7 @@ async def leader_is_known(tree, server, key):
 # --- Single servers
 
 
-@pytest.mark.fault("F62")
+@pytest.mark.fault("F62", "F84")
 @pytest.mark.parametrize("fault", ["kill_node", "freeze_node", "isolate_node"])
 async def test_a_session_outlives_the_server_of_the_uri(server, fault, monkeypatch):
     monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
@@ -55,6 +55,7 @@ async def test_a_session_outlives_the_server_of_the_uri(server, fault, monkeypat
     assert server.keys() == []
 
 
+@pytest.mark.fault("F84")
 async def test_a_read_leaves_a_frozen_leader(server, monkeypatch):
     monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
     server.put(key := key_at(server, 1), b"data")
@@ -66,6 +67,7 @@ async def test_a_read_leaves_a_frozen_leader(server, monkeypatch):
         assert (await read).data == b"data"
 
 
+@pytest.mark.fault("F84")
 async def test_a_server_that_leads_no_shard_is_remembered():
     with OxiaServer(shards=1) as server:
         async with opened(server) as tree:
@@ -78,6 +80,7 @@ async def test_a_server_that_leads_no_shard_is_remembered():
             assert server.leader_of("/node") == 1
 
 
+@pytest.mark.fault("F84")
 async def test_a_server_that_is_not_initialized_is_an_outage_only_for_new_connections(server):
     async with opened(server) as tree:
         server.kill_node(0, None)
@@ -94,6 +97,7 @@ async def test_a_server_that_is_not_initialized_is_an_outage_only_for_new_connec
         await tree.create("/node")
 
 
+@pytest.mark.fault("F84")
 async def test_the_assignments_of_an_isolated_server_never_bring_its_reads_back(server, monkeypatch):
     monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
     key = key_at(server, 0)
@@ -140,6 +144,7 @@ async def test_a_server_that_has_left_is_forgotten(server, monkeypatch):
 # --- The coordinator
 
 
+@pytest.mark.fault("F85")
 @pytest.mark.parametrize("old_release", [False, True])
 async def test_a_starting_coordinator_is_an_outage(old_release, monkeypatch):
     monkeypatch.setattr(oxia_connection, "_COORDINATOR_START_S", 0.0)
@@ -155,6 +160,7 @@ async def test_a_starting_coordinator_is_an_outage(old_release, monkeypatch):
             assert server.keys() == ["/node"]
 
 
+@pytest.mark.fault("F85")
 @pytest.mark.parametrize("old_release", [False, True])
 async def test_a_first_connection_waits_for_a_starting_coordinator(old_release, monkeypatch):
     monkeypatch.setattr(oxia_connection, "_COORDINATOR_START_S", 30.0)
@@ -180,6 +186,7 @@ async def test_an_address_that_the_coordinator_does_not_list_names_the_setting(s
 # --- Writes while leaders move
 
 
+@pytest.mark.fault("F85")
 @pytest.mark.parametrize("has_stream", [False, True])
 @pytest.mark.parametrize("change", ["split", "election", "old election"])
 async def test_rejected_writes_are_sent_again_and_applied_once(change, has_stream):
@@ -199,6 +206,7 @@ async def test_rejected_writes_are_sent_again_and_applied_once(change, has_strea
             assert sorted(stat.version for stat in await writes) == list(range(1, 21))
 
 
+@pytest.mark.fault("F85")
 async def test_writes_are_applied_once_while_the_balancer_moves_leaders(server):
     async def write(number):
         await tree.create(key := f"/{number}", b"0")
@@ -229,6 +237,7 @@ async def test_a_write_that_waits_behind_a_failed_one_is_sent_to_the_next_leader
         assert server.record(key)["value"] == b"second"
 
 
+@pytest.mark.fault("F85")
 async def test_a_rejection_that_arrives_after_the_new_leader_still_counts(server, monkeypatch):
     monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
     monkeypatch.setattr(oxia_write_stream, "_LAST_RESPONSE_S", 60.0)

@@ -135,6 +135,14 @@ SECTIONS = {
             "Bookies with newer data exit and delete nothing, commands that rely on a missing key refuse,"
             " and `health` reports it. A split raises no alarm.",
         ),
+        "F84": (
+            "An Oxia server dies, freezes or is partitioned",
+            "Processes that know another server keep their sessions.",
+        ),
+        "F85": (
+            "Oxia's coordinator restarts, a leader moves or a shard splits",
+            "Requests wait, and a rejected write is applied once.",
+        ),
         "F33": ("A bookie is formatted after a writer was fenced", "The writer stays fenced."),
         "F34": (
             "A fenced ledger is deleted, and its old writer continues",
