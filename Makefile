@@ -13,6 +13,7 @@ PYTEST := $(BIN)/python -m pytest -q --dist loadgroup --no-loadscope-reorder -n
 CORE := tests/unit/formats tests/unit/wire tests/unit/quorum tests/golden
 REST := $(CORE:%=--deselect=%)
 unexport PYTHONDONTWRITEBYTECODE # so that modules are compiled once, not in every worker and subprocess
+unexport OXIA # so that only the targets that pass it on start a real Oxia
 
 .PHONY: demo test test-long test-selection test-all core iproute2 native tmux shells kerberos man completions settings chromium validators interop interop-table upstream-tests pulsar sim sim-operator sim-disks sim-mutants torture faults-page changes-page measure-storage bench bench-same-client bench-table bench-curves check lint setup zookeeper lock docs docs-lock clean
 .PHONY: test-changed coverage coverage-missing sim-all
@@ -73,8 +74,19 @@ upstream-tests: $(READY) native kerberos iproute2 ## run Apache BookKeeper's own
 pulsar: $(READY) ## run Pulsar brokers on bkctl bookies with injected faults, about 30 minutes for each release: RELEASES=4.2,5.0 WORLDS=v2-3/3/2,mixed
 	$(BIN)/python -m tests.pulsar $(if $(RELEASES),--releases $(RELEASES)) $(if $(WORLDS),--worlds $(WORLDS))
 
-pulsar-migration: $(READY) ## migrate a loaded Pulsar 5.0 cluster from ZooKeeper to a test double of Oxia
-	$(BIN)/python -m tests.pulsar.migration
+pulsar-migration: $(READY) ## migrate a loaded Pulsar 5.0 cluster from ZooKeeper to a test double of Oxia, or to a real one: OXIA=PATH
+	OXIA="$(OXIA)" $(BIN)/python -m tests.pulsar.migration
+
+.PHONY: oxia-test oxia-executable
+oxia-test: oxia-executable $(READY) native ## test against a real Oxia cluster, also with Pulsar 5.0; needs a JDK 21 and Maven: OXIA=PATH
+	OXIA="$(OXIA)" $(BIN)/python -m pytest -q tests/conformance/test_metadata_tree.py -k oxia_server
+	OXIA="$(OXIA)" $(BIN)/python -m pytest -q tests/real_oxia
+	OXIA="$(OXIA)" $(BIN)/python -m pytest -q tests/interop/test_oxia.py
+	OXIA="$(OXIA)" $(BIN)/python -m tests.pulsar.migration
+
+oxia-executable:
+	@"$(OXIA)" --version 2>/dev/null \
+	  || { echo "these tests need the oxia executable; name it with: make oxia-test OXIA=PATH" >&2; exit 1; }
 
 sim: $(READY) native ## simulate the replication protocol with injected faults: SEEDS=first:end MODE=a|b|c
 	$(BIN)/python -m tests.sim --mode $(or $(MODE),a) --seeds $(or $(SEEDS),0:100000)

@@ -41,12 +41,13 @@ from tests.conformance.tree_drivers import (
 )
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
+from tests.support.real_oxia import EXECUTABLE, RealOxia
 
 _roots = (f"/test-{number}" for number in itertools.count())
 
 
 TREES = ["memory", "sqlite", pytest.param("zookeeper", marks=pytest.mark.zookeeper)]
-FLAT_STORES = ["oxia_double", *(["oxia_server"] if REAL_OXIA else [])]
+FLAT_STORES = ["oxia_double", *(["oxia_server"] if REAL_OXIA or EXECUTABLE else [])]
 
 # Some guarantees differ for flat stores; see `MetadataTree.is_flat`.
 only_trees = pytest.mark.parametrize("driver", TREES, indirect=True)
@@ -58,6 +59,15 @@ def oxia_double() -> Iterator[OxiaServer]:
     with OxiaServer(()) as server:
         yield server
         assert server.misrouted == []
+
+
+@pytest.fixture(scope="module")
+def real_oxia_uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    if EXECUTABLE:
+        with RealOxia(tmp_path_factory.mktemp("real") / "oxia") as cluster:
+            yield cluster.uri()
+    else:
+        yield REAL_OXIA
 
 
 @pytest.fixture(params=[*TREES, *FLAT_STORES])
@@ -74,8 +84,8 @@ def driver(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Driver]:
             server.add_namespace(namespace)
             yield OxiaDriver(server.uri(namespace))
         case _:
-            real = OxiaDriver(REAL_OXIA)
-            assert not asyncio.run(real.keys()), f"the tests delete all keys, so {REAL_OXIA} must be empty"
+            real = OxiaDriver(uri := request.getfixturevalue("real_oxia_uri"))
+            assert not asyncio.run(real.keys()), f"the tests delete all keys, so {uri} must be empty"
             yield real
             asyncio.run(real.clear())
 

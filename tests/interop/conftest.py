@@ -22,6 +22,7 @@ from tests.interop.apache import (
 from tests.interop.java_bookies import STORAGES, JavaCluster, java_bookies
 from tests.interop.retry import JavaRetry
 from tests.support.bookie_process import bkctl
+from tests.support.real_oxia import EXECUTABLE as OXIA_EXECUTABLE
 from tests.support.zookeeper_server import ZooKeeperServer
 
 _roots = itertools.count(1)
@@ -153,8 +154,9 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Record this worker's results for the compatibility table, unless it ran only the CI selection."""
-    if "Apache BookKeeper" in _facts and not session.config.getoption("ci_selection"):
+    """Record this worker's results for the compatibility table, unless it ran only a selection."""
+    is_selection = session.config.getoption("ci_selection") or OXIA_EXECUTABLE
+    if "Apache BookKeeper" in _facts and not is_selection:
         with cache_lock():
             matrix.record(_facts.pop("Apache BookKeeper"), _facts, _outcomes)
 

@@ -141,8 +141,8 @@ _TAIL = """
   [no bookie is chosen](admin/placement.md#settings-that-cannot-be-honoured).
 - **Storage.** The directories of `SortedLedgerStorage` and `InterleavedLedgerStorage` must be
   [converted](admin/migration.md#replace-an-apache-bookie) first. The conversion is reversible.
-- **Metadata.** etcd is not supported. The [Oxia driver](admin/oxia.md) has been tested only against a
-  test double. Apache BookKeeper cannot read bkctl's SQLite store.
+- **Metadata.** etcd is not supported. The [Oxia driver](admin/oxia.md) is tested with Oxia 0.17.1.
+  Apache BookKeeper cannot read bkctl's SQLite store.
 - **Autorecovery.** Apache AutoRecovery works with bkctl's bookies and alongside `bkctl autorecovery`, also
   with Pulsar's metadata driver. Without bkctl, processes with and without that driver elect one auditor each.
 - **Ledger ids.** Ids of more than ten digits are rejected if the cluster's layout has short ids, because the
@@ -197,7 +197,9 @@ newer. A failed run keeps its directory with all logs and data.
 
 `make pulsar-migration` runs two [migrations to Oxia](admin/oxia-migration.md) under load, with a
 5.0.1 broker, one Apache bookie and two of bkctl's. The first one fails, and the second one completes. After
-each, it checks every acknowledged message and that all bookies are registered. Oxia is a test double.
+each, it checks every acknowledged message and that all bookies are registered. Oxia is a test double,
+unless `OXIA=PATH` names an executable. [Oxia](admin/oxia.md#test-with-a-real-server) lists what has passed
+on a real server.
 
 ## Python
 

@@ -1,7 +1,8 @@
-"""Pulsar 5.0's Java programs and bkctl share one cluster on the Oxia test double.
+"""Pulsar 5.0's Java programs and bkctl share one cluster on Oxia.
 
 Java initializes the cluster, and runs a bookie with garbage collection, a client and autorecovery. It uses
-its own Oxia client, so it finds bkctl's keys only if their names, values and shards are right.
+its own Oxia client, so it finds bkctl's keys only if their names, values and shards are right. Oxia is the
+test double, unless the variable OXIA names an executable.
 """
 
 import re
@@ -29,6 +30,7 @@ from tests.interop.sides import SIZE, BkctlSide, JavaSide, Shape, Side
 from tests.support.bookie_process import BookieProcess
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
+from tests.support.real_oxia import RealOxia, real_oxia_or_double
 
 COUNT = 50
 ELECTION_OR_LOCK = re.compile("/underreplication/(leader|auditorelection/|locks/)")
@@ -39,7 +41,7 @@ LONG_ID = LedgerId(1_234_567_890_123)
 class Cluster(NamedTuple):
     """The Java bookie j1 and the bkctl bookies b1 and b2, which all collect garbage every second."""
 
-    server: OxiaServer
+    server: OxiaServer | RealOxia
     pulsar: Apache
     java_bookie: JavaBookie
     our_bookies: list[BookieProcess]
@@ -55,7 +57,7 @@ def cluster(apache: Apache, tmp_path_factory: pytest.TempPathFactory) -> Iterato
     home, broker = tmp_path_factory.mktemp("oxia"), resolve_broker("5.0")
     pulsar = replace(broker, class_path=f"{apache.class_path.partition(':')[0]}:{broker.class_path}")
     driver = JavaDriver(pulsar, home / "driver.log")
-    with OxiaServer(["broker", "bookkeeper"]) as server:
+    with real_oxia_or_double(home / "server", ["broker", "bookkeeper"]) as server:
         uri = server.uri("bookkeeper")
         try:
             assert driver.call("init_cluster", uri=uri)

@@ -1,4 +1,4 @@
-"""A cluster of Apache Pulsar on this machine: ZooKeeper, bookies of either kind, one broker, one client."""
+"""A cluster of Apache Pulsar on this machine: a metadata store, bookies, one broker and one client."""
 
 import contextlib
 import json
@@ -134,17 +134,22 @@ def pulsar_cluster(
     settings: Mapping[str, object],
     bookie_settings: Mapping[str, object] = BOOKIE_SETTINGS,
     java_options: Sequence[str] = (),
+    *,
+    store: str | None = None,
 ) -> Iterator[Cluster]:
     """Run a cluster with one bookie for each of `kinds`, which are "bkctl" or "java".
 
-    `settings` apply to the broker, and `java_options` to the JVMs of the Java bookies.
+    `settings` apply to the broker, and `java_options` to the JVMs of the Java bookies. `store` is the URL of
+    an empty metadata store. Without it, the cluster starts a ZooKeeper.
     """
     java = replace(apache, options=(*apache.options, *java_options))
     with contextlib.ExitStack() as stack:
-        zookeeper = ZooKeeperServer(apache.class_path, directory=home / "zookeeper")
-        stack.callback(zookeeper.close)
-        zookeeper.start()
-        store, uri = f"zk:{zookeeper.hosts}", f"metadata-store:zk:{zookeeper.hosts}"
+        if store is None:
+            zookeeper = ZooKeeperServer(apache.class_path, directory=home / "zookeeper")
+            stack.callback(zookeeper.close)
+            zookeeper.start()
+            store = f"zk:{zookeeper.hosts}"
+        uri = f"metadata-store:{store}"
         broker = Broker(apache, store, home, settings)
         _make_metadata(apache, store, broker)
         bookies: list[Bookie] = [

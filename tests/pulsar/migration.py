@@ -1,7 +1,8 @@
-"""Migrates a loaded Pulsar 5.0 cluster from ZooKeeper to the Oxia double: `python -m tests.pulsar.migration`.
+"""Migrates a loaded Pulsar 5.0 cluster from ZooKeeper to Oxia: `python -m tests.pulsar.migration`.
 
 The cluster has one Apache bookie and two of bkctl's. The first migration fails, and the second one completes.
-Every acknowledged message is accounted for after each. The exit code is 0 if all steps pass.
+Every acknowledged message is accounted for after each. The exit code is 0 if all steps pass. Oxia is the
+test double, unless the variable OXIA names an executable.
 """
 
 import asyncio
@@ -26,6 +27,9 @@ from tests.pulsar.worlds import settings
 from tests.support.bookie_process import BookieProcess
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
+from tests.support.real_oxia import RealOxia, real_oxia_or_double
+
+Oxia = OxiaServer | RealOxia
 
 _BOOKIES = ("bkctl", "java", "bkctl")
 _PHASE_S = 300.0
@@ -49,7 +53,7 @@ def _names(cluster: Cluster) -> set[str]:
     return {bookie.name for bookie in cluster.bookies}
 
 
-def _registered_in(oxia: OxiaServer, namespace: str) -> set[str]:
+def _registered_in(oxia: Oxia, namespace: str) -> set[str]:
     prefix = "/ledgers/available/"
     return {key.removeprefix(prefix) for key in oxia.keys(namespace) if key.startswith(prefix)} - {"readonly"}
 
@@ -77,7 +81,7 @@ def _participant_that_stays(cluster: Cluster) -> Iterator[None]:
         zookeeper.close()
 
 
-def failed(cluster: Cluster, oxia: OxiaServer) -> str:
+def failed(cluster: Cluster, oxia: Oxia) -> str:
     """Let a migration time out after all bookies have prepared for it."""
     assert _errors(cluster, oxia.url("failed")) == set()
     load = Load(cluster, "failed")
@@ -91,7 +95,7 @@ def failed(cluster: Cluster, oxia: OxiaServer) -> str:
     return f"{counted}; {len(cluster.bookies)} bookies are registered in ZooKeeper"
 
 
-def java_restarted(cluster: Cluster, oxia: OxiaServer) -> str:
+def java_restarted(cluster: Cluster, oxia: Oxia) -> str:
     """Restart Pulsar's processes, which take no part in a second migration otherwise."""
     assert _errors(cluster, oxia.url("pulsar")) == {"NO_BROKER", "BOOKIE_NOT_PARTICIPATING"}
     cluster.broker.stop()
@@ -104,7 +108,7 @@ def java_restarted(cluster: Cluster, oxia: OxiaServer) -> str:
     return "the check asked for the restart, and passes now"
 
 
-def completed(cluster: Cluster, oxia: OxiaServer) -> str:
+def completed(cluster: Cluster, oxia: Oxia) -> str:
     """Migrate, and require that the ledgers of both stores are intact on every bookie."""
     load = Load(cluster, "completed")
     _start(cluster, oxia.url("pulsar"))
@@ -121,7 +125,7 @@ def completed(cluster: Cluster, oxia: OxiaServer) -> str:
     return f"{counted}; {len(cluster.bookies)} bookies are registered in Oxia; {len(closed)} ledgers verified"
 
 
-def bookies_restarted(cluster: Cluster, oxia: OxiaServer) -> str:
+def bookies_restarted(cluster: Cluster, oxia: Oxia) -> str:
     """Restart one of bkctl's bookies with the old URI, and the other with the new one."""
     ours = [bookie for bookie in cluster.bookies if isinstance(bookie, BookieProcess)]
     for bookie, uri in zip(ours, (cluster.uri, oxia.uri("pulsar")), strict=True):
@@ -139,7 +143,7 @@ def main() -> int:
     os.environ["XDG_STATE_HOME"] = str(home / "state")  # for the commands' undo logs
     try:
         with (
-            OxiaServer(("failed", "pulsar")) as oxia,
+            real_oxia_or_double(home / "oxia", ("failed", "pulsar")) as oxia,
             pulsar_cluster(resolve_broker("5.0"), home, _BOOKIES, settings(), BOOKIE_SETTINGS) as cluster,
         ):
             for step in (failed, java_restarted, completed, bookies_restarted):

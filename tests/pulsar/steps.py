@@ -111,9 +111,9 @@ def bookie_replaced(cluster: Cluster) -> str:
     return f"{counted}; it has all its copies of {len(checked)} ledgers"
 
 
-def deleted(cluster: Cluster) -> str:
-    """Delete the topics, and wait until the bookies have freed their space."""
-    before = max(map(_used, cluster.bookies))
+def deleted(cluster: Cluster, log_bytes: int = LOG_BYTES) -> str:
+    """Delete the topics, and wait until the bookies have freed their space. `log_bytes` is their log size."""
+    before = max(map(used_bytes, cluster.bookies))
     ask = cluster.broker.ask
     for topic in scalable.topics(cluster):
         ask(f"{scalable.admin_path(topic)}?force=true", method="DELETE")
@@ -124,13 +124,13 @@ def deleted(cluster: Cluster) -> str:
         ask(f"{topic.replace('://', '/')}?force=true", method="DELETE")
     # Some space remains, because an entry log is not collected while it is being written.
     eventually(
-        lambda: max(map(_used, cluster.bookies)) < 2 * LOG_BYTES, "bookies give space back", _PATIENCE_S
+        lambda: max(map(used_bytes, cluster.bookies)) < 2 * log_bytes, "bookies give space back", _PATIENCE_S
     )
-    after = max(map(_used, cluster.bookies))
+    after = max(map(used_bytes, cluster.bookies))
     return f"{len(topics)} topics are gone: {before >> 20} MB on a bookie became {after >> 20} MB"
 
 
-def _used(bookie: Bookie) -> int:
+def used_bytes(bookie: Bookie) -> int:
     """Return the size of the bookie's entry logs."""
     logs = (bookie.directory / "ledgers" / "current").glob("*.log")
     return sum(file_size(OsFs(), log) for log in logs)  # the bookie may delete one meanwhile

@@ -6,7 +6,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-_SEPARATE_SUITES = ("tests/interop", "tests/upstream", "tests/distribution")  # they have their own targets
+# These have their own targets.
+_SEPARATE_SUITES = ("tests/interop", "tests/upstream", "tests/distribution", "tests/real_oxia")
 
 
 def changed_files(root: Path, base: str) -> list[Path]:
