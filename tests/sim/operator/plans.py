@@ -334,7 +334,7 @@ class _ShardGenerator(_Generator):
         return [self.write(), self.write("B"), "close A", "crash all", *splits, fault, *self.afterwards()]
 
     def shards_before_a_new_disk(self) -> list[str]:
-        """The older shard names a bookie that has since given its replica away and lost its disks."""
+        """Let an older shard name a bookie that has since deleted its replica and lost its disks."""
         bookie = self.bookie()
         moved = [self.one("recover A", "close A"), f"move {bookie}", f"replace_disks {bookie}"]
         back = ["crash all", "rollback A", f"start {bookie}", "accept_store"]
