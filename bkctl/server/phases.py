@@ -205,6 +205,7 @@ def _replay(
                 skip_invalid=settings.journal_skip_invalid,
                 skipped=partial(disks.preboot.journal_skipped, number),
                 replaying=replaying,
+                replayed=partial(disks.stale_ledgers.note_replayed, number),
                 check_digest=partial(check_digest, context.store.ledgers, loop),
             )
     journals = [journal_settings(settings, current) for current in currents]

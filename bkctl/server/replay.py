@@ -5,10 +5,11 @@ Source: upstream Journal.replay, which logs nothing until it has finished.
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bkctl.formats.journal import JournalRecord
 from bkctl.formats.small_files import LogMark
 from bkctl.runtime.text import count_of
 from bkctl.storage.fs import Fs
@@ -82,6 +83,7 @@ def replay_journal(
     skip_invalid: bool,
     skipped: Callable[[], None],
     replaying: ReplayCallback,
+    replayed: Callable[[Sequence[JournalRecord]], None],
     check_digest: DigestCheck = lambda _record: None,
 ) -> None:
     """Replay the journal in `directory` from `mark` on. The caller must then call `LedgerStorage.flush_all`.
@@ -105,6 +107,7 @@ def replay_journal(
     )
     for batch in records:
         storage.replay(batch)
+        replayed(batch)
         state.records += len(batch)
     state.finished = True
     replaying(state)

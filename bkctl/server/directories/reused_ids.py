@@ -9,13 +9,14 @@ retaining the entries destroys nothing. No client's clock can make a bookie serv
 
 import logging
 from array import array
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
 from pathlib import Path
 
 from bkctl.errors import BookieStartError
 from bkctl.formats.directory_label import Role
+from bkctl.formats.journal import JournalRecord
 from bkctl.formats.ledger_identity import identity_of, is_same
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.retention import RetainedLedger
@@ -162,6 +163,12 @@ class StaleLedgers:
             if each.current in plan.verdict.stale
         }
         self._indexed = set(storage.ledger_ids().tolist() if self._labelled_ms else ())
+        self._replayed: set[int] = set()  # from stale journals
+
+    def note_replayed(self, number: int, records: Sequence[JournalRecord]) -> None:
+        """Note the ledgers to which the journal at this position has contributed. Any thread may call it."""
+        if (Role.JOURNAL, number) in self._labelled_ms:
+            self._replayed.update(record.ledger_id for record in records)
 
     async def retain_reused(self, guard: StoreGuard) -> None:
         """Retain them. Call it after the replay, and before the labels are updated. Raises as `guard`."""
@@ -170,24 +177,31 @@ class StaleLedgers:
         clock, next_id = await StoreClock.measure(guard), await guard.generations.next_ledger_id()
         reused = array("q")
         async for ledger_id, metadata in read_all_ledgers(guard.store.ledgers):
-            since_ms, descriptor = self._copied_ms(ledger_id), self._storage.ledger(ledger_id)
-            if metadata is None or since_ms is None or descriptor is None:
+            if metadata is None or (descriptor := self._storage.ledger(ledger_id)) is None:
                 continue
-            same = is_same(descriptor.identity, identity_of(metadata))
-            if same is None:
-                # A snapshot is slightly younger than its label. Most ids below the counter were generated.
-                delay_ms = _LABEL_DELAY_MS if ledger_id < next_id else 0
-                same = not (since_ms and clock.created_after(metadata, since_ms + delay_ms))
-            if not same and (await held_entries(self._storage, ledger_id)).size:
-                log.warning(_REUSED, ledger_id)
-                reused.append(ledger_id)
+            # A snapshot is slightly younger than its label. Most ids below the counter were generated.
+            delay_ms = _LABEL_DELAY_MS if ledger_id < next_id else 0
+            for since_ms, identity in self._stale_sources(ledger_id, descriptor.identity):
+                if (same := is_same(identity, identity_of(metadata))) is None:
+                    same = not (since_ms and clock.created_after(metadata, since_ms + delay_ms))
+                if not same and (await held_entries(self._storage, ledger_id)).size:
+                    log.warning(_REUSED, ledger_id)
+                    reused.append(ledger_id)
+                    break
         if reused:
             await guard.add_retained(ascending_ids(reused))
         self._indexed.clear()
+        self._replayed.clear()
 
-    def _copied_ms(self, ledger_id: int) -> int | None:
-        """Return the time of the stale disk from which a ledger's entries come, or 0 if it has no label."""
+    def _stale_sources(self, ledger_id: int, identity: bytes | None) -> Iterator[tuple[int, bytes | None]]:
+        """Yield the time of each stale disk with entries of the ledger, and their identity if it is known.
+
+        The time is 0 if the disk has no label.
+        """
         index_ms = self._labelled_ms.get((Role.INDEX, ledger_id % len(self._storage.directories)))
-        if index_ms is None or ledger_id in self._indexed:
-            return index_ms
-        return self._labelled_ms.get((Role.JOURNAL, ledger_id % self._journal_count))
+        if index_ms is not None and ledger_id in self._indexed:
+            yield index_ms, identity
+        if ledger_id in self._replayed:
+            journal_ms = self._labelled_ms.get((Role.JOURNAL, ledger_id % self._journal_count), 0)
+            # A younger index may have the identity of a ledger that has replaced the journal's.
+            yield journal_ms, identity if index_ms is not None and index_ms <= journal_ms else None

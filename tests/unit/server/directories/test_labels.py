@@ -337,9 +337,11 @@ async def test_an_offline_repair_rejects_swapped_volumes(tmp_path):
 
 
 @pytest.mark.fault("F54")
-@pytest.mark.parametrize("flushed", [True, False])
+@pytest.mark.parametrize(
+    ("flushed", "stale"), [(True, THREE), (False, THREE), (False, ("journal", "disk-0"))]
+)
 async def test_a_snapshot_does_not_revive_a_deleted_ledger_whose_id_was_reused(
-    tmp_path, monkeypatch, flushed
+    tmp_path, monkeypatch, flushed, stale
 ):
     monkeypatch.setattr(LedgerIdentifier, "run", AsyncMock())  # as on a disk of an earlier release
     site = three_volumes(tmp_path)
@@ -355,7 +357,7 @@ async def test_a_snapshot_does_not_revive_a_deleted_ledger_whose_id_was_reused(
     snapshot(tmp_path, THREE)
     await write(site)
     site.metadata.find(path).ctime_ms += 3_600_000
-    roll_back(tmp_path, THREE)
+    roll_back(tmp_path, stale)
     for _ in range(2):
         async with site.bookie() as server:
             wire = await Wire.to(server)
