@@ -5,6 +5,7 @@ import json
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -198,8 +199,8 @@ def test_rocksdb_ranges() -> None:
 def test_dir_index(vector: dict[str, Any]) -> None:
     dirs = [Path(f"dir-{i}") for i in range(vector["dirs"])]
     storage = LedgerStorage(StorageSettings(dirs, dirs, 0, 0), OsFs())
-    storage.directories = tuple(range(vector["dirs"]))  # type: ignore[assignment]  # names for directories
-    assert storage.directory_for(int(vector["ledgerId"])) == vector["index"]
+    with patch.object(storage, "directories", tuple(range(vector["dirs"]))):  # names for directories
+        assert storage.directory_for(int(vector["ledgerId"])) == vector["index"]
     storage.close()
 
 
