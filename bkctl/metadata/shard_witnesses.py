@@ -63,6 +63,9 @@ class ShardWitnesses:
         layout, data = fmt.choose_layout(self._parent, shards), fmt.encode_witness(witness)
         is_intact = layout == before.layout and before.oldest == witness.replaces
         names = layout.edges if is_intact else (*layout.edges, *layout.inner)
+        if not is_intact:
+            with suppress(NodeExistsError):
+                await self._tree.create(self._parent, parents=True)
         # The new witnesses come first, because only the old ones can reveal a rollback in between.
         await _all(self._put(name, data) for name in names if name not in before.versions)
         await _all(self._tree.set(self._path(name), data, v) for name, v in before.versions.items())
@@ -91,7 +94,7 @@ class ShardWitnesses:
 
     async def _put(self, name: int, data: bytes) -> None:
         try:
-            await self._tree.create(self._path(name), data, parents=True)
+            await self._tree.create(self._path(name), data)
         except NodeExistsError:
             await self._tree.set(self._path(name), data, ANY_VERSION)
 
