@@ -308,10 +308,13 @@ class StoreGuard:
         record = self._record
         if not record.began_empty:
             return lambda _ledger_id: False
+        is_earlier = await self.generations.incarnation(self.bookie_id) != record.incarnation
         if witnesses := await self.generations.witnesses_by_shard(self.bookie_id):
             later = [shard for shard, each in witnesses.items() if each.incarnation == record.incarnation]
+            stored = await self.generations.read(self.bookie_id)
+            if not is_earlier and stored.number >= record.generation:
+                later += stored.unproven  # splits have created these since that generation
             return lambda ledger_id: not self.store.ledgers.is_in(ledger_id, later)
-        is_earlier = await self.generations.incarnation(self.bookie_id) != record.incarnation
         return lambda _ledger_id: is_earlier
 
     async def cookie_created_ms(self) -> int:

@@ -1,12 +1,18 @@
 """The operator's world on a sharded store, in which any subset of the shards can go back in time."""
 
+from unittest.mock import patch
+
 from bkctl.cli.context import metadata_store
-from bkctl.metadata.generations import Generations
+from bkctl.metadata.generations import Generations, timeline_path
+from bkctl.operations.bookies import lost_ends
+from bkctl.types import BookieId
+from tests.sim.operator.oracle import Ledger
 from tests.sim.operator.plans import Step
 from tests.sim.operator.processes import URI, Snapshot
 from tests.sim.operator.shards import ShardedSession, ShardedStore
 from tests.sim.operator.simulation import Simulation
 
+_TIMELINE = timeline_path("/ledgers")
 _STRUCTURE = (
     "/ledgers",
     *(f"/ledgers/{name}" for name in ("LAYOUT", "INSTANCEID", "cookies", "available", "available/readonly")),
@@ -20,6 +26,13 @@ class ShardSimulation(Simulation):
     _snapshot_shards: tuple[range, ...] = ()
     _has_gone_back = False
     _structure: Snapshot | None = None  # the store before its first fault
+    _split_early: frozenset[tuple[Ledger, BookieId]] = frozenset()  # before that bookie's next generation
+    _lost_generation: frozenset[BookieId] = frozenset()  # or their incarnation
+
+    def run(self) -> None:
+        # No ledger here has that many entries, and the search beyond its end would take a fifth of the time.
+        with patch.object(lost_ends, "_WINDOW_ENTRIES", 40):
+            super().run()
 
     def _new_store(self) -> ShardedStore:
         self._store = ShardedStore(self.plan.shards)
@@ -36,6 +49,14 @@ class ShardSimulation(Simulation):
 
     def do_split(self, word: str, percent: str) -> None:
         for shard in self._shards(word):
+            self._split_early |= {
+                (ledger, bookie.bookie_id)
+                for ledger in self.oracle.ledgers.values()
+                for bookie in self.bookies
+                if ledger.exists
+                and self._store.shard_of(ledger.path) == shard
+                and bookie.generation_is_behind
+            }
             self._store.split(shard, int(percent) / 100)
             self.world.covered["shard split"] += 1
 
@@ -73,11 +94,13 @@ class ShardSimulation(Simulation):
         self._stop_clients()
         for process in self.machines.processes if sessions == "lost" else ():
             process.expire()
+        self._note_lost_generations(shards)
         self._store.load_shards(shards, snapshot)
         self.oracle.went_back(
             acknowledged, versions_too=True, concerns=lambda path: self._store.shard_of(path) in shards
         )
         self.world.covered["shards rolled back"] += 1
+        self._excuse_unproven()
         # A bookie that has checked the store either exits or raises its generation.
         running = [
             (each, each.server, each.server.guard.history.record) for each in self.bookies if each.server
@@ -87,6 +110,30 @@ class ShardSimulation(Simulation):
             for bookie, server, record in running
         )
         self.do_sleep("300")
+
+    def _note_lost_generations(self, shards) -> None:
+        self._lost_generation |= {
+            bookie.bookie_id
+            for bookie in self.bookies
+            for path in (
+                *self._store.paths_at(f"{_TIMELINE}/generations/{bookie.bookie_id}", 1),
+                f"/ledgers/underreplication/bkctl/incarnations/{bookie.bookie_id}",
+            )
+            if self._store.shard_of(path) in shards
+        }
+
+    def _excuse_unproven(self) -> None:
+        """Excuse the documented limit: splits have left a bookie without proof that a shard is current."""
+        store = self._store
+        for bookie_id in (bookie.bookie_id for bookie in self.bookies):
+            witnessed = [*map(store.shard_of, store.paths_at(f"{_TIMELINE}/witnesses/{bookie_id}", 1))]
+            is_lost = bookie_id in self._lost_generation
+            for ledger in (each for each in self.oracle.ledgers.values() if each.exists):
+                has_witness = store.shard_of(ledger.path) in witnessed
+                if (ledger, bookie_id) in self._split_early and (is_lost or not has_witness):
+                    ledger.may_be_retained = ledger.end_in_doubt = True
+                elif is_lost and not has_witness and bookie_id in ledger.metadata.last_segment.ensemble:
+                    ledger.end_in_doubt = True
 
     def _run(self, step: Step) -> None:
         super()._run(step)
