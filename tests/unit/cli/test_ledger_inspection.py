@@ -15,6 +15,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.formats import underreplication
 from bkctl.formats.result_code import ResultCode
 from bkctl.inspection import replicas, verify
+from bkctl.replicas import reader
 from bkctl.types import DigestType, LedgerId, MetadataState
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.inspection_helpers import flip
@@ -45,6 +46,17 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Copies that may be on their way are looked for again at once."""
     monkeypatch.setattr(replicas, "_IN_FLIGHT_S", 0.0)
     monkeypatch.setattr(verify, "_REREAD_S", 0.0)
+
+
+@pytest.fixture(autouse=True)
+def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the small ledgers of these tests span several batches."""
+    monkeypatch.setattr(reader, "_BATCH_ENTRIES", 64)
+
+
+def asks_for(request: Any, entry_id: int) -> bool:
+    """Return whether a single or a batch read includes this entry."""
+    return 0 <= entry_id - getattr(request, "entry_id", -1) < getattr(request, "count_max", 1)
 
 
 def lose(cluster: ScriptedCluster, names: str, ledger_id: int, *entry_ids: int) -> None:
@@ -423,7 +435,7 @@ def test_a_ledger_deleted_meanwhile_has_no_bad_replicas(
     cluster.ledger(42, [b"x"] * 300)
 
     def collected(request: Any) -> None:  # this entry is requested after the first batch has been checked
-        if getattr(request, "entry_id", 0) == 280 and 42 in cluster["a"].entries:
+        if asks_for(request, 280) and 42 in cluster["a"].entries:
             cluster.write_metadata(42, None)
             for bookie in cluster.bookies.values():
                 bookie.entries.pop(42, None)
@@ -439,7 +451,7 @@ def test_replicas_that_moved_meanwhile_are_read_where_they_are(
     cluster.ledger(42, [b"x"] * 100)
 
     def moved(request: Any) -> None:
-        if getattr(request, "entry_id", 0) == 50 and 42 in cluster["c"].entries:
+        if asks_for(request, 50) and 42 in cluster["c"].entries:
             entries = cluster["c"].entries.pop(42)
             cluster.write_metadata(42, None)
             cluster.ledger(42, [b"x"] * 100, segments={0: "abd"})
@@ -447,6 +459,7 @@ def test_replicas_that_moved_meanwhile_are_read_where_they_are(
 
     cluster["c"].before_answer = moved  # its own answer, then, is that it has nothing
     assert items(bkctl("ledger", "verify", "42", "-o", "json")) == []
+    assert 42 in cluster["d"].entries
 
 
 def test_replicas_of_an_open_ledger_may_be_in_flight(

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.fault("F73")
 async def test_an_address_needs_no_lookup(name_server):
     assert await resolver.resolve("::1") == ["::1"]
     assert resolver.resolve_blocking("192.0.2.1") == ["192.0.2.1"]
-    assert not name_server.view.threads
+    assert not name_server.threads
 
 
 async def test_neither_failures_nor_results_are_cached(name_server, runner):
@@ -69,7 +69,7 @@ async def test_threads_are_bounded_and_end(name_server, monkeypatch):
     await eventually_async(lambda: len(name_server.queries) >= 3)
     name_server.release()
     assert len(await waiting) == 10
-    assert len(name_server.view.threads) == 3
+    assert len(name_server.threads) == 3
     await eventually_async(lambda: sum(each.name == "bkctl-resolver" for each in threading.enumerate()) == 1)
 
 

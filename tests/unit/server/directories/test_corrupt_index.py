@@ -126,7 +126,7 @@ async def test_a_locked_index_or_the_last_one_prevents_the_start(tmp_path):
         pass
     async with AsyncExitStack() as stack:
         stack.callback(LedgersIndex.open(site.disks[0] / "current/ledgers").close)
-        with pytest.raises(BookieStartError, match="LOCK"):
+        with pytest.raises(BookieStartError, match="holds its lock"):
             await stack.enter_async_context(site.bookie())
     for disk in site.disks:
         (disk / "current/ledgers/CURRENT").write_bytes(b"")
