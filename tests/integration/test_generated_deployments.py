@@ -187,7 +187,7 @@ def test_alerts_are_raised_when_they_should_and_only_then(made: Path) -> None:
     document = {"rule_files": ["plain.yml"], "evaluation_interval": "1m", "tests": tests}
     (made / "cases.yml").write_text(yaml.safe_dump(document))
     assert "SUCCESS" in judged("promtool", "test", "rules", "cases.yml", cwd=made)
-    assert "27 rules found" in judged("promtool", "check", "rules", "bookkeeper.rules.yml", cwd=made)
+    assert "28 rules found" in judged("promtool", "check", "rules", "bookkeeper.rules.yml", cwd=made)
 
 
 def played(series: dict[str, str], raised: dict[str, list[Any]], after: str) -> dict[str, Any]:
