@@ -60,6 +60,7 @@ class Ledger:
     hit: Replicas = field(default_factory=_none)
     rotten: Replicas = field(default_factory=_none)
     fenced: set[BookieId] = field(default_factory=set)
+    returned_while_offline: set[BookieId] = field(default_factory=set)  # their directory missed the deletion
 
     def payload(self, entry_id: int) -> bytes:
         return f"<entry {entry_id} of {self.ledger_id}{self.suffix}>".encode().ljust(self.payload_bytes, b".")

@@ -334,6 +334,9 @@ class _Generator:
         rollback = [self._rollback(), *self.some(0.7, "start"), *self.some(0.3, "gc A.0")]
         rollback += [*self.some(0.2, self.crash()), "undo"]
         fault = self.one(rollback, rollback, self._outage("A.0", "undo"), [*self._outage("A.0"), "undo"])
+        if self.one(0, 0, 0, 0, 1):  # the directory misses both the deletion and the undo
+            deleted = [*self._clock(), self.write(), "close A", *self.some(0.7, "flush all")]
+            fault = self._outage("A.0", "undoable_delete A", "pause 1", "undo")
         alone = self.some(0.5, self.crash("", "A.1"), f"recover {name}")
         return [*deleted, *fault, *alone, *self._start_and_use()]
 

@@ -627,7 +627,11 @@ class Simulation:
     def _may_retain(self, machine: Machine, ledger: Ledger) -> bool:
         """Return whether a bookie retains the id, and has cause to. Only an operator then ends that."""
         retained = machine.server.storage.directory_for(ledger.ledger_id).retained.get(ledger.ledger_id)
-        if retained is None or not ledger.owed_by(machine.bookie_id):
+        if retained is None:
+            return False
+        is_needless = retained.identity is not None and machine.bookie_id in ledger.returned_while_offline
+        assert not is_needless, f"I19: {machine.name} retains ledger {ledger.ledger_id}, although it knows it"
+        if not ledger.owed_by(machine.bookie_id):
             return False
         return bool(ledger.suffix) or (ledger.returned and retained.identity is None)
 

@@ -35,8 +35,16 @@ class StoreSimulation(Simulation):
         if deletion is not None:
             self._settle()
             self._excuse_unneeded()
+            deleted = [ledger for ledger in self._ledgers.values() if not ledger.exists]
             self._finish(command := Command(self.cluster, "undo"), self._undo(deletion))
             command.kill()
+            for ledger in deleted:
+                ledger.returned_while_offline = {
+                    machine.bookie_id
+                    for machine in self._serving()
+                    if machine.server.storage.directory_for(ledger.ledger_id).offline
+                    and ledger.ledger_id not in machine.server.guard.history.retained
+                }
 
     async def _undo(self, deletion: Command) -> None:
         async with await BookKeeper.connect(URI) as client:
