@@ -144,6 +144,8 @@ class ShardSimulation(Simulation):
         if not self._has_gone_back:
             self._finish("check", self._check_no_alarm())
         self._restore_structure()
+        if self._has_gone_back:  # a bookie whose check has failed repeats it after a second, and then exits
+            self.do_sleep("1300")
         super()._end()
 
     def _needs_acceptance(self) -> bool:
