@@ -166,15 +166,20 @@ class Generations:
         stored = await self.read(bookie_id)
         if stored.sharding is None or stored.testimony is None:
             return []
+        from bkctl.formats.oxia import key_hash
         from bkctl.formats.shard_witnesses import shards_without_edge
 
         parent, layout = self._witnesses_path(bookie_id), stored.testimony.layout
         is_latest = stored.number >= generation
         younger = shards_without_edge(parent, layout, stored.sharding.ranges) if is_latest else []
         witnesses = await self.witnesses_by_shard(bookie_id)
-        return [
+        found = [
             shard for shard, each in witnesses.items() if each.generation >= generation or shard in younger
         ]
+        # Otherwise a shard has lost the node of this generation, or that of an interrupted increment.
+        numbers = () if is_latest else (generation, generation + 1)
+        lost = [key_hash(f"{self._timeline}/generations/{bookie_id}/{number}") for number in numbers]
+        return [shard for shard in found if not any(hashed in shard for hashed in lost)]
 
     async def bookies_with_older_shards(self) -> list[BookieId]:
         """Return the bookies whose generation shows that some shards are older, unless that was accepted.
