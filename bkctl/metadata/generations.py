@@ -176,10 +176,12 @@ class Generations:
         found = [
             shard for shard, each in witnesses.items() if each.generation >= generation or shard in younger
         ]
-        # Otherwise a shard has lost the node of this generation, or that of an interrupted increment.
-        numbers = () if is_latest else (generation, generation + 1)
-        lost = [key_hash(f"{self._timeline}/generations/{bookie_id}/{number}") for number in numbers]
-        return [shard for shard in found if not any(hashed in shard for hashed in lost)]
+        if is_latest:
+            return found
+        # One shard has lost the node of this generation, or that of an interrupted increment.
+        newest = max([generation, *(each.generation for each in witnesses.values())])
+        lost = key_hash(f"{self._timeline}/generations/{bookie_id}/{newest}")
+        return [shard for shard in found if lost not in shard]
 
     async def bookies_with_older_shards(self) -> list[BookieId]:
         """Return the bookies whose generation shows that some shards are older, unless that was accepted.
