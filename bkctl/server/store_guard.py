@@ -539,6 +539,9 @@ class StoreGuard:
         record, newest_ledger_id, self._raise_wanted = self._record, self._newest_ledger_id, False
         generation = max(stored.newest, record.generation) + 1
         try:
+            if not record.generation:  # new disks must not repeat a number whose node a shard has lost
+                witnesses = (await self.generations.witnesses_by_shard(self.bookie_id)).values()
+                generation = max([generation, *(each.generation + 1 for each in witnesses)])
             next_ledger_id = await self.generations.next_ledger_id()
             restore_id = await self.generations.restore_id()
             if restore_id != self._restore_id:
