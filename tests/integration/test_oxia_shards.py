@@ -13,10 +13,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.fault("F80")]
 LEDGERS = 12
 
 
-def write_ledgers(server):
+def write_ledgers(server, count=LEDGERS):
     ledger_ids = []
     with BlockingBookKeeper(server.uri()) as client:
-        for _ in range(LEDGERS):
+        for _ in range(count):
             with client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1) as writer:
                 writer.append(b"entry")
             ledger_ids.append(writer.ledger_id)
@@ -33,10 +33,14 @@ def run(server, *arguments):
     assert done.returncode == 0, done.stderr
 
 
+def generation_keys(server, bookie):
+    stored = server.keys()
+    return [key for key in stored if f"/generations/{bookie.name}/" in key]
+
+
 def unwatched_shard(server, bookie):
     """Return a shard that has neither the id counter nor the node of the bookie's generation."""
-    stored = server.keys()
-    keys = [key for key in stored if f"/generations/{bookie.name}/" in key]
+    keys = generation_keys(server, bookie)
     watched = {server.shard_id_of(key) for key in ("/ledgers/idgen", *keys)}
     return next(shard_id for shard_id in server.shard_ids() if shard_id not in watched)
 
@@ -75,6 +79,11 @@ def test_a_bookie_does_not_start_until_the_current_shard_is_back(server, bookie)
 def test_a_running_bookie_collects_after_a_split_and_exits_after_a_rollback(server, bookie):
     server.split("/ledgers/idgen")
     deleted = write_ledgers(server)[0]
+    # A ledger that is deleted before the bookie's first generation after a split would be retained.
+    for _ in range(2):  # the first one may have begun before the ledger arrived
+        before = set(generation_keys(server, bookie))
+        write_ledgers(server, 1)
+        eventually(lambda old=before: set(generation_keys(server, bookie)) - old, "the generation rises")
     run(server, "ledger", "delete", str(deleted), "--confirm", "1")
     eventually(lambda: "deleted 1 ledger" in bookie.log.read_text(), "the bookie deletes the ledger")
 
