@@ -80,7 +80,19 @@ nav:
       - guarantees.md
       - compatibility.md
       - performance.md
-  - Project:
+  - Internals:
       - DESIGN.md
+      - Reading order: internals/README.md
+      - internals/data-path.md
+      - internals/connections.md
+      - internals/storage.md
+      - internals/disks.md
+      - internals/safety-records.md
+      - internals/metadata.md
+      - internals/autorecovery.md
+      - internals/operations.md
+      - internals/streams.md
+      - internals/format-versions.md
+  - Project:
       - CONTRIBUTING.md
       - CHANGELOG.md

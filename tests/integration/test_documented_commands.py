@@ -336,8 +336,13 @@ def test_the_readme_links_to_every_page() -> None:
     assert set(DOCS.rglob("*.md")) - linked == set()
 
 
+def test_the_design_is_an_introduction_of_at_most_25_kb() -> None:
+    assert (ROOT / "DESIGN.md").stat().st_size <= 25_000, "move the details to docs/internals"
+
+
 def test_every_module_that_the_design_names_exists() -> None:
-    names = set(re.findall(r"`([a-z_]+(?:/[a-z_0-9]+)+)(?:\.py)?`", (ROOT / "DESIGN.md").read_text()))
+    text = "".join(page.read_text() for page in (ROOT / "DESIGN.md", *DOCS.glob("internals/*.md")))
+    names = set(re.findall(r"`([a-z_]+(?:/[a-z_0-9]+)+)(?:\.py)?`", text))
     paths = {name: ROOT / ("" if name.startswith(("tests/", "bkctl/")) else "bkctl") / name for name in names}
     assert len(paths) > 40
     assert [
