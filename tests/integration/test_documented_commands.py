@@ -1,7 +1,19 @@
 """Every command in a console block of the manual works as written.
 
-The test runs each page from top to bottom on one shared cluster. `$ ` starts a command. The lines below it
-must appear in its output, where only numbers may differ. test_library_examples.py runs the Python examples.
+The test runs each page from top to bottom on one shared cluster. `$ ` starts a command, which may continue
+after a backslash. The lines below it are its output on a terminal of 100 columns, and each must occur in
+what the command prints. Numbers, sizes, durations, spacing and the order of the lines may differ. `...`
+stands for omitted lines, or for an omitted part of a line.
+
+If the output belongs to a state that the shared cluster is not in, a comment before the block names it:
+
+    <!-- state: b2 has been down for a minute -->
+    ```console
+
+The commands of such a block are not run, and need no entry in the lists below. Like those in NOT_RUN, they
+must parse against the command tree, and the longer phrases of their output must occur in bkctl's source.
+
+test_library_examples.py runs the Python examples.
 """
 
 import asyncio
@@ -11,11 +23,9 @@ import os
 import re
 import shlex
 import shutil
-import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -27,14 +37,24 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.monitoring.health_codes import EXPLANATIONS
 from tests.support.bookie_process import BookieProcess
 from tests.support.command_line import COMMAND_TIMEOUT_S
+from tests.support.command_syntax import commands_in, parse
+from tests.support.manual import (
+    DOCS,
+    ROOT,
+    TERMINAL,
+    Step,
+    TerminalCommand,
+    missing_lines,
+    steps_of,
+    unknown_phrases,
+)
+from tests.support.polling import eventually
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
 SAMPLE = ROOT / "examples/bk_server.conf"
-DOCS = ROOT / "docs"
 MONITORING = DOCS / "admin/monitoring.md"
 # These pages depend on each other's effects: the first creates ledger 0, and the last removes b1.
 _GUIDES = (
@@ -117,37 +137,8 @@ NOT_RUN = {  # commands that are not run, with the reason
 _NEEDS_A_SHELL = re.compile(r"[|&;<>$*~`]| -d ")  # -d starts a background process
 ZOOKEEPER = "zk+hierarchical://b1:2181;b2:2181;b3:2181/ledgers"
 
-
-@dataclass(frozen=True, slots=True)
-class Step:
-    """A command and the output lines that the page shows for it."""
-
-    page: Path
-    line: int
-    text: str
-    shown: tuple[str, ...]
-
-    @property
-    def command(self) -> str:
-        """The command without its comment."""
-        return re.split(r"\s+# ", self.text)[0]
-
-
-def steps_of(page: Path) -> Iterator[Step]:
-    """Yield the commands of a page in order."""
-    text = page.read_text()
-    for block in re.finditer(r"(?ms)^```console\n(.*?)^```$", text):
-        for entry in re.finditer(r"(?m)^\$ (.*)\n((?:(?!\$ ).*\n)*)", block[1]):
-            line = text.count("\n", 0, block.start(1) + entry.start()) + 1
-            yield Step(page, line, entry[1], tuple(entry[2].splitlines()))
-
-
 STEPS = [step for page in PAGES for step in steps_of(page)]
-
-
-def shape_of(line: str) -> str:
-    """Replace numbers, addresses and timestamps with #, and collapse whitespace."""
-    return " ".join(re.sub(r"\d[\d.,:TZ-]*", "#", line).split())
+ONLY_PARSED = [step for step in STEPS if step.state or step.command in NOT_RUN]
 
 
 class Machines:
@@ -241,6 +232,8 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
             patch.setenv(f"XDG_{name}_HOME", str(machines.directory / "user"))
         for name in ("BKCTL_METADATA_URI", "BKCTL_CONTEXT", "BOOKIE_CONF"):
             patch.delenv(name, raising=False)
+        for name, value in TERMINAL.items():
+            patch.setenv(name, value)
         patch.setenv("PATH", f"{Path(sys.executable).parent}:{os.environ['PATH']}")
         patch.chdir(machines.directory)
         try:
@@ -256,31 +249,30 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
                 main(["cluster", "down", "--dir", str(machines.directory / "cluster")])
 
 
+class Terminal(io.TextIOWrapper):
+    """A stream in memory that commands treat as a terminal."""
+
+    def isatty(self) -> bool:
+        return True
+
+
 def printed_by(command: str) -> tuple[int, str]:
-    """Run a command, and return its exit code and combined output."""
+    """Run a command, and return its exit code and what it printed on a terminal."""
     if command.startswith("bkctl ") and not _NEEDS_A_SHELL.search(re.sub("'[^']*'", "", command)):
         with (  # in this process, which saves a start
-            io.TextIOWrapper(io.BytesIO(), write_through=True) as out,
+            Terminal(io.BytesIO(), write_through=True) as out,
             contextlib.redirect_stdout(out),
             contextlib.redirect_stderr(out),
         ):
             code = main(shlex.split(command, comments=True)[1:])
             return code, out.buffer.getvalue().decode()
-    ended = subprocess.run(
-        ["bash", "-o", "pipefail", "-c", command],
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        timeout=COMMAND_TIMEOUT_S,
-        check=False,
-    )
-    return ended.returncode, ended.stdout.decode()
+    with contextlib.closing(TerminalCommand(command, os.environ)) as shell:
+        eventually(shell.has_exited, command, COMMAND_TIMEOUT_S)
+        return shell.process.returncode, shell.printed()
 
 
-@pytest.mark.parametrize("step", STEPS, ids=lambda step: f"{step.page.name}:{step.line}")
+@pytest.mark.parametrize("step", [step for step in STEPS if step not in ONLY_PARSED], ids=str)
 def test_it_works_as_written(machines: Machines, step: Step) -> None:
-    if step.command in NOT_RUN:
-        return
     if step.command in INSTEAD:
         INSTEAD[step.command](machines)
         return
@@ -291,8 +283,22 @@ def test_it_works_as_written(machines: Machines, step: Step) -> None:
         text = f"make -n -C {ROOT} {text.removeprefix('make ')}"
     code, printed = printed_by(text)
     assert code in CODES.get(step.command, {0}), printed
-    lines = {shape_of(line) for line in printed.replace(str(machines.directory), "/tmp").splitlines()}
-    assert [line for line in step.shown if shape_of(line) not in lines] == [], printed
+    assert missing_lines(step.shown, printed.replace(str(machines.directory), "/tmp")) == [], printed
+
+
+@pytest.mark.parametrize("step", ONLY_PARSED, ids=str)
+def test_a_command_that_is_not_run_parses_and_shows_known_messages(step: Step) -> None:
+    for words in commands_in(step.command):
+        parse(words)
+    assert unknown_phrases(step.shown) == []
+
+
+def test_stale_output_is_detected() -> None:
+    printed = "ledger 7: wrote 30 entries, 1.5 KiB; closed\nrepair starts in 4m 20s\n"
+    current = ["ledger 0: wrote 3 entries, 11 B; closed", "...", "repair ... in 5s"]
+    assert missing_lines([*current, "ledger 0: sealed"], printed) == ["ledger 0: sealed"]
+    stale = "purple bookies rarely enjoy their journals"
+    assert unknown_phrases(["no row matches the filter", f"b1:3181: {stale}"]) == [stale]
 
 
 def test_every_command_note_refers_to_a_command_on_a_page() -> None:

@@ -1,18 +1,16 @@
 """Help that leads with examples: how docstrings say it, and that every command does."""
 
 import re
-import shlex
 
 import click
 import pytest
 
-from bkctl.cli.command_tree import CommandNode, nodes, root
+from bkctl.cli.command_tree import CommandNode, nodes
 from bkctl.cli.help_page import FIRST_STEPS
 from bkctl.cli.help_text import HelpText
-from bkctl.cli.options import GlobalOptions
+from tests.support.command_syntax import commands_in, parse
 
 LEAVES = [node for node in nodes() if not isinstance(node.command, click.Group)]
-_OPERATORS = {"|", ">", ">>", "<", "&&", ";"}
 
 
 @pytest.mark.parametrize(
@@ -78,33 +76,3 @@ EXAMPLES = [line for node in LEAVES for line in node.help.examples]
 def test_every_example_is_a_command_line_that_bkctl_takes(line: str) -> None:
     for words in commands_in(line):
         parse(words)
-
-
-def commands_in(line: str) -> list[list[str]]:
-    """The calls of bkctl in a line of a shell, without redirections."""
-    lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
-    lexer.whitespace_split = True
-    calls: list[list[str]] = [[]]
-    words = iter(lexer)
-    for word in words:
-        if word in ("|", "&&", ";"):
-            calls.append([])
-        elif word in _OPERATORS:
-            next(words)  # the file
-        else:
-            calls[-1].append(word)
-    return [call[1:] for call in calls if call[0] == "bkctl"]
-
-
-def parse(words: list[str]) -> tuple[str, ...]:
-    """The command that is named. Raises click's errors for what it does not take; runs nothing."""
-    path: tuple[str, ...] = ()
-    context = root().command.make_context("bkctl", list(words), obj=GlobalOptions())
-    while isinstance(context.command, click.Group):
-        name, command, rest = context.command.resolve_command(
-            context, [*context._protected_args, *context.args]
-        )
-        assert command is not None
-        context = command.make_context(name, list(rest), parent=context)
-        path += (str(name),)
-    return path

@@ -1,0 +1,131 @@
+"""Reads the console blocks of the manual, and compares their output with what commands print.
+
+tests/integration/test_documented_commands.py describes the conventions of these blocks.
+"""
+
+import contextlib
+import functools
+import os
+import pty
+import re
+import signal
+import subprocess
+import termios
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+DOCS = ROOT / "docs"
+OMITTED = "..."
+# With a dumb terminal, commands print their tables and sentences, but neither colours nor progress bars.
+TERMINAL = {"TERM": "dumb", "COLUMNS": "100"}
+
+_BLOCK = re.compile(r"(?m)^(?:<!-- state: (?P<state>.+) -->\n+)?```console\n(?P<body>(?s:.*?))^```$")
+_STEP = re.compile(r"(?m)^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)")
+_NUMBER = r"\d(?:[\d.,:TZ-]*[\dZ])?"
+_QUANTITY = re.compile(rf"{_NUMBER}(?: ?(?:[KMGT]iB|B|[µm]?s|min|[mhd])\b(?: ?\d+[smh]\b)?)?")
+_PHRASE = re.compile(r"(?<![\w/.-])[a-z]+(?:[,;:]? [a-z]+\b(?![/.-]\w)){4,}")
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A command, and the output lines that the page shows for it."""
+
+    page: Path
+    line: int
+    text: str
+    shown: tuple[str, ...]
+    state: str | None  # from the block's `<!-- state: ... -->` comment
+
+    @property
+    def command(self) -> str:
+        """The command without its comment."""
+        return re.split(r"\s+# ", self.text)[0]
+
+    def __str__(self) -> str:
+        return f"{self.page.name}:{self.line}"
+
+
+def steps_of(page: Path) -> Iterator[Step]:
+    """Yield the commands of a page in order."""
+    text = page.read_text()
+    for block in _BLOCK.finditer(text):
+        for entry in _STEP.finditer(block["body"]):
+            line = text.count("\n", 0, block.start("body") + entry.start()) + 1
+            command = re.sub(r" *\\\n *", " ", entry[1])
+            yield Step(page, line, command, tuple(entry[2].splitlines()), block["state"])
+
+
+def shape_of(text: str) -> str:
+    """Replace numbers, sizes, durations and timestamps with #, and collapse whitespace."""
+    return " ".join(_QUANTITY.sub("#", text).split())
+
+
+def missing_lines(shown: Sequence[str], printed: str) -> list[str]:
+    """Return the shown lines that do not occur in the output, in any order and with any line breaks."""
+    output = shape_of(printed)
+    return [line for line in shown if any(shape_of(part) not in output for part in line.split(OMITTED))]
+
+
+def unknown_phrases(shown: Sequence[str]) -> list[str]:
+    """Return the phrases of five or more words that bkctl's source does not seem to contain.
+
+    A message is assembled from pieces and values, so a phrase counts as known if a third of its sequences
+    of three words occur in the source. This detects a reworded message, but not a single changed word.
+    """
+
+    def is_known(phrase: str) -> bool:
+        words = re.findall("[a-z]+", phrase)
+        found = [f" {' '.join(words[at : at + 3])} " in _source_words() for at in range(len(words) - 2)]
+        return 3 * sum(found) >= len(found)
+
+    return [phrase for line in shown for phrase in _PHRASE.findall(line) if not is_known(phrase)]
+
+
+@functools.cache
+def _source_words() -> str:
+    """Return the words of bkctl's source and of the system's error messages, separated by spaces."""
+    texts = [path.read_text() for path in sorted((ROOT / "bkctl").rglob("*.py"))]
+    text = " ".join([*texts, *map(os.strerror, range(1, 134))]).replace('f"', '"')
+    return " ".join(re.findall("[a-z]+", text.lower()))
+
+
+class TerminalCommand:
+    """A shell command whose stdout and stderr are a terminal. It leads a process group of its own."""
+
+    def __init__(
+        self, command: str, environment: Mapping[str, str], *, stdin: int = subprocess.DEVNULL
+    ) -> None:
+        self._screen, device = pty.openpty()
+        termios.tcsetwinsize(device, (40, int(TERMINAL["COLUMNS"])))
+        os.set_blocking(self._screen, False)
+        self._printed = b""
+        self.process = subprocess.Popen(
+            ["bash", "-o", "pipefail", "-c", command],
+            stdin=stdin,
+            stdout=device,
+            stderr=device,
+            env={**environment, **TERMINAL},
+            start_new_session=True,
+        )
+        os.close(device)
+
+    def printed(self) -> str:
+        """Return the output so far."""
+        with contextlib.suppress(OSError):  # nothing more has arrived, or the command has exited
+            while data := os.read(self._screen, 65536):
+                self._printed += data
+        return self._printed.decode(errors="replace").replace("\r\n", "\n")
+
+    def has_exited(self) -> bool:
+        """Return whether the command has exited. This also reads its output, so that it cannot block."""
+        self.printed()
+        return self.process.poll() is not None
+
+    def close(self) -> None:
+        """Kill the command's processes if it is still running, and release the terminal."""
+        if self.process.poll() is None:
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.communicate()
+        os.close(self._screen)
