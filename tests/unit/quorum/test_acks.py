@@ -14,7 +14,7 @@ def _acks(ensemble_size: int, write_quorum_size: int, ack_quorum_size: int) -> A
     return AckWatermarks(schedule, INVALID_ENTRY_ID)
 
 
-def test_the_second_of_two_acks_acknowledges() -> None:
+def test_an_entry_has_its_quorum_once_two_of_three_bookies_have_stored_it() -> None:
     acks = _acks(3, 3, 2)
     acks.store(BookieIndex(0), 0, 9)
     assert acks.quorum_stored(EntryId(9)) == -1
@@ -22,7 +22,7 @@ def test_the_second_of_two_acks_acknowledges() -> None:
     assert acks.quorum_stored(EntryId(9)) == 4
 
 
-def test_an_answer_reports_whether_more_may_be_acknowledged() -> None:
+def test_storing_a_response_reports_whether_more_entries_may_be_acknowledged() -> None:
     acks = _acks(3, 3, 2)
     assert not acks.store(BookieIndex(0), 1, 1)  # ahead of a gap
     assert acks.store(BookieIndex(0), 0, 0)
@@ -31,7 +31,7 @@ def test_an_answer_reports_whether_more_may_be_acknowledged() -> None:
     assert not acks.store(BookieIndex(2), 0, 0)  # a third copy changes nothing
 
 
-def test_answers_ahead_of_a_gap_wait_for_it() -> None:
+def test_responses_after_a_gap_count_only_once_the_gap_is_filled() -> None:
     acks = _acks(1, 1, 1)
     acks.store(BookieIndex(0), 5, 6)
     acks.store(BookieIndex(0), 1, 4)
@@ -40,7 +40,7 @@ def test_answers_ahead_of_a_gap_wait_for_it() -> None:
     assert acks.quorum_stored(EntryId(9)) == 6
 
 
-def test_a_replaced_bookie_takes_its_acks_back() -> None:
+def test_the_responses_of_a_replaced_bookie_no_longer_count_for_pending_entries() -> None:
     acks = _acks(2, 2, 2)
     for index in (0, 1):
         acks.store(BookieIndex(index), 0, 9)
@@ -51,7 +51,7 @@ def test_a_replaced_bookie_takes_its_acks_back() -> None:
     assert acks.quorum_stored(EntryId(9)) == 7
 
 
-def test_a_gap_below_what_is_acknowledged_holds_nothing_back() -> None:
+def test_a_gap_among_acknowledged_entries_does_not_delay_later_ones() -> None:
     """Index 2 never stored entry 0; entry 0 is acknowledged by the others: 1 and 2 count there."""
     acks = _acks(3, 3, 2)
     acks.store(BookieIndex(0), 0, 0)
@@ -63,7 +63,9 @@ def test_a_gap_below_what_is_acknowledged_holds_nothing_back() -> None:
 
 
 @pytest.mark.parametrize("sizes", [(3, 3, 2), (5, 3, 2)])
-def test_what_waited_for_a_gap_counts_once_the_gap_is_acknowledged(sizes: tuple[int, int, int]) -> None:
+def test_responses_after_a_gap_count_once_other_bookies_have_acknowledged_the_gap(
+    sizes: tuple[int, int, int],
+) -> None:
     """Index 0 never answers for entry 0, and nothing any more behind entry 5; others acknowledge entry 0."""
     acks = _acks(*sizes)
     acks.store(BookieIndex(0), 1, 5)
@@ -77,7 +79,7 @@ def test_what_waited_for_a_gap_counts_once_the_gap_is_acknowledged(sizes: tuple[
 
 
 @given(st.integers(1, 5), st.data())
-def test_an_answer_counts_if_nothing_is_missing_between_it_and_what_is_acknowledged(
+def test_a_response_counts_if_its_bookie_has_no_gap_since_the_last_acknowledged_entry(
     size: int, data: st.DataObject
 ) -> None:
     """Gaps that are never filled do not matter."""
@@ -112,7 +114,9 @@ def _acknowledged(
 
 
 @given(st.integers(1, 5), st.data())
-def test_watermarks_say_what_sets_say(size: int, data: st.DataObject) -> None:
+def test_watermarks_never_acknowledge_an_entry_before_a_model_with_sets_does(
+    size: int, data: st.DataObject
+) -> None:
     """Any order of answers, with replacements in between; the model keeps a set per entry.
 
     Watermarks may lag the model only while an answer is missing below.

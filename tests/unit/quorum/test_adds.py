@@ -112,7 +112,7 @@ def test_later_entries_wait_for_earlier_ones() -> None:
     assert writer.stored(B, 0, 0) == [Acked(0, 1)]
 
 
-def test_answers_for_entries_never_sent_mean_nothing() -> None:
+def test_responses_for_entries_that_were_never_sent_are_ignored() -> None:
     writer = _writer()
     _add(writer)
     assert writer.stored(A, 0, 2**63 - 1) == []
@@ -158,7 +158,7 @@ def test_a_resend_repeats_the_same_bytes() -> None:
     assert first.endswith(again.frames)
 
 
-def test_late_answers_of_a_replaced_bookie_mean_nothing() -> None:
+def test_responses_of_a_replaced_bookie_are_ignored() -> None:
     writer = _writer()
     _add(writer)
     writer.failed(C, 0, LOST)
@@ -168,7 +168,7 @@ def test_late_answers_of_a_replaced_bookie_mean_nothing() -> None:
     assert writer.stored(D, 0, 0) == [Acked(0, 0)]
 
 
-def test_a_failure_of_an_acknowledged_entry_waits_for_the_next_add() -> None:
+def test_a_bookie_that_fails_an_acknowledged_entry_is_replaced_with_the_next_add() -> None:
     writer = _writer()
     _add(writer)
     writer.stored(A, 0, 0)
@@ -182,7 +182,7 @@ def test_a_failure_of_an_acknowledged_entry_waits_for_the_next_add() -> None:
     assert _sent(_change(writer, c=D)) == {D: [1]}
 
 
-def test_a_lost_connection_counts_for_everything_unanswered() -> None:
+def test_a_lost_connection_starts_a_change_only_if_it_had_pending_adds() -> None:
     writer = _writer()
     _add(writer, 2)
     writer.stored(C, 0, 1)
@@ -190,7 +190,7 @@ def test_a_lost_connection_counts_for_everything_unanswered() -> None:
     assert _of(writer.bookie_failed(A, LOST), ChooseReplacements)
 
 
-def test_failures_during_a_change_are_part_of_it() -> None:
+def test_a_bookie_that_fails_during_a_change_is_replaced_before_the_resend() -> None:
     """1. C fails.  2. B fails while the metadata is written.  3. One more write, then both are resent."""
     writer = _writer()
     _add(writer)
@@ -240,7 +240,7 @@ def test_3005_4097_4194_no_add_is_acknowledged_before_all_were_moved(size: int, 
     assert _sent(actions)[BookieId("new")] == [2, 3]
 
 
-def test_4459_a_bookie_that_keeps_its_place_does_not_hang_the_writer() -> None:
+def test_4459_the_writer_continues_without_a_failed_bookie_that_has_no_replacement() -> None:
     """No bookie is there to replace C: the others acknowledge, and C is left out until it is back."""
     writer = _writer()
     _add(writer)
@@ -267,7 +267,7 @@ def test_an_absent_bookie_is_replaced_once_there_is_another() -> None:
     assert not writer.absent
 
 
-def test_a_bookie_that_refused_an_acknowledged_entry_is_late_with_the_next_one() -> None:
+def test_a_bookie_that_rejected_an_acknowledged_entry_can_time_out_with_the_next_one() -> None:
     """C is left out, so entry 1 waits for B alone: silence must be noticed whatever B said before."""
     writer = _writer()
     _add(writer, 2)
@@ -302,7 +302,7 @@ def test_a_bookie_that_rejected_an_acknowledged_entry_is_replaced_with_a_failed_
     assert _sent(_add(writer)) == {A: [3], D: [3], E: [3]}
 
 
-def test_1857_a_change_whose_result_is_already_stored_ends() -> None:
+def test_1857_a_change_succeeds_if_a_conflict_shows_that_it_is_already_stored() -> None:
     """Its reply was lost: the store shows our own change."""
     writer = _writer()
     _add(writer)
@@ -338,7 +338,7 @@ def test_1886_a_conflict_with_re_replication_of_an_older_segment_keeps_both_chan
         (MetadataState.CLOSED, LedgerClosedError, WriterState.CLOSED),
     ],
 )
-def test_a_change_that_finds_the_ledger_taken_ends_the_writer(
+def test_a_change_that_finds_the_ledger_closed_or_in_recovery_ends_the_writer(
     state: MetadataState, error: type[BookKeeperError], then: WriterState
 ) -> None:
     writer = _writer()
@@ -392,7 +392,7 @@ def test_a_read_only_bookie_is_replaced_like_a_failed_one() -> None:
 
 
 @pytest.mark.parametrize("error", [UnauthorizedAccessError("key"), IllegalOperationError("v2")])
-def test_some_errors_end_the_writer_and_close_the_ledger(error: BookKeeperError) -> None:
+def test_an_unauthorized_or_illegal_add_ends_the_writer_and_closes_the_ledger(error: BookKeeperError) -> None:
     writer = _writer()
     _add(writer, 3)
     failed, write = writer.failed(A, 1, error)
@@ -410,7 +410,7 @@ def test_a_fenced_writer_withdraws_without_a_metadata_write() -> None:
     assert writer.stored(A, 0, 1) == writer.stored(B, 0, 1) == writer.close() == []
 
 
-def test_fenced_on_an_entry_already_acknowledged_withdraws_too() -> None:
+def test_a_writer_withdraws_even_if_only_an_acknowledged_entry_is_rejected_as_fenced() -> None:
     writer = _writer()
     _add(writer)
     writer.stored(A, 0, 0)
@@ -419,7 +419,7 @@ def test_fenced_on_an_entry_already_acknowledged_withdraws_too() -> None:
     assert writer.state is WriterState.WITHDRAWN
 
 
-def test_fenced_during_a_change_withdraws_and_its_result_is_ignored() -> None:
+def test_a_writer_that_is_fenced_during_a_change_withdraws_and_ignores_its_result() -> None:
     writer = _writer()
     _add(writer)
     writer.failed(C, 0, LOST)
@@ -441,7 +441,7 @@ def test_a_metadata_store_that_is_unavailable_during_a_change_ends_the_writer() 
     assert isinstance(write, WriteMetadata)
 
 
-def test_close_fails_what_is_pending_and_stores_lac_and_length() -> None:
+def test_a_close_fails_the_pending_adds_and_stores_the_lac_and_the_length() -> None:
     writer = _writer()
     writer.add([b"abc", b"de", b"f"])
     writer.stored(A, 0, 2)
@@ -485,7 +485,7 @@ def test_a_close_continues_when_the_bookies_cannot_be_listed() -> None:
     assert writer.metadata_written(write.version + 1) == [CloseDone(None)]
 
 
-def test_a_close_that_finds_its_own_end_succeeds_and_any_other_is_an_error() -> None:
+def test_a_conflicting_close_succeeds_only_if_the_stored_end_is_the_writers() -> None:
     """The second is how a writer learns that another closed its ledger elsewhere (#4812)."""
     for last, length, error in ((-1, 0, type(None)), (4, 35, MetadataVersionError)):
         writer = _writer()
@@ -495,7 +495,7 @@ def test_a_close_that_finds_its_own_end_succeeds_and_any_other_is_an_error() -> 
         assert isinstance(done.error, error)
 
 
-def test_a_close_may_overtake_a_recovery() -> None:
+def test_a_writer_still_closes_a_ledger_that_is_in_recovery() -> None:
     """The writer knows its exact end and has failed everything beyond it."""
     writer = _writer()
     writer.close()
@@ -583,7 +583,7 @@ def test_deferred_adds_are_confirmed_by_a_force_and_never_change_the_ensemble() 
     assert (write.metadata.last_entry_id, write.metadata.length) == (0, 3)
 
 
-def test_a_force_that_ends_behind_the_close_is_refused() -> None:
+def test_a_force_that_completes_after_the_close_fails() -> None:
     """Its entries are cut off: success would be a lie."""
     writer = _writer(deferred_sync=True)
     _add(writer)
@@ -623,7 +623,7 @@ def test_a_bookie_lost_before_anything_was_acknowledged_ends_a_deferred_writer()
     assert writer.stored(B, 0, 0) == []
 
 
-def test_a_bookie_lost_after_the_force_does_not_matter() -> None:
+def test_a_deferred_writer_continues_if_a_bookie_fails_after_the_force() -> None:
     writer = _writer(deferred_sync=True)
     _add(writer)
     for bookie_id in (A, B, C):
@@ -635,7 +635,7 @@ def test_a_bookie_lost_after_the_force_does_not_matter() -> None:
     assert writer.state is WriterState.OPEN
 
 
-def test_an_advanced_writer_takes_any_id_once_and_a_gap_holds_back_the_rest() -> None:
+def test_an_advanced_writer_accepts_each_id_once_and_acknowledges_nothing_after_a_gap() -> None:
     writer = _writer(advanced=True)
     _, actions = writer.add([b"two"], EntryId(2))
     assert _sent(actions) == {A: [2], B: [2], C: [2]}
@@ -655,7 +655,7 @@ def test_an_advanced_writer_takes_any_id_once_and_a_gap_holds_back_the_rest() ->
         writer.add([b"x"], EntryId(1))
 
 
-def test_a_gap_of_the_caller_makes_no_bookie_late() -> None:
+def test_a_gap_in_the_callers_ids_does_not_make_a_bookie_count_as_behind() -> None:
     writer = _writer(advanced=True)
     writer.add([b"five"], EntryId(5))
     for bookie_id in (A, B):
@@ -663,7 +663,7 @@ def test_a_gap_of_the_caller_makes_no_bookie_late() -> None:
     assert writer.behind(writer.admitted) == [C]
 
 
-def test_behind_names_the_bookies_that_have_not_stored_the_first_adds() -> None:
+def test_a_bookie_is_behind_if_it_has_not_stored_the_adds_before_a_given_point() -> None:
     writer = _writer()
     _add(writer, 4)
     mark = writer.admitted

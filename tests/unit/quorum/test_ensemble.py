@@ -11,7 +11,7 @@ A, B, C, D = (BookieId(name) for name in "abcd")
 I1 = BookieIndex(1)
 
 
-def test_only_a_failed_bookie_that_is_still_there_is_replaced() -> None:
+def test_a_failed_bookie_is_replaced_only_while_it_has_its_ensemble_position() -> None:
     assert replace_bookies((A, B, C), {I1: B}, {I1: D}) == (A, D, C)
     assert replace_bookies((A, B, C), {I1: D}, {I1: D}) == (A, B, C)
     assert replace_bookies((A, B, C), {I1: B}, {I1: C}) == (A, B, C)
@@ -25,7 +25,7 @@ def test_a_new_ensemble_replaces_an_empty_last_segment_or_follows_it() -> None:
         with_ensemble(segments, EntryId(4), (C,))
 
 
-def test_a_change_is_repeated_over_conflicts_until_it_is_there() -> None:
+def test_a_metadata_update_is_repeated_after_conflicts_until_its_result_is_stored() -> None:
     """1. Refused: written again upon what is stored now.  2. Its own result is there: nothing to do."""
 
     def mark(metadata: LedgerMetadata) -> LedgerMetadata | None:

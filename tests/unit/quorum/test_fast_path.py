@@ -91,7 +91,9 @@ _failures = st.sampled_from(["lose a", "lose b", "lose c", "replace", "do withou
 @given(
     st.lists(_answers | _adds, max_size=20), st.lists(_answers | _answers | _adds | _failures, max_size=30)
 )
-def test_both_paths_come_to_the_same(loops: Any, calm: list[Any], events: list[Any]) -> None:
+def test_the_fast_path_and_the_general_path_agree_for_any_events(
+    loops: Any, calm: list[Any], events: list[Any]
+) -> None:
     """Answers come in order, with gaps, twice, from bookies that were replaced, and in a change."""
     writers = _Long(), _Short(loops)
     answered = dict.fromkeys("abcdef", -1)  # the last entry
@@ -126,7 +128,7 @@ def _happen(machine: LedgerAdds, event: str, wanted: Action | None) -> list[Acti
     return []
 
 
-def test_the_fast_path_is_for_writers_with_nothing_unusual() -> None:
+def test_the_fast_path_is_not_used_while_responses_have_a_gap_or_a_bookie_is_replaced() -> None:
     """1. All is well.  2. An answer has overtaken another.  3. A bookie failed, and is being replaced."""
     writer = _writer()
     assert writer.add_next([b"zero", b"one"]) is not None
@@ -144,14 +146,14 @@ def test_the_fast_path_is_for_writers_with_nothing_unusual() -> None:
 
 
 @pytest.mark.parametrize("options", [{"advanced": True}, {"deferred_sync": True}, {"write_quorum": 2}])
-def test_some_ledgers_never_take_the_fast_path(options: dict[str, Any]) -> None:
+def test_advanced_deferred_and_striped_ledgers_never_use_the_fast_path(options: dict[str, Any]) -> None:
     writer = _writer(**options)
     assert writer.add_next([b"zero"]) is None
     writer.add([b"zero"], EntryId(0) if "advanced" in options else None)
     assert writer.stored_next(A, 0, 0) is None
 
 
-def test_answers_that_need_more_are_given_back(loops: Any) -> None:
+def test_the_compiled_loop_leaves_unusual_responses_to_the_general_path(loops: Any) -> None:
     """Ledger 1: the first of three copies, so it is noted.  2: the second copy acknowledges it.
     3: there is a gap before it.  4: never sent.  5: from a bookie that was replaced.  6: nobody writes it.
     7: the third copy.
@@ -202,7 +204,7 @@ def test_any_unusual_event_ends_the_fast_path(
 
 
 @pytest.mark.parametrize("bookies", [1, 2, 5, 32, 33])
-def test_any_number_of_bookies_acknowledges_by_its_quorum(loops: Any, bookies: int) -> None:
+def test_the_fast_path_acknowledges_at_the_ack_quorum_for_any_ensemble_size(loops: Any, bookies: int) -> None:
     """Of more than 32 the loop in C gives all back."""
     ensemble = tuple(BookieId(f"b{n}") for n in range(bookies))
     metadata = LedgerMetadata(bookies, bookies, bookies // 2 + 1, (Segment(EntryId(0), ensemble),))

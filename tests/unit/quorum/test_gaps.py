@@ -40,7 +40,7 @@ def joined(wanted: Stripe, missing: set[int]) -> list[Gap]:
 
 
 @pytest.mark.parametrize(("e", "qw"), SIZES)
-def test_a_stripe_is_what_the_write_sets_say(e: int, qw: int) -> None:
+def test_a_stripe_contains_the_entries_whose_write_set_includes_its_position(e: int, qw: int) -> None:
     for index in range(e):
         for first in range(2 * e):
             wanted = stripe(e, qw, index, first, 5 * e)
@@ -77,7 +77,7 @@ def test_gaps_match_a_check_of_every_entry(seed: int) -> None:
 
 
 @pytest.mark.parametrize("period", [2, 3, 4, 5, 7])
-def test_runs_with_a_period_count_as_the_runs_that_they_are(period: int) -> None:
+def test_periodic_runs_have_the_same_gaps_as_their_expanded_entries(period: int) -> None:
     """Java's readers take them, so others may send them."""
     for size in range(1, period + 1):
         group = Group(4, 4 + 6 * period, size, period)
@@ -100,7 +100,7 @@ def test_gaps_beyond_the_limit_are_counted_and_not_kept() -> None:
     assert (len(found.gaps), found.entries, found.cut) == (10, 50, True)
 
 
-def test_an_answer_of_endless_runs_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_entry_list_with_too_many_runs_is_rejected_as_corrupt(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "RUNS_MAX", 1_000)
     endless = Availability((Group(0, 2**62, 1, 2),))
     with pytest.raises(CorruptDataError, match="more than 1,000 runs"):
@@ -156,7 +156,7 @@ def test_unreadable_entries_match_a_check_of_every_write_set(seed: int) -> None:
                 assert run.entries == run.last - run.first + 1
 
 
-def test_neighbouring_unreadable_entries_are_one_run() -> None:
+def test_neighbouring_unreadable_entries_are_reported_as_one_run() -> None:
     schedule = RoundRobinSchedule(3, 2, 2)
     gaps = {BookieIndex(0): [Gap(0, 9_998, 6_667)], BookieIndex(1): [Gap(0, 4_999, 3_334)]}
     assert list(find_unreadable(schedule, 0, 9_999, gaps, ())) == [
@@ -164,7 +164,7 @@ def test_neighbouring_unreadable_entries_are_one_run() -> None:
     ]
 
 
-def test_ten_million_entries_cost_runs_and_not_entries() -> None:
+def test_the_gaps_of_ten_million_entries_are_found_with_little_memory() -> None:
     """A striped ledger of which bookie 1 has every entry but a thousand single ones."""
     wanted = stripe(3, 3, 1, 0, 10_000_000 - 1)
     lacking = range(5_000, 10_000_000, 10_000)

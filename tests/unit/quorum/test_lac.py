@@ -23,27 +23,27 @@ def _answers(coverage: LacCoverage, *answers: int | Exception) -> Coverage:
     return coverage.state
 
 
-def test_the_largest_lac_of_enough_bookies_counts() -> None:
+def test_the_lac_is_the_largest_one_once_enough_bookies_have_responded() -> None:
     coverage = LacCoverage(THREE)
     assert _answers(coverage, 3) is Coverage.PENDING
     assert _answers(coverage, 3, 7) is Coverage.COVERED
     assert coverage.last_add_confirmed == 7
 
 
-def test_no_such_entry_is_an_answer_and_an_error_is_none() -> None:
+def test_a_denial_counts_towards_the_coverage_but_an_error_does_not() -> None:
     assert _answers(LacCoverage(THREE), NoSuchEntryError("none"), 2) is Coverage.COVERED
     assert _answers(LacCoverage(THREE), FAILURE, 2) is Coverage.PENDING
     assert _answers(LacCoverage(THREE), FAILURE, 2, FAILURE) is Coverage.FAILED
     assert _answers(LacCoverage(THREE), FAILURE, 2, 1) is Coverage.COVERED
 
 
-def test_one_bookie_counts_once() -> None:
+def test_repeated_responses_of_one_bookie_count_once() -> None:
     coverage = LacCoverage(THREE)
     for _ in range(3):
         assert coverage.record_response(BookieIndex(1), EntryId(5)) is Coverage.PENDING
 
 
-def test_a_wrong_key_fails_at_once() -> None:
+def test_a_wrong_master_key_fails_the_lac_read_at_once() -> None:
     coverage = LacCoverage(THREE)
     assert coverage.failed(BookieIndex(0), UnauthorizedAccessError("key")) is Coverage.FAILED
 

@@ -53,7 +53,7 @@ def _owed(owed: MissingReplicas, bookie_id: BookieId, count: int = 3) -> list[in
 
 
 @pytest.mark.parametrize("write_quorum", [3, 2, 1])
-def test_the_account_says_what_a_set_says(write_quorum: int) -> None:
+def test_the_ranges_of_missing_replicas_agree_with_a_set_after_random_changes(write_quorum: int) -> None:
     schedule = RoundRobinSchedule(3, write_quorum, 1)
     mine = {entry_id for entry_id in range(30) if 1 in schedule.write_set(EntryId(entry_id))}
     for seed in range(100):
@@ -82,7 +82,9 @@ def test_only_entries_that_the_metadata_assigns_to_a_bookie_count_as_missing() -
 
 
 @pytest.mark.parametrize(("last", "lacks"), [(-1, [0, 1, 2, 3, 6]), (1, [2, 3, 6]), (9, [6])])
-def test_an_unheard_bookie_lacks_what_is_behind_its_last_entry(last: int, lacks: list[int]) -> None:
+def test_a_bookie_that_responds_afterwards_misses_only_entries_after_its_last_one(
+    last: int, lacks: list[int]
+) -> None:
     """Entry 6 was rewritten: its own copies of that do not count."""
     owed = MissingReplicas()
     owed.update_metadata(_metadata((0, (A, B, C)), last=6))
@@ -103,7 +105,9 @@ def test_older_metadata_is_ignored() -> None:
     assert _owed(owed, D) == [10, 11]
 
 
-def test_ranges_are_bounded_and_lose_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ranges_beyond_the_limit_are_merged_without_dropping_an_entry(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(missing_replicas, "RANGES_MAX", 3)
     owed = MissingReplicas()
     owed.update_metadata(_metadata((0, (A, B, C))))
@@ -243,7 +247,7 @@ def test_replicas_in_flight_on_a_lost_connection_count_as_missing_before_the_nex
     assert {b: _owed(writer.missing_replicas, b) for b in (A, B, C)} == {A: [], B: [0, 1], C: []}
 
 
-def test_under_deferred_sync_what_a_bookie_lost_between_two_forces_counts_as_missing() -> None:
+def test_under_deferred_sync_entries_that_a_bookie_lost_between_forces_count_as_missing() -> None:
     """B answers too late for the force, goes down with what it has not synced, and is back for the next."""
     writer = LedgerAdds(LedgerId(1), _metadata((0, (A, B, C))), DIGESTER, deferred_sync=True)
     writer.add([b""] * 2)
@@ -264,7 +268,7 @@ def test_under_deferred_sync_what_a_bookie_lost_between_two_forces_counts_as_mis
     assert {b: _owed(writer.missing_replicas, b) for b in (A, B, C)} == {A: [], B: [0, 1], C: []}
 
 
-def test_under_deferred_sync_a_replica_counts_once_a_force_has_followed_its_answer() -> None:
+def test_under_deferred_sync_a_replica_counts_once_a_force_has_followed_its_response() -> None:
     """B answers for entry 1 after the force was asked for, and for entry 2, which is never confirmed."""
     writer = LedgerAdds(LedgerId(1), _metadata((0, (A, B, C))), DIGESTER, deferred_sync=True)
     writer.add([b""] * 3)

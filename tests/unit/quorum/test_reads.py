@@ -42,7 +42,7 @@ def _range(write_quorum: int = 3, first: int = 0, last: int = 5, **options: obje
     )  # type: ignore[arg-type]
 
 
-def test_without_striping_a_range_is_asked_of_one_bookie() -> None:
+def test_without_striping_a_range_is_requested_from_one_bookie() -> None:
     assert _range().start() == {0: [0, 1, 2, 3, 4, 5]}
     assert _range(start_index=4).start() == {1: [0, 1, 2, 3, 4, 5]}
     assert _range(start_index=4, avoid=[I1]).start() == {2: [0, 1, 2, 3, 4, 5]}
@@ -55,7 +55,7 @@ def test_a_striped_range_is_grouped_by_the_first_of_each_write_set() -> None:
     assert _range(start_index=4, avoid=[I0], near=[I0]).start() == {1: [0, 1, 2, 3, 4, 5]}
 
 
-def test_what_one_replica_lacks_is_asked_of_the_next() -> None:
+def test_an_entry_that_one_bookie_cannot_provide_is_requested_from_the_next() -> None:
     read = _range()
     read.start()
     bodies: list[bytes | BookKeeperError] = [*_bodies(0, 5)]
@@ -80,7 +80,7 @@ def test_a_range_fails_when_all_replicas_of_one_entry_failed() -> None:
     assert read.error is LOST
 
 
-def test_speculation_asks_the_next_and_the_first_valid_answer_wins() -> None:
+def test_a_speculative_read_tries_the_next_bookie_and_uses_the_first_valid_response() -> None:
     """1. Bookie 0 is slow: 1 is asked, too.  2. Bookie 1 fails: 0 may still answer.  3. It does."""
     read = _range(last=1)
     read.start()
@@ -91,7 +91,7 @@ def test_speculation_asks_the_next_and_the_first_valid_answer_wins() -> None:
     assert read.error is None
 
 
-def test_late_answers_change_nothing() -> None:
+def test_an_error_that_arrives_after_a_read_has_completed_is_ignored() -> None:
     read = _range(last=0)
     read.start()
     read.speculate()
@@ -111,7 +111,7 @@ def test_late_answers_change_nothing() -> None:
         (ReadError("io"), DigestMatchError("bad"), ReadError),
     ],
 )
-def test_the_error_that_says_most_is_reported(
+def test_the_most_informative_of_two_errors_is_reported(
     before: BookKeeperError | None, error: BookKeeperError, reported: object
 ) -> None:
     found = first_error(before, error)
@@ -134,7 +134,7 @@ def test_a_recovery_read_is_decided_by_one_replica_or_by_enough_negatives() -> N
     assert (unknown.state, unknown.error) == (Recoverable.UNKNOWN, LOST)
 
 
-def test_moved_names_the_ensemble_that_took_a_segment_over() -> None:
+def test_the_new_ensemble_of_a_moved_range_is_found_if_it_has_only_one() -> None:
     old, new, tail = (tuple(map(BookieId, names)) for names in ("abc", "abd", "xyz"))
     segments = Segment(EntryId(0), old), Segment(EntryId(5), tail)
     before = LedgerMetadata(3, 3, 2, segments)
@@ -149,7 +149,7 @@ def test_moved_names_the_ensemble_that_took_a_segment_over() -> None:
     )  # asked of one ensemble, now of two
 
 
-def test_a_parallel_read_asks_all_replicas_and_fails_when_all_have_answered() -> None:
+def test_a_parallel_read_uses_all_replicas_and_fails_only_when_all_have_failed() -> None:
     """1. All are asked.  2. One entry is nowhere: two may still have it.  3. The last one has not."""
     ids = [EntryId(0), EntryId(1)]
     assert _range(last=1, parallel=True).start() == {0: ids, 1: ids, 2: ids}
@@ -165,7 +165,7 @@ def test_a_parallel_read_asks_all_replicas_and_fails_when_all_have_answered() ->
     assert read.error is LOST
 
 
-def test_the_first_good_answer_ends_a_parallel_read() -> None:
+def test_the_first_valid_response_ends_a_parallel_read() -> None:
     read = _range(last=1, parallel=True)
     read.start()
     assert read.record_response(I2, [EntryId(0), EntryId(1)], _bodies(0, 1)) == {}

@@ -140,7 +140,7 @@ def test_no_read_starts_while_large_rewrites_are_not_stored() -> None:
     assert _of(recovery.stored(B, 4, 4), ReadForRecovery)
 
 
-def test_2614_an_entry_on_one_bookie_is_kept_whatever_the_others_say() -> None:
+def test_2614_an_entry_that_one_bookie_has_is_rewritten_although_another_denies_it() -> None:
     recovery = _reading()
     assert _of(_read(recovery, 4, NONE, _entry(4, 3)), SendAdds)
 
@@ -160,14 +160,14 @@ def test_bp46_an_unknown_response_is_not_a_negative_one(unknown: BookKeeperError
     assert aborted == RecoveryAborted(unknown)
 
 
-def test_a_corrupt_entry_is_an_unknown_answer() -> None:
+def test_a_corrupt_entry_does_not_count_as_a_denial() -> None:
     damaged = _entry(4, 3)[:-1] + b"!"
     recovery = _reading()
     (aborted,) = _read(recovery, 4, damaged, NONE, damaged)
     assert isinstance(aborted, RecoveryAborted)
 
 
-def test_a_bookie_that_answers_twice_counts_once() -> None:
+def test_repeated_denials_of_one_bookie_count_once() -> None:
     recovery = _reading()
     for _ in range(3):
         assert recovery.entry_read(BookieIndex(0), EntryId(4), NONE) == []
@@ -196,7 +196,7 @@ def test_the_length_of_an_end_that_was_not_rewritten_is_read_from_its_segment() 
     assert (write.metadata.last_entry_id, write.metadata.length) == (9, 100)
 
 
-def test_a_confirmed_end_that_no_bookie_has_is_not_closed_over() -> None:
+def test_a_recovery_aborts_if_no_bookie_has_the_last_confirmed_entry() -> None:
     metadata = OPEN.with_segments((Segment(EntryId(0), (A, B, C)), Segment(EntryId(10), (A, B, D))))
     recovery = _fencing(metadata)
     recovery.fenced(BookieIndex(1), NONE)
@@ -214,7 +214,7 @@ def test_an_empty_ledger_is_closed_without_entries() -> None:
     assert (write.metadata.last_entry_id, write.metadata.length) == (-1, 0)
 
 
-def test_fencing_needs_an_answer_from_every_possible_ack_quorum() -> None:
+def test_fencing_needs_a_response_from_every_possible_ack_quorum() -> None:
     recovery = _fencing()
     assert recovery.fenced(BookieIndex(0), LOST) == []
     assert recovery.fenced(BookieIndex(1), NONE) == []
@@ -226,7 +226,7 @@ def test_fencing_needs_an_answer_from_every_possible_ack_quorum() -> None:
     assert failing.fenced(BookieIndex(2), NONE) == [RecoveryAborted(LOST)]
 
 
-def test_a_corrupt_answer_fences_but_gives_no_lac() -> None:
+def test_a_corrupt_response_counts_as_a_fence_but_gives_no_lac() -> None:
     recovery = _fencing()
     recovery.fenced(BookieIndex(0), _entry(9, 8)[:-1] + b"!")
     reads = recovery.fenced(BookieIndex(1), _entry(4, 3))
@@ -260,7 +260,7 @@ def test_bk355_bk581_a_replaced_bookie_stays_local_until_the_close() -> None:
     assert write.metadata.segments == (Segment(0, (A, B, C)), Segment(4, (A, B, D)))
 
 
-def test_a_bookie_without_replacement_is_done_without_while_an_ack_quorum_is_left() -> None:
+def test_a_recovery_continues_without_a_failed_bookie_only_while_an_ack_quorum_is_left() -> None:
     recovery = _reading()
     _read(recovery, 4, _entry(4, 3))
     _read(recovery, 5, NONE, NONE)
@@ -302,7 +302,7 @@ def _closing() -> tuple[LedgerRecovery, WriteMetadata]:
     return recovery, write
 
 
-def test_the_loser_of_the_race_adopts_the_end_of_the_winner() -> None:
+def test_a_recovery_adopts_the_end_of_another_that_has_closed_the_ledger_first() -> None:
     recovery, _ = _closing()
     rival = Versioned(recovery.metadata.with_closed(EntryId(3), 40), 9)
     assert recovery.metadata_conflict(rival) == [RecoveryDone(rival)]
@@ -321,19 +321,19 @@ def test_bk584_segments_that_changed_meanwhile_are_not_overwritten() -> None:
     assert recovery.stored(A, 4, 4) == []
 
 
-def test_a_conflict_without_a_change_writes_again() -> None:
+def test_a_close_is_written_again_if_only_the_version_has_changed() -> None:
     recovery, write = _closing()
     (again,) = recovery.metadata_conflict(Versioned(recovery.metadata, 5))
     assert again == WriteMetadata(write.metadata, 5)
 
 
-def test_a_ledger_deleted_meanwhile_aborts() -> None:
+def test_a_recovery_aborts_if_its_ledger_is_deleted_meanwhile() -> None:
     recovery, _ = _closing()
     gone = NoSuchLedgerOnMetadataServerError("gone")
     assert recovery.metadata_failed(gone) == [RecoveryAborted(gone)]
 
 
-def test_a_conflict_while_marking_rereads_the_metadata() -> None:
+def test_marking_is_repeated_after_a_conflict_unless_the_ledger_is_closed() -> None:
     recovery = LedgerRecovery(LEDGER_ID, Versioned(OPEN, 0), DIGESTER)
     recovery.start()
     (write,) = recovery.metadata_conflict(Versioned(OPEN, 1))

@@ -12,13 +12,13 @@ from bkctl.types import BookieIndex, EntryId
 
 
 @pytest.mark.parametrize("sizes", [(2, 3, 1), (3, 2, 3), (3, 3, 0), (0, 0, 0)])
-def test_sizes_must_fit_into_each_other(sizes: tuple[int, int, int]) -> None:
+def test_quorum_sizes_that_are_zero_or_out_of_order_are_rejected(sizes: tuple[int, int, int]) -> None:
     with pytest.raises(IncorrectParameterError):
         RoundRobinSchedule(*sizes)
 
 
 @pytest.mark.parametrize("entry_id", [0, 7, 2**31 - 1, 2**31, 2**63 - 1])
-def test_write_sets_go_round_the_ensemble_for_every_id(entry_id: int) -> None:
+def test_write_sets_are_round_robin_even_for_the_largest_entry_ids(entry_id: int) -> None:
     """Upstream's index to send to turns negative near 2**31."""
     write_set = RoundRobinSchedule(5, 3, 2).write_set(EntryId(entry_id))
     assert write_set == tuple((entry_id + i) % 5 for i in range(3))
@@ -37,7 +37,7 @@ def test_the_next_stored_entry_is_the_first_whose_write_set_has_the_index(
     assert found == wanted
 
 
-def test_coverage_is_by_windows_and_not_by_count() -> None:
+def test_coverage_depends_on_the_positions_of_the_bookies_and_not_on_their_number() -> None:
     """E=4, Qw=2, Qa=2: two opposite bookies meet every ack quorum; BP-46's count asks for three."""
     schedule = RoundRobinSchedule(4, 2, 2)
     assert schedule.covers_ensemble({0, 2})
@@ -62,7 +62,9 @@ def test_a_covered_ensemble_meets_every_possible_ack_quorum() -> None:
 
 
 @given(st.integers(1, 7), st.data())
-def test_a_reader_waits_where_the_next_entry_comes_too(size: int, data: st.DataObject) -> None:
+def test_a_long_poll_goes_to_a_bookie_that_also_receives_the_next_entry(
+    size: int, data: st.DataObject
+) -> None:
     schedule = RoundRobinSchedule(size, data.draw(st.integers(1, size)), 1)
     entry_id = data.draw(st.integers(0, 2**40))
     index = schedule.long_poll_index(EntryId(entry_id))

@@ -94,7 +94,7 @@ def judged(found: tuple[StopFinding, ...]) -> dict[StopRisk, tuple[bool, int]]:
     return {finding.reason: (finding.blocks, finding.left) for finding in found}
 
 
-def test_the_rule_is_the_model_for_every_small_ledger() -> None:
+def test_the_verdict_matches_a_model_for_every_small_ledger() -> None:
     """All sizes up to four bookies, every set that stops, each bookie lost or missed, each state."""
     cases = 0
     for size in range(1, 5):
@@ -136,7 +136,7 @@ def ledgers(draw: st.DrawFn) -> LedgerMetadata:
     st.sets(st.sampled_from(NAMES), max_size=2),
     st.booleans(),
 )
-def test_the_rule_is_the_model_for_any_segments(
+def test_the_verdict_matches_a_model_for_any_segments(
     metadata: LedgerMetadata,
     stopping: set[BookieId],
     lost: set[BookieId],
@@ -176,7 +176,7 @@ def test_a_restart_is_never_worse_than_a_stop(
 # -- what an operator meets -----------------------------------------------------------------------
 
 
-def test_a_bookie_that_is_down_already_is_judged_as_if_it_ran() -> None:
+def test_stopping_a_bookie_has_the_same_verdict_if_it_is_already_down() -> None:
     metadata = ledger((2, 2, 1), CLOSED, (0, (0, 1)), last=3)
     running = assess_stop(metadata, bookies(ids(0), 3))
     assert assess_stop(metadata, bookies(ids(0), 3, lost=ids(0))) == running
@@ -191,7 +191,7 @@ def test_the_last_replica_is_found_where_only_one_stripe_has_it() -> None:
     assert not any(f.blocks for f in assess_stop(only_first, bookies(ids(1, 2), 3)))
 
 
-def test_an_empty_ledger_has_nothing_to_lose() -> None:
+def test_an_empty_closed_ledger_never_prevents_a_stop() -> None:
     metadata = ledger((1, 1, 1), CLOSED, (0, (0,)), last=-1)
     assert assess_stop(metadata, bookies(ids(0), 2)) == ()
 
@@ -205,7 +205,7 @@ def test_a_writer_that_finds_replacements_blocks_nothing() -> None:
     assert (restart.reason, restart.blocks) == (StopRisk.NO_REPLACEMENT, False)
 
 
-def test_a_readonly_bookie_keeps_replicas_but_takes_no_adds() -> None:
+def test_a_read_only_bookie_counts_for_replicas_but_not_for_an_ack_quorum() -> None:
     metadata = ledger((3, 3, 2), OPEN, (0, (0, 1, 2)))
     registered = frozenset(NAMES[:3])
     cluster = StopScenario(ids(0), registered, registered - ids(1))
@@ -216,7 +216,7 @@ def test_a_readonly_bookie_keeps_replicas_but_takes_no_adds() -> None:
     assert assess_stop(closed, cluster) == ()
 
 
-def test_a_mark_counts_only_for_entries_that_would_lack_both() -> None:
+def test_a_marker_counts_only_if_its_bookie_shares_entries_with_the_stopping_one() -> None:
     """E=4, Qw=2: b0 shares entries with b1 and b3, not with b2."""
     metadata = ledger((4, 2, 1), CLOSED, (0, (0, 1, 2, 3)), last=20)
     assert assess_stop(metadata, bookies(ids(0), 4), ids(2)) == ()
@@ -234,7 +234,7 @@ def test_a_mark_counts_only_for_entries_that_would_lack_both() -> None:
         LedgerMetadata(2, 2, 2, ()),
     ],
 )
-def test_metadata_that_cannot_be_is_never_judged_safe(metadata: LedgerMetadata) -> None:
+def test_inconsistent_metadata_is_rejected_instead_of_being_judged_safe(metadata: LedgerMetadata) -> None:
     with pytest.raises(IncorrectParameterError):
         assess_stop(metadata, bookies(ids(6), 7))
 
