@@ -25,7 +25,7 @@ from tests.unit.client.fake_cluster import FakeCluster, payloads
 pytestmark = pytest.mark.instant
 
 
-async def test_a_new_ledger_is_metadata_only() -> None:
+async def test_creating_a_ledger_writes_its_metadata_and_nothing_to_bookies() -> None:
     cluster = FakeCluster(5)
     async with cluster.client() as client:
         ledger = await client.create_ledger(
@@ -85,7 +85,7 @@ async def test_opening_fences_the_writer_and_closes_the_ledger_with_everything_a
             await ledger.append(b"too late")
 
 
-async def test_opening_twice_and_at_once_gives_one_end() -> None:
+async def test_concurrent_recoveries_of_a_ledger_agree_on_its_end() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client, cluster.client() as one, cluster.client() as other:
         ledger = await client.create_ledger()
@@ -98,7 +98,7 @@ async def test_opening_twice_and_at_once_gives_one_end() -> None:
         assert {reader.last_add_confirmed for reader in readers} == {9}
 
 
-async def test_a_wrong_password_opens_nothing() -> None:
+async def test_a_wrong_password_neither_opens_a_ledger_nor_fences_its_writer() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client:
         ledger = await client.create_ledger(password=b"right")
@@ -108,7 +108,7 @@ async def test_a_wrong_password_opens_nothing() -> None:
         await ledger.append(b"undisturbed")
 
 
-async def test_what_is_not_there_cannot_be_opened_or_deleted() -> None:
+async def test_opening_or_deleting_a_missing_ledger_fails() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client:
         for method in (client.open_ledger, client.open_ledger_no_recovery, client.delete_ledger):
@@ -205,7 +205,7 @@ async def test_a_deleted_ledger_is_gone() -> None:
             await client.open_ledger(ledger.ledger_id)
 
 
-async def test_a_closed_client_does_nothing() -> None:
+async def test_a_closed_client_rejects_creating_and_opening_ledgers() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client:
         pass
@@ -215,25 +215,27 @@ async def test_a_closed_client_does_nothing() -> None:
         await client.open_ledger(LedgerId(0))
 
 
-async def test_settings_are_checked() -> None:
+async def test_an_invalid_or_unknown_client_setting_is_rejected() -> None:
     with pytest.raises(BadInputError, match="add_timeout_ms: 0"):
         ClientSettings(add_timeout_ms=0)
     with pytest.raises(BadInputError, match="unknown client setting"):
         await BookKeeper.connect("memory://", no_such_setting=1)
 
 
-def test_the_blocking_client_speaks_the_same_errors() -> None:
+def test_the_blocking_client_raises_the_usual_error_for_an_invalid_uri() -> None:
     with pytest.raises(BadInputError):
         BlockingBookKeeper("carrier-pigeon://roof")
 
 
-async def test_the_blocking_client_ends_also_where_another_loop_runs() -> None:
+async def test_the_blocking_client_also_raises_its_error_inside_a_running_event_loop() -> None:
     """As in a notebook, whose cells run within a loop."""
     with pytest.raises(BadInputError):
         BlockingBookKeeper("carrier-pigeon://roof")
 
 
-def test_the_blocking_client_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_blocking_client_writes_reads_recovers_and_deletes_a_ledger(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     cluster = FakeCluster.__new__(FakeCluster)
 
     async def connect(uri: str, *, context: None, **settings: int) -> BookKeeper:

@@ -24,7 +24,7 @@ def make_slow(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FakeChannel, "_arrive", slowly)
 
 
-async def test_a_writer_that_closes_waits_for_its_adds_however_short_it_lingers(
+async def test_a_close_waits_for_pending_adds_even_without_a_linger_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     make_slow(monkeypatch)
@@ -38,7 +38,7 @@ async def test_a_writer_that_closes_waits_for_its_adds_however_short_it_lingers(
         assert ledger.metadata.last_entry_id == 9
 
 
-async def test_a_writer_whose_ledger_was_closed_at_another_entry_learns_that_at_its_end() -> None:
+async def test_a_close_fails_if_another_client_has_closed_the_ledger_at_another_entry() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client, cluster.client() as rival:
         ledger = await client.create_ledger()

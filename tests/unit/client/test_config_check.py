@@ -94,7 +94,7 @@ def test_roles_and_permissions_of_the_own_client_are_checked(tmp_path: Path) -> 
         ("right", {"clientAuthProviderFactoryClass": ""}, "clientAuthProviderFactoryClass is not set"),
     ],
 )
-def test_the_own_login_is_tried(
+def test_the_check_warns_if_the_bookies_own_client_cannot_authenticate(
     tmp_path: Path, password: str, more: dict[str, str], fault: str | None
 ) -> None:
     jaas = tmp_path / "jaas.conf"

@@ -54,7 +54,7 @@ async def test_a_shard_without_a_leader_stops_only_the_ledgers_that_need_it(serv
         assert (await create(client)).ledger_id == 3
 
 
-async def test_the_choice_follows_the_registrations(server):
+async def test_new_ledgers_use_the_current_bookies_after_the_registrations_change(server):
     async with connected(server, "127.0.0.1:1") as client:
         await create(client)
         server.put(f"{AVAILABLE}/127.0.0.2:1")

@@ -53,5 +53,5 @@ def test_no_other_module_builds_a_client_or_a_metadata_session() -> None:
     "source",
     ["ClientSettings()", "store.MetadataStore.open(uri)", "from a import BookKeeper as B\nB.over(store, s)"],
 )
-def test_the_check_finds_such_calls(source: str) -> None:
+def test_the_check_finds_a_module_that_bypasses_the_factory(source: str) -> None:
     assert len(_forbidden_calls("cli/new.py", source)) == 1

@@ -78,7 +78,7 @@ def uri(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     bookie.end()
 
 
-def test_the_blocking_ledger_operations_work(uri: str) -> None:
+def test_blocking_ledger_methods_run_the_operations_and_return_their_results(uri: str) -> None:
     with BlockingBookKeeper(context="test") as bk:
         ledger = bk.create_ledger(**ONE)
         assert (ledger.add(b"one"), ledger.length, ledger.last_add_pushed) == (0, 3, 0)
@@ -96,7 +96,7 @@ def test_the_blocking_ledger_operations_work(uri: str) -> None:
             assert (chosen.add(b"a", 0), chosen.append(b"b", 1)) == (0, 1)
 
 
-def test_the_blocking_stream_operations_work(uri: str) -> None:
+def test_blocking_stream_methods_run_the_operations_and_return_their_results(uri: str) -> None:
     with BlockingLogNamespace(context="test", bind=True, shape=SHAPE) as logs:
         with logs.writer("s") as writer:
             writer.append(b"a", 10)

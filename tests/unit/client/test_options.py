@@ -14,7 +14,7 @@ from bkctl.client.options import ClientOptions, LedgerOptions
 from bkctl.errors import BadInputError
 
 
-def test_typed_arguments_are_the_settings() -> None:
+def test_the_typed_options_match_the_settings_and_the_parameters_of_create_ledger() -> None:
     hints = get_type_hints(ClientSettings)
     assert get_type_hints(ClientOptions) == {each.name: hints[each.name] for each in fields(ClientSettings)}
     taken = inspect.signature(BookKeeper.create_ledger).parameters
@@ -26,7 +26,7 @@ async def test_an_unknown_setting_is_a_bkctl_error() -> None:
         await BookKeeper.connect("memory://", no_such=1)  # type: ignore[call-arg]
 
 
-def test_every_name_of_the_package_is_there_and_none_is_loaded_before() -> None:
+def test_every_exported_name_exists_and_is_imported_only_on_first_use() -> None:
     for name in bkctl.client.__all__:
         assert getattr(bkctl.client, name).__name__ == name
     with pytest.raises(AttributeError, match="no attribute 'Bookkeeper'"):

@@ -71,7 +71,7 @@ async def test_a_failed_bookie_is_replaced_by_one_of_its_rack() -> None:
             client.chooser._failed_until.clear()
 
 
-async def test_replicas_that_have_to_be_close_together_are_logged_now_and_then(
+async def test_repeated_violations_of_the_placement_policy_are_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with FakeCluster(3).client() as client:
@@ -82,7 +82,7 @@ async def test_replicas_that_have_to_be_close_together_are_logged_now_and_then(
     assert "b1 in /r0" in caplog.text
 
 
-async def test_ledgers_that_are_made_at_once_all_know_the_racks() -> None:
+async def test_the_rack_mapping_serves_concurrent_callers_and_survives_a_corrupt_update() -> None:
     class SlowTree(MemoryTree):
         async def get(self, path: str, watcher: Watcher | None = None) -> Node:
             await asyncio.sleep(0.01)
@@ -100,7 +100,7 @@ async def test_ledgers_that_are_made_at_once_all_know_the_racks() -> None:
     await tree.close()
 
 
-async def test_racks_that_are_enforced_and_not_there_refuse_a_ledger() -> None:
+async def test_creating_a_ledger_fails_if_the_enforced_number_of_racks_is_missing() -> None:
     async with FakeCluster(6).client(enforce_min_racks=True) as client:
         with pytest.raises(NotEnoughBookiesError, match="/default-rack has 6"):
             await client.create_ledger()
@@ -128,7 +128,7 @@ async def test_an_empty_rack_file_is_an_error(tmp_path: Path, content: bytes) ->
         await client.create_ledger()
 
 
-async def test_a_script_gets_addresses_and_is_asked_once_for_each(tmp_path: Path) -> None:
+async def test_the_rack_script_receives_each_address_only_once(tmp_path: Path) -> None:
     program = script(tmp_path, f'echo "$@" >> {tmp_path}/calls; for a; do echo "/r${{a##*.}}"; done')
     racks = RackScript(program, 2)
     hosts = [f"192.0.2.{i}" for i in range(1, 4)]
@@ -142,7 +142,7 @@ async def test_a_script_gets_addresses_and_is_asked_once_for_each(tmp_path: Path
     ("lines", "words"),
     [("echo /r1 /r2", "printed 2 locations for 1"), ("exit 3", "exit status 3"), ("yes", "more than")],
 )
-async def test_a_script_that_fails_is_warned_of_and_asked_again(
+async def test_a_failed_rack_script_is_logged_and_runs_again_after_a_delay(
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
@@ -158,7 +158,7 @@ async def test_a_script_that_fails_is_warned_of_and_asked_again(
     assert await racks.locations(["192.0.2.1"]) == {"192.0.2.1": "/r1"}
 
 
-async def test_a_program_that_is_not_there_locates_no_bookie(tmp_path: Path) -> None:
+async def test_a_missing_rack_script_locates_no_bookie(tmp_path: Path) -> None:
     assert await RackScript(str(tmp_path / "none"), 100).locations(["192.0.2.1"]) == {}
 
 
@@ -184,7 +184,7 @@ async def test_bookies_with_more_free_disk_get_more_ledgers() -> None:
     assert [first[b] / 2_000 for b in bookies] == pytest.approx([0.2, 0.6, 0.2], abs=0.04)
 
 
-async def test_reads_begin_where_the_client_is() -> None:
+async def test_reads_go_first_to_a_bookie_in_the_clients_rack() -> None:
     cluster = FakeCluster(6)
     async with cluster.client(own_location="/r1") as client:
         await map_racks(client, RACKS)
@@ -200,7 +200,7 @@ async def test_reads_begin_where_the_client_is() -> None:
         assert client.chooser.quarantined() == set()  # nobody else was asked
 
 
-def test_a_bookie_places_replicas_by_the_keys_of_its_file(
+def test_a_bookies_client_uses_the_placement_settings_of_its_configuration_file(
     tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     file = tmp_path / "bk_server.conf"
@@ -222,7 +222,7 @@ def test_a_bookie_places_replicas_by_the_keys_of_its_file(
     assert client_settings().rack_script == ""
 
 
-def test_settings_that_make_no_policy_are_refused() -> None:
+def test_unsupported_or_inconsistent_placement_settings_are_rejected() -> None:
     java = "org.apache.bookkeeper.client.ZoneawareEnsemblePlacementPolicy"
     assert ClientSettings(placement_policy=java).placement_policy == java
     for wrong in (

@@ -27,7 +27,7 @@ def _damage(body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("write_quorum_size", [3, 2, 1])
-async def test_what_was_written_is_read_back_in_order(write_quorum_size: int) -> None:
+async def test_written_entries_are_read_back_in_order_with_any_write_quorum(write_quorum_size: int) -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(write_quorum_size=write_quorum_size, ack_quorum_size=1)
     async with cluster.client() as client:
@@ -55,7 +55,7 @@ async def test_reads_are_split_where_segments_begin() -> None:
         assert [entry.payload async for entry in reader.entries()] == payloads(30)
 
 
-async def test_a_batch_is_asked_of_one_bookie_at_once_and_batches_go_round() -> None:
+async def test_each_batch_goes_to_one_bookie_and_a_long_read_uses_all_bookies() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(2000)
     async with cluster.client(read_batch_entries=500) as client:
@@ -66,7 +66,7 @@ async def test_a_batch_is_asked_of_one_bookie_at_once_and_batches_go_round() -> 
         assert [(ids[0], ids[-1]) for ids in asked[:4]] == [(0, 499), (400, 899), (800, 899), (900, 1399)]
 
 
-async def test_bookies_that_know_no_batch_reads_are_asked_for_some_entries_at_once() -> None:
+async def test_bookies_without_batch_reads_get_at_most_100_single_reads_at_once() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(1000)
     for bookie in cluster.bookies.values():
@@ -113,7 +113,7 @@ async def test_reads_survive_bookies_that_are_down() -> None:
         assert len(await reader.read(EntryId(0), LAST)) == 100
 
 
-async def test_no_such_entry_is_reported_only_if_every_replica_says_so() -> None:
+async def test_no_such_entry_is_reported_only_if_every_bookie_denies_the_entry() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger()
     for bookie in cluster.bookies.values():
@@ -149,7 +149,7 @@ async def test_a_parallel_read_is_as_fast_as_its_fastest_bookie() -> None:
             assert len(await reader.read(EntryId(0), LAST)) == 100
 
 
-async def test_ranges_are_checked() -> None:
+async def test_a_read_of_an_invalid_or_unconfirmed_range_fails() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(3)
     async with cluster.client() as client:
@@ -188,7 +188,7 @@ async def test_an_open_ledger_is_read_up_to_what_its_bookies_know_to_be_confirme
         assert not ledger.closed
 
 
-async def test_a_lac_needs_answers_from_enough_bookies() -> None:
+async def test_reading_the_lac_fails_without_responses_from_enough_bookies() -> None:
     """E=3, Qa=2: one silent bookie is none too many, two are."""
     cluster = FakeCluster(3)
     async with cluster.client() as client, await client.create_ledger() as ledger:
@@ -204,7 +204,7 @@ async def test_a_lac_needs_answers_from_enough_bookies() -> None:
         bookies[0].down = bookies[1].down = False
 
 
-async def test_any_bookie_with_a_newer_lac_is_enough_for_a_try() -> None:
+async def test_try_read_last_add_confirmed_needs_only_one_bookie() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client, await client.create_ledger() as ledger:
         reader = await client.open_ledger_no_recovery(ledger.ledger_id)
@@ -242,7 +242,7 @@ async def test_a_poll_waits_for_the_entry() -> None:
         assert (await reader.poll(EntryId(0), 0)).entry == entry
 
 
-async def test_a_poll_asks_one_bookie_and_the_others_only_if_that_is_silent(
+async def test_a_poll_goes_to_one_bookie_and_to_the_others_only_if_that_does_not_respond(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster, asked = FakeCluster(3), list[BookieId]()
@@ -268,7 +268,7 @@ async def test_a_poll_asks_one_bookie_and_the_others_only_if_that_is_silent(
         assert len(asked) > 2
 
 
-async def test_a_poll_gives_no_entry_that_its_bookie_does_not_know_as_confirmed(
+async def test_a_poll_returns_no_entry_above_the_lac_of_its_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster, long_poll = FakeCluster(3), FakeChannel.long_poll
@@ -370,7 +370,7 @@ async def test_a_reader_follows_entries_that_were_replicated_elsewhere(gone: str
         assert not set(reader.metadata.last_segment.ensemble) & set(old)
 
 
-async def test_entries_that_are_lost_where_they_belong_are_not_asked_for_twice() -> None:
+async def test_a_lost_entry_is_requested_once_from_each_bookie_if_the_metadata_is_unchanged() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger()
     async with cluster.client() as client:
@@ -383,7 +383,7 @@ async def test_entries_that_are_lost_where_they_belong_are_not_asked_for_twice()
         assert [bookie.reads for bookie in cluster.bookies.values()] == [[[5]]] * 3
 
 
-async def test_a_failed_read_says_why_although_the_ledger_was_deleted() -> None:
+async def test_a_failed_read_keeps_the_bookies_error_if_the_ledger_was_deleted() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger()
     async with cluster.client() as client:

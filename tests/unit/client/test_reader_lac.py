@@ -13,7 +13,7 @@ pytestmark = pytest.mark.instant
 B1, B2, B3, B4 = (BookieId(f"b{number}") for number in range(1, 5))
 
 
-async def test_of_a_last_segment_without_confirmed_entries_nothing_is_confirmed() -> None:
+async def test_a_new_readers_lac_is_the_entry_before_the_last_segment() -> None:
     """Its first entry may be on a bookie already, and may vanish again; what lies before it cannot."""
     cluster = FakeCluster(4)
     for segments, lac in (
@@ -84,7 +84,7 @@ async def test_a_poll_after_the_connections_were_closed_fails_at_once() -> None:
             await reader.poll(EntryId(0), 60_000)
 
 
-async def test_a_poll_that_turns_to_other_bookies_after_that_fails_too() -> None:
+async def test_a_poll_fails_if_the_connections_are_closed_before_it_tries_other_bookies() -> None:
     cluster, defects = FakeCluster(3), []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: defects.append(context))
     async with cluster.client() as client:

@@ -17,7 +17,7 @@ ADD_TIMEOUT_MS = 1_000
 
 
 @pytest.mark.parametrize("attempts", [1, 2])
-async def test_a_bookie_that_joins_late_has_the_whole_timeout_to_answer(
+async def test_a_replacement_bookie_gets_the_whole_add_timeout_during_a_recovery(
     monkeypatch: pytest.MonkeyPatch, attempts: int
 ) -> None:
     """One bookie is silent; the others need three quarters of the timeout for each add."""
@@ -57,7 +57,7 @@ def _refuse_to_close(ledgers: LedgerManager, times: int, monkeypatch: pytest.Mon
     return refused
 
 
-async def test_every_read_fences(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_every_read_of_a_recovery_also_fences(monkeypatch: pytest.MonkeyPatch) -> None:
     """A bookie that missed the fence must not take an add behind the read (upstream issue 2614)."""
     read_entry, keys = FakeChannel.read_entry, []
 

@@ -55,7 +55,9 @@ async def test_adds_wait_for_the_store_when_a_bookie_fails_meanwhile() -> None:
         assert failed not in ledger.metadata.last_segment.ensemble
 
 
-async def test_where_an_ack_quorum_is_left_adds_do_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_adds_do_not_wait_for_the_store_while_an_ack_quorum_is_left(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The bookie is replaced once the store is back."""
     monkeypatch.setattr(actions, "OPTIONAL_CHANGE_TIMEOUT_MS", 1)
     cluster = FakeCluster(4)
@@ -152,7 +154,7 @@ async def test_ledgers_are_created_opened_recovered_and_deleted_when_the_store_i
             await answer
 
 
-async def test_the_callers_limit_ends_the_wait_of_an_open() -> None:
+async def test_opening_a_ledger_fails_at_the_callers_timeout_during_an_outage() -> None:
     cluster = FakeCluster(3)
     closed = await cluster.closed_ledger(5)
     async with cluster.client(open_timeout_ms=20) as client:
@@ -187,7 +189,7 @@ async def _unregister(client: BookKeeper, gone: list[BookieId]) -> None:
         await client.metadata.tree.delete(f"{client.metadata.root}/available/{bookie_id}", -1)
 
 
-async def test_bookies_whose_sessions_ended_with_the_outage_still_take_the_place_of_others() -> None:
+async def test_bookies_that_have_not_registered_again_after_an_outage_are_still_chosen() -> None:
     cluster = FakeCluster(5)
     async with cluster.client() as client, cluster.client() as other:
         ledger = await client.create_ledger(ack_quorum_size=3)

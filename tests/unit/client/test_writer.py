@@ -35,7 +35,7 @@ async def _metadata_state(client: BookKeeper, ledger: LedgerWriter) -> MetadataS
     return (await client.metadata.ledgers.read(ledger.ledger_id)).value.state
 
 
-async def test_appends_of_one_turn_of_the_loop_leave_as_one_block() -> None:
+async def test_appends_of_one_event_loop_iteration_are_sent_as_one_block() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client, await client.create_ledger() as ledger:
         futures = [ledger.append(payload) for payload in payloads(5)]
@@ -64,7 +64,7 @@ async def test_an_invalid_payload_is_rejected_at_once_and_costs_no_other_add() -
         assert (await first, await ledger.append(b"second")) == (0, 1)
 
 
-async def test_a_buffer_may_be_used_again_at_once() -> None:
+async def test_changing_a_buffer_after_its_append_does_not_change_the_entry() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client, await client.create_ledger() as ledger:
         buffer = bytearray(b"one")
@@ -133,7 +133,7 @@ async def test_an_entry_that_does_not_fit_a_frame_is_refused_alone() -> None:
         assert await before == 0
 
 
-def test_what_may_be_outstanding_fits_the_queue_of_a_java_bookie() -> None:
+def test_the_default_limit_of_outstanding_adds_fits_the_queue_of_a_java_bookie() -> None:
     """Twice, so that two ledgers that share a thread of the bookie do not overrun it."""
     assert 2 * ClientSettings().outstanding_entries_max <= 10_000
 
@@ -210,7 +210,7 @@ async def test_a_bookie_that_is_down_is_replaced_and_its_successor_gets_what_is_
         assert cluster.holders(ledger.ledger_id, 2) >= {after.ensemble[0]}
 
 
-async def test_a_bookie_that_does_not_answer_in_time_is_replaced() -> None:
+async def test_a_bookie_whose_add_times_out_is_replaced() -> None:
     cluster = FakeCluster(3)
     async with cluster.client(add_timeout_ms=200) as client:
         ledger = await client.create_ledger(ensemble_size=2, write_quorum_size=2, ack_quorum_size=2)
@@ -266,7 +266,7 @@ async def test_with_a_delayed_change_one_lost_bookie_changes_nothing() -> None:
         assert ledger.metadata.last_segment.ensemble[2] == before[2]
 
 
-async def test_without_a_spare_the_writer_continues_with_an_ack_quorum_and_takes_the_bookie_back() -> None:
+async def test_without_a_spare_the_writer_continues_and_uses_the_bookie_again_when_it_returns() -> None:
     cluster = FakeCluster(3)
     async with cluster.client(add_timeout_ms=200) as client, await client.create_ledger() as ledger:
         down = cluster.bookies[ledger.metadata.last_segment.ensemble[0]]
@@ -296,7 +296,7 @@ async def test_dead_bookies_that_are_still_registered_do_not_replace_each_other(
         assert {"b4", "b5"} <= set(ledger.metadata.last_segment.ensemble)
 
 
-async def test_a_writer_that_needs_dead_bookies_tries_them_now_and_then() -> None:
+async def test_a_writer_that_needs_dead_bookies_retries_them_until_one_returns() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client:
         ledger = await client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1)
@@ -461,7 +461,7 @@ async def test_a_broken_invariant_fails_the_handle_and_not_the_program(
         assert ledger.closed
 
 
-async def test_an_invariant_that_an_answer_breaks_fails_that_handle_alone() -> None:
+async def test_an_invariant_that_a_response_breaks_fails_only_that_handle() -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client, await client.create_ledger() as other:
         ledger = await client.create_ledger()

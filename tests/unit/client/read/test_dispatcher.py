@@ -27,7 +27,7 @@ async def _read(reader: LedgerReader, entry_id: int) -> Entry:
     return entry
 
 
-async def test_reads_of_one_turn_of_the_event_loop_are_asked_for_together() -> None:
+async def test_reads_of_one_event_loop_iteration_are_sent_as_one_request() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(30)
     async with cluster.client() as client:
@@ -38,7 +38,7 @@ async def test_reads_of_one_turn_of_the_event_loop_are_asked_for_together() -> N
         assert _asked(cluster) == [[2, 9, 25]]
 
 
-async def test_what_is_read_one_by_one_comes_from_one_bookie_for_a_while_and_then_from_the_next() -> None:
+async def test_sequential_single_reads_use_each_bookie_for_32_entries() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(96)
     async with cluster.client() as client:
@@ -49,7 +49,7 @@ async def test_what_is_read_one_by_one_comes_from_one_bookie_for_a_while_and_the
         assert asked == [list(range(first, first + 32)) for first in (0, 32, 64)]
 
 
-async def test_a_bookie_that_failed_lately_is_not_asked_for_single_entries() -> None:
+async def test_a_bookie_that_failed_recently_gets_no_single_reads() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(96)
     async with cluster.client() as client:
@@ -60,7 +60,7 @@ async def test_a_bookie_that_failed_lately_is_not_asked_for_single_entries() -> 
         assert cluster.bookies[BookieId("b2")].reads == []
 
 
-async def test_a_bookie_that_fails_meanwhile_is_asked_no_more() -> None:
+async def test_a_bookie_that_fails_during_a_sequence_gets_no_further_reads() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(30)
     async with cluster.client() as client:
@@ -83,7 +83,7 @@ async def test_a_request_that_cannot_be_sent_uses_the_general_path() -> None:
             assert [(await _read(reader, e)).payload for e in range(3)] == payloads(3)
 
 
-async def test_reads_wait_for_others_once_there_are_others() -> None:
+async def test_reads_are_coalesced_once_concurrent_ones_have_been_seen() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(30)
     async with cluster.client() as client:
@@ -106,7 +106,7 @@ async def test_many_reads_are_shared_among_the_bookies() -> None:
         assert _asked(cluster) == [list(range(first, first + 30)) for first in (0, 30, 60)]
 
 
-async def test_a_bookie_with_much_to_do_gets_no_more_reads() -> None:
+async def test_a_bookie_with_outstanding_reads_gets_no_more_while_others_are_idle() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(90)
     async with cluster.client() as client:
@@ -149,7 +149,9 @@ def _not_needed(*_arguments: Any, **_options: Any) -> None:
 
 @pytest.mark.parametrize("write_quorum_size", [2, 3])
 @pytest.mark.parametrize("trouble", ["absent", "damaged", "another", "short", "down"])
-async def test_the_next_bookie_has_what_the_first_one_has_not(write_quorum_size: int, trouble: str) -> None:
+async def test_a_read_that_fails_on_the_first_bookie_succeeds_on_the_next(
+    write_quorum_size: int, trouble: str
+) -> None:
     """None is asked twice."""
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(30, write_quorum_size=write_quorum_size)
@@ -170,7 +172,7 @@ async def test_the_next_bookie_has_what_the_first_one_has_not(write_quorum_size:
         assert _asked(cluster) == [[4], [4]]
 
 
-async def test_reads_that_their_first_bookie_answers_need_no_task() -> None:
+async def test_reads_that_succeed_on_their_first_bookie_need_no_task() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(30)
     async with cluster.client() as client:
@@ -195,7 +197,7 @@ def _answer_at_once(self: FakeChannel, ledger_id: int, entry_ids: list[int], the
 
 
 @pytest.mark.parametrize("write_quorum_size", [2, 3])
-async def test_another_bookie_is_asked_while_the_first_one_hangs(write_quorum_size: int) -> None:
+async def test_a_read_also_goes_to_another_bookie_while_the_first_one_hangs(write_quorum_size: int) -> None:
     """Each is asked once, and the late answer of the first one counts."""
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(30, write_quorum_size=write_quorum_size)
@@ -247,7 +249,7 @@ async def test_an_entry_that_is_lost_fails_its_own_reader_only() -> None:
         assert (three.payload, eleven.payload) == (payloads(30)[3], payloads(30)[11])
 
 
-async def test_a_read_that_is_called_off_takes_no_other_with_it() -> None:
+async def test_cancelling_a_read_does_not_affect_another_read_of_the_same_entry() -> None:
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(30)
     async with cluster.client() as client:
@@ -260,7 +262,7 @@ async def test_a_read_that_is_called_off_takes_no_other_with_it() -> None:
             await called_off
 
 
-async def test_reads_of_two_segments_ask_the_bookies_of_each() -> None:
+async def test_concurrent_reads_from_two_segments_each_return_their_entry() -> None:
     cluster = FakeCluster(4)
     async with cluster.client() as client:
         async with await client.create_ledger() as ledger:

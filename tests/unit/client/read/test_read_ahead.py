@@ -107,7 +107,7 @@ async def test_entries_that_were_added_in_reverse_order_are_read_within_the_boun
     assert ledger.peak_bytes <= BOUND
 
 
-async def test_wrong_lengths_are_not_believed_again():
+async def test_entries_are_read_singly_once_their_lengths_have_proved_wrong():
     sizes = [10] * 100 + [100_000] * 20_000
     ledger = Ledger(sizes, lengths=list(range(len(sizes))))
     await ledger.read(range(len(sizes)))

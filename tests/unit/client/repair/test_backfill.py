@@ -67,7 +67,7 @@ async def test_a_client_that_closes_sends_replicas_first() -> None:
 
 
 @pytest.mark.parametrize("trouble", ["down", "silent"])
-async def test_what_is_left_over_is_reported_in_one_line(
+async def test_replicas_that_cannot_be_sent_before_the_close_are_logged_in_one_line(
     trouble: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster = FakeCluster(3)
@@ -84,7 +84,9 @@ async def test_what_is_left_over_is_reported_in_one_line(
     )
 
 
-async def test_an_entry_that_a_bookie_refuses_keeps_no_other_from_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_bookie_that_rejects_some_entries_still_receives_the_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     cluster = FakeCluster(3)
     async with cluster.client() as client:
         ledger, _, bookie = await _written_without(cluster, client)
@@ -134,7 +136,7 @@ async def test_recovery_sends_the_replicas_that_a_dead_writer_left_missing(back:
         await eventually_async(lambda: _held(bookie, ledger) == 2 * COUNT)
 
 
-async def test_a_replaced_bookie_gets_what_is_its_own_and_nothing_of_its_successor() -> None:
+async def test_a_replaced_bookie_receives_only_the_entries_of_its_own_segment() -> None:
     cluster = FakeCluster(4)
     async with cluster.client(add_timeout_ms=50) as client, await client.create_ledger() as ledger:
         bookie = cluster.bookies[ledger.metadata.last_segment.ensemble[0]]

@@ -35,7 +35,7 @@ def _pool(server: BookieServer, password: str = "testpwd", user: str = "hd") -> 
     )
 
 
-async def test_each_connection_logs_in(tmp_path: Path) -> None:
+async def test_the_connections_of_both_protocol_versions_authenticate(tmp_path: Path) -> None:
     async with running_bookie(tmp_path, **with_logins(tmp_path)) as server:
         pool = _pool(server)
         channel = pool.channel(BookieId("bookie-1"))
@@ -66,7 +66,9 @@ class _Ticket(DigestClient):
 
 
 @pytest.mark.parametrize("login_class", [DigestClient, _Ticket])
-async def test_apache_s_bookies_say_nothing_to_what_they_refuse(login_class: type[DigestClient]) -> None:
+async def test_a_rejection_is_detected_although_an_apache_bookie_sends_no_response(
+    login_class: type[DigestClient],
+) -> None:
     """They refuse the next request, and keep the connection."""
     login, gone = DigestServer({"hd": "other"}), asyncio.Event()
 
@@ -88,7 +90,7 @@ async def test_apache_s_bookies_say_nothing_to_what_they_refuse(login_class: typ
         await gone.wait()
 
 
-def test_a_password_that_changes_counts_for_the_next_login(tmp_path: Path) -> None:
+def test_a_changed_password_is_used_for_the_next_authentication(tmp_path: Path) -> None:
     """As those of a bookie's users do. Autorecovery, for one, runs for months."""
     jaas = tmp_path / "jaas.conf"
     jaas.touch(0o600)

@@ -127,7 +127,9 @@ async def read_all(client: BookKeeper, ledger_id: LedgerId) -> None:
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-async def test_new_readers_cost_a_writer_nothing_and_ask_once(at_once: bool) -> None:
+async def test_probing_an_old_bookie_for_batch_reads_happens_once_and_disturbs_no_writer(
+    at_once: bool,
+) -> None:
     bookies = [OlderBookie(16) for _ in range(3)]
     async with serving(*bookies) as client:
         ledger_id = await written(client)
@@ -147,7 +149,9 @@ async def test_new_readers_cost_a_writer_nothing_and_ask_once(at_once: bool) -> 
 
 
 @pytest.mark.parametrize(("before", "after"), [(16, 17), (17, 16)])
-async def test_what_a_bookie_knows_is_learnt_again_when_it_starts(before: int, after: int) -> None:
+async def test_the_capabilities_of_a_bookie_are_probed_again_after_it_restarts(
+    before: int, after: int
+) -> None:
     bookie = OlderBookie(before)
     async with serving(bookie) as client:
         ledger_id = await written(client)
@@ -169,7 +173,7 @@ async def is_asked_for_batches(client: BookKeeper, ledger_id: LedgerId, bookie: 
     return kind is BatchReadRequest
 
 
-async def test_a_list_of_entries_costs_deferred_adds_nothing_and_is_asked_for_once() -> None:
+async def test_probing_an_old_bookie_for_entry_lists_happens_once_and_fails_no_deferred_add() -> None:
     """Both are v3 requests."""
     bookies = [OlderBookie(9) for _ in range(3)]
     async with serving(*bookies) as client:
@@ -190,7 +194,7 @@ async def test_a_list_of_entries_costs_deferred_adds_nothing_and_is_asked_for_on
         assert len(writer.metadata.segments) == 1
 
 
-async def test_a_bookie_that_takes_no_more_connections_is_not_taken_for_an_older_one() -> None:
+async def test_a_bookie_that_rejects_new_connections_is_not_mistaken_for_an_older_one() -> None:
     bookie = OlderBookie(18)
     async with serving(bookie) as client:
         ledger_id = await written(client)
@@ -203,7 +207,7 @@ async def test_a_bookie_that_takes_no_more_connections_is_not_taken_for_an_older
         assert await is_asked_for_batches(client, ledger_id, bookie)
 
 
-async def test_silence_is_awaited_once_and_lacs_are_read_from_entries() -> None:
+async def test_a_bookie_that_ignores_newer_requests_is_probed_once_and_then_gets_plain_reads() -> None:
     """Bookies before 4.5 pass over what they do not know."""
     silent, newer = OlderBookie(4), OlderBookie(17)
     async with serving(silent, newer, read_timeout_ms=100, speculative_read_timeout_ms=20) as client:
@@ -224,7 +228,7 @@ async def test_silence_is_awaited_once_and_lacs_are_read_from_entries() -> None:
         assert operations.count(pb.READ_LAC) == 2  # the first one and its trial
 
 
-async def test_silence_about_a_list_of_entries_says_nothing_about_the_release() -> None:
+async def test_a_timeout_of_an_entry_list_does_not_make_a_bookie_count_as_older() -> None:
     bookie = OlderBookie(18)
     bookie.lists = False
     async with serving(bookie, read_timeout_ms=50) as client:
@@ -235,7 +239,7 @@ async def test_silence_about_a_list_of_entries_says_nothing_about_the_release() 
         assert await is_asked_for_batches(client, ledger_id, bookie)
 
 
-async def test_a_client_that_is_closed_in_the_middle_of_a_trial_says_so() -> None:
+async def test_a_request_that_waits_for_a_probe_fails_if_the_client_is_closed() -> None:
     async with serving(OlderBookie(4), read_timeout_ms=100) as client:
         channel = client.pool.channel(BookieId("b0"))
         asked = [asyncio.create_task(channel.batch_read(LedgerId(0), 0, 1, 1))]

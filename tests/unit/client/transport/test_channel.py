@@ -102,7 +102,7 @@ async def test_adds_sent_while_connecting_arrive_once_connected() -> None:
 
 
 @pytest.mark.usefixtures("runner")
-async def test_all_sends_of_one_turn_of_the_loop_leave_together() -> None:
+async def test_all_sends_of_one_event_loop_iteration_are_written_together() -> None:
     async with serving() as (bookie, pool):
         channel, sink = pool.channel(B1), Sink()
         channel.attach(1, sink)
@@ -115,7 +115,7 @@ async def test_all_sends_of_one_turn_of_the_loop_leave_together() -> None:
 
 
 @pytest.mark.usefixtures("runner")
-async def test_answers_go_to_the_sink_of_their_ledger_while_it_is_attached() -> None:
+async def test_responses_go_to_the_sink_of_their_ledger_while_it_is_attached() -> None:
     async with serving() as (bookie, pool):
         channel, one, two, gone = pool.channel(B1), Sink(), Sink(), Sink()
         for ledger_id, sink in ((1, one), (2, two), (3, gone)):
@@ -133,7 +133,7 @@ async def test_answers_go_to_the_sink_of_their_ledger_while_it_is_attached() -> 
 
 @pytest.mark.parametrize("fate", ["answered", "too late", "lost", "closed"])
 @pytest.mark.usefixtures("runner")
-async def test_a_request_without_a_task_is_called_back_once(fate: str) -> None:
+async def test_a_request_with_a_callback_reports_each_outcome_once(fate: str) -> None:
     async with serving(read_timeout_ms=50 if fate == "too late" else 3_600_000) as (bookie, pool):
         channel, heard = pool.channel(B1), []
         if fate != "answered":
@@ -221,7 +221,7 @@ async def test_deferred_adds_and_their_force_use_the_v3_connection() -> None:
 
 
 @pytest.mark.usefixtures("runner")
-async def test_reads_of_a_batch_give_each_its_entry_or_error() -> None:
+async def test_each_read_of_a_group_gets_its_own_entry_or_error() -> None:
     def answer(request: Any) -> bytes | None:
         if request.entry_id == 3:
             return ReadResponse(2, 1, 3).encode()
@@ -269,7 +269,7 @@ async def test_fencing_goes_over_v3_and_plain_reads_over_v2() -> None:
 
 
 @pytest.mark.usefixtures("runner")
-async def test_the_other_v3_requests_give_their_values() -> None:
+async def test_polls_lac_reads_bookie_info_and_entry_lists_return_their_decoded_responses() -> None:
     fields = {
         "readRequest": {"entryId": 8, "body": b"entry", "maxLAC": 9},
         "readLacRequest": {"lacBody": b"lac", "lastEntryBody": b"last"},
@@ -387,7 +387,7 @@ async def test_one_attempt_to_connect_serves_a_burst_and_fails_it_together() -> 
 
 
 @pytest.mark.usefixtures("runner")
-async def test_a_bookie_that_is_not_there_is_not_available() -> None:
+async def test_a_request_fails_as_unavailable_if_the_bookie_does_not_listen() -> None:
     bookie = FakeBookie()
     (await bookie.listen()).close()
     await asyncio.sleep(0)
@@ -410,7 +410,7 @@ async def test_connecting_has_a_time_limit() -> None:
 
 
 @pytest.mark.usefixtures("runner")
-async def test_a_request_without_an_answer_times_out_and_the_connection_stays() -> None:
+async def test_a_request_without_a_response_times_out_and_the_connection_stays() -> None:
     async with serving(read_timeout_ms=30) as (bookie, pool):
         bookie.answer = silence
         channel = pool.channel(B1)
@@ -439,7 +439,7 @@ async def test_requests_made_one_after_the_other_time_out_one_after_the_other() 
 
 
 @pytest.mark.usefixtures("runner")
-async def test_an_answer_that_comes_too_late_is_not_taken_for_that_of_the_next_request() -> None:
+async def test_a_response_after_its_timeout_is_not_mistaken_for_that_of_the_next_request() -> None:
     held: list[pb.Request] = []
 
     def answer(request: pb.Request) -> bytes | None:
@@ -544,7 +544,7 @@ async def test_closing_while_connecting_does_not_wait() -> None:
 
 
 @pytest.mark.usefixtures("runner")
-async def test_bytes_that_the_bookie_does_not_take_are_outstanding() -> None:
+async def test_unsent_bytes_count_as_outstanding_until_the_connection_is_lost() -> None:
     async with serving() as (bookie, pool):
         channel, sink = pool.channel(B1), Sink()
         channel.attach(1, sink)

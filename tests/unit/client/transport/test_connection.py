@@ -14,7 +14,7 @@ from bkctl.types import Address
 from bkctl.wire.client_connection import ClientConnectionV2
 
 
-async def test_a_link_that_is_closed_while_it_is_made_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_closing_a_connection_while_it_connects_does_not_hang(monkeypatch: pytest.MonkeyPatch) -> None:
     """uvloop closes the socket of an attempt that is cancelled, and calls connection_lost no more."""
     made = asyncio.Event()
 
@@ -40,7 +40,7 @@ async def test_a_link_that_is_closed_while_it_is_made_ends(monkeypatch: pytest.M
         await link.close(ClientClosedError("closed"))
 
 
-async def test_an_answer_that_came_while_the_process_stalled_is_taken() -> None:
+async def test_a_response_that_arrived_while_the_process_stalled_does_not_time_out() -> None:
     async def never() -> BookieTarget:
         raise AssertionError(await asyncio.Future())
 
@@ -116,7 +116,7 @@ async def test_a_sole_request_may_receive_its_response_directly(
     assert len(told) == len(given)
 
 
-async def test_an_answer_within_another_frame_is_not_taken() -> None:
+async def test_a_payload_that_looks_like_a_response_is_not_mistaken_for_one() -> None:
     link, _ = _connected()
     told: list[object] = []
     frame = ReadResponse(0, 1, 3, _answer(7)).encode()  # of a read that was given up
@@ -129,7 +129,7 @@ async def test_an_answer_within_another_frame_is_not_taken() -> None:
     await _closed(link)
 
 
-async def test_two_that_ask_at_once_get_each_its_own_answer() -> None:
+async def test_two_immediate_requests_each_get_their_own_response() -> None:
     link, _ = _connected()
     told: list[object] = []
     for entry_id in (7, 8):

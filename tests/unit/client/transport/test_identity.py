@@ -154,7 +154,9 @@ async def test_a_client_without_credentials_still_learns_that_it_needs_them(tmp_
         (True, True, False, False),
     ],
 )
-async def test_when_a_peer_without_a_proof_is_accepted(required, registered, recovery, accepted):
+async def test_a_peer_without_a_proof_is_accepted_only_if_none_is_required(
+    required, registered, recovery, accepted
+):
     async with serving() as (bookie, _):
         target = BookieTarget(Address("127.0.0.1", bookie.port), BookieIdentity(OWN), required, registered)
         async with pool_for(target) as pool:

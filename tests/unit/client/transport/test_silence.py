@@ -149,14 +149,14 @@ async def test_a_long_poll_may_be_silent_until_its_timeout(monkeypatch):
         poll.cancel()
 
 
-async def test_the_time_to_connect_is_no_silence(monkeypatch):
+async def test_the_time_to_connect_does_not_count_as_silence(monkeypatch):
     async with channel_with_links(monkeypatch, connect_s=30, connect_timeout_ms=60_000) as (channel, links):
         channel.send_adds(1, b"add")
         await asyncio.sleep(1000)
         assert 40 <= links[0].closed_s <= 42
 
 
-async def test_a_pause_of_the_client_is_no_silence(monkeypatch):
+async def test_a_pause_of_the_client_does_not_count_as_silence(monkeypatch):
     async with channel_with_links(monkeypatch) as (channel, links):
         channel.send_adds(1, b"add")
         await asyncio.sleep(0.5)

@@ -86,7 +86,7 @@ async def test_a_defect_in_one_writer_stops_no_other() -> None:
 
 
 @pytest.mark.parametrize("write_quorum_size", [2, 3])
-async def test_ledgers_of_all_kinds_may_share_a_turn(write_quorum_size: int) -> None:
+async def test_appends_of_all_kinds_of_ledger_succeed_in_one_iteration(write_quorum_size: int) -> None:
     """Striped, deferred, with chosen ids, with many entries, and closed in the same turn."""
     cluster = FakeCluster(4)
     async with cluster.client() as client:

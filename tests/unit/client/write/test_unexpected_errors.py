@@ -29,7 +29,7 @@ pytestmark = pytest.mark.instant
         (LedgerAdds, "explicit_lac_due"),
     ],
 )
-async def test_the_pending_adds_and_the_close_fail(owner, method):
+async def test_an_unexpected_error_fails_the_pending_adds_and_the_close(owner, method):
     cluster = FakeCluster(4)
     async with cluster.client(add_quorum_timeout_ms=20_000, explicit_lac_interval_ms=100) as client:
         ledger = await client.create_ledger(ack_quorum_size=3)
@@ -44,7 +44,7 @@ async def test_the_pending_adds_and_the_close_fail(owner, method):
     ("cause", "error"),
     [(RuntimeError, UnexpectedConditionError), (asyncio.CancelledError, ClientClosedError)],
 )
-async def test_a_close_whose_task_fails_returns(cause, error):
+async def test_a_close_whose_task_fails_raises_instead_of_hanging(cause, error):
     async with FakeCluster(3).client() as client:
         ledger = await client.create_ledger()
         with patch.object(LedgerManager, "write", side_effect=cause):
