@@ -164,7 +164,7 @@ async def test_a_checkpoint_that_fails_at_any_step_moves_no_mark_and_loses_nothi
         assert descriptor.explicit_lac == entry_key(1, fail_at)
 
 
-async def test_t1_a_checkpoint_without_entries_still_carries_fence_key_and_explicit_lac(
+async def test_t1_a_checkpoint_without_entries_still_stores_fence_key_and_explicit_lac(
     tmp_path: Path, fs: FaultyFs
 ) -> None:
     """1. Entries, checkpoint. 2. Fence and LAC alone, checkpoint. 3. A restart that replays nothing."""
@@ -186,7 +186,7 @@ async def test_t1_a_checkpoint_without_entries_still_carries_fence_key_and_expli
         assert (descriptor.fenced, descriptor.explicit_lac, created.master_key) == (True, b"packet", KEY)
 
 
-async def test_t1_a_checkpoint_without_new_entries_first_carries_what_failed_before(
+async def test_t1_a_checkpoint_without_new_entries_first_repeats_a_failed_flush(
     tmp_path: Path, fs: FaultyFs
 ) -> None:
     with opened(tmp_path, fs) as bookie:

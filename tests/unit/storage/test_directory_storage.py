@@ -81,7 +81,7 @@ def last_entry(directory: DirectoryStorage, ledger_id: int) -> int:
 # Flush and read
 
 
-def test_an_entry_is_readable_at_every_stage_of_its_way(directory: DirectoryStorage) -> None:
+def test_an_entry_is_readable_at_every_stage_of_a_flush(directory: DirectoryStorage) -> None:
     """1. active cache  2. flushing cache  3. flushed but not released  4. disk  5. read cache."""
     add(directory, 1, 0)
     expected = entry_of(1, 0)
@@ -97,7 +97,7 @@ def test_an_entry_is_readable_at_every_stage_of_its_way(directory: DirectoryStor
     assert directory.load_entries([(1, 1), (2, 0)]) == [None, None]
 
 
-def test_the_disk_gets_entries_that_are_far_apart_at_once(
+def test_entries_that_are_far_apart_are_all_prefetched_before_the_first_read(
     directory: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     expected = [bytes(100), bytes(20_000), bytes(200), bytes(20_000), bytes(300)]
@@ -144,7 +144,7 @@ def test_random_entries_survive_flush_and_reopen(
         assert directory.load_last_entry_id(ledger_id) == entry_ids[-1]
 
 
-def test_entry_ids_are_those_of_caches_and_index(directory: DirectoryStorage) -> None:
+def test_the_entry_ids_of_a_ledger_include_both_caches_and_the_index(directory: DirectoryStorage) -> None:
     for entry_id in (5, 1):
         add(directory, 1, entry_id)
     flush(directory)
@@ -189,7 +189,7 @@ def test_sequential_reads_are_served_by_read_ahead(directory: DirectoryStorage) 
 
 
 @pytest.mark.fault("F18", "F19")
-def test_the_index_says_that_it_is_there_but_the_log_is_unreadable_is_an_error_not_absence(
+def test_an_indexed_entry_in_an_unreadable_log_is_an_error_and_not_a_denial(
     directory: DirectoryStorage, tmp_path: Path, reopened: Callable[[], DirectoryStorage]
 ) -> None:
     """B4 in DESIGN.md: "absent" would let a recovery cut off the ledger."""
@@ -211,7 +211,7 @@ def test_the_index_says_that_it_is_there_but_the_log_is_unreadable_is_an_error_n
 
 
 @pytest.mark.fault("F19")
-def test_a_location_that_is_none_is_an_error_not_absence(directory: DirectoryStorage) -> None:
+def test_an_invalid_location_is_an_error_and_not_a_denial(directory: DirectoryStorage) -> None:
     directory.create_ledger(1, KEY)
     directory._locations.put([entry_key(1, 0), entry_key(1, 1)], [0, -1])
     assert [type(result) for result in directory.load_entries([(1, 0), (1, 1)])] == [CorruptDataError] * 2
@@ -241,7 +241,7 @@ def test_a_last_entry_loaded_before_a_flush_stays_correct_after_it(directory: Di
 # Ledgers
 
 
-def test_what_is_known_of_a_ledger_survives_without_any_entry(
+def test_the_state_of_a_ledger_without_entries_survives_a_restart(
     directory: DirectoryStorage, reopened: Callable[[], DirectoryStorage]
 ) -> None:
     """A flush without entries stores changed ledgers all the same."""
@@ -283,7 +283,7 @@ def test_changes_after_the_rotation_belong_to_the_next_flush(
         (KEY, b"x" * 20, None),
     ],
 )
-def test_the_rules_of_master_keys(
+def test_a_master_key_is_set_while_it_is_unknown_and_never_changes_afterwards(
     directory: DirectoryStorage, stored: bytes, offered: bytes, after: bytes | None
 ) -> None:
     """A known key never changes; an empty key, or one of zeros, means "unknown"."""
@@ -321,7 +321,7 @@ def test_a_deleted_ledger_is_gone_from_caches_and_disk(
 
 
 @pytest.mark.parametrize("rotate_at", [1, 2, 3])
-def test_t9_a_deleted_ledger_made_anew_keeps_its_new_entries_and_none_of_the_old(
+def test_t9_a_recreated_ledger_keeps_its_new_entries_and_none_of_the_old(
     directory: DirectoryStorage, reopened: Callable[[], DirectoryStorage], rotate_at: int
 ) -> None:
     """Rotated before the deletion, between deletion and new ledger, or after the new entries."""
@@ -361,7 +361,7 @@ def test_t9_a_deleted_ledger_made_anew_keeps_its_new_entries_and_none_of_the_old
 
 
 @pytest.mark.fault("F24")
-def test_a_failed_flush_keeps_everything_and_the_next_one_carries_it(
+def test_a_failed_flush_loses_nothing_and_the_next_one_completes_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fs = OsFs()
@@ -422,7 +422,7 @@ def test_a_flush_that_only_an_index_failed_writes_no_entry_twice(
     assert (tmp_path / "d0" / "current" / "0.log").stat().st_size == 1024 + 4 + len(entry_of(1, 0))
 
 
-def test_a_full_cache_takes_no_more_until_it_is_rotated(directory: DirectoryStorage) -> None:
+def test_a_full_cache_rejects_entries_until_it_is_rotated(directory: DirectoryStorage) -> None:
     directory.create_ledger(1, KEY)
     count = 0
     while directory.active.put(1, count, entry_of(1, count, bytes(1000))):
@@ -441,7 +441,7 @@ def test_the_last_entry_of_a_cache_is_the_highest_not_the_latest() -> None:
     assert cache.last_entry == {1: 9}
 
 
-def test_small_entries_fill_a_cache_by_their_number() -> None:
+def test_a_cache_of_small_entries_is_limited_by_their_number() -> None:
     """A key costs more memory than an entry of a few bytes."""
     cache = WriteCache(64 * KIB)
     count = 0
@@ -522,7 +522,9 @@ def test_a_directory_in_use_is_refused_and_nothing_stays_open(tmp_path: Path) ->
         {"entry_log_bytes_max": (1 << 30) + 1},
     ],
 )
-def test_settings_that_make_no_storage_are_refused(tmp_path: Path, changes: dict[str, object]) -> None:
+def test_settings_without_directories_or_with_an_invalid_log_size_are_rejected(
+    tmp_path: Path, changes: dict[str, object]
+) -> None:
     given: dict[str, object] = {
         "ledger_directories": [tmp_path],
         "index_directories": [tmp_path],

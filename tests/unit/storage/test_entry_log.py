@@ -43,7 +43,7 @@ def records_of(ledger_ids: Sequence[int], count: int, size: int = 100) -> list[R
     return [(i, e, bytes([i, e]) * (size // 2)) for i in ledger_ids for e in range(count)]
 
 
-def test_what_is_appended_is_read_back_by_location(tmp_path: Path, writer: EntryLogWriter) -> None:
+def test_appended_entries_are_read_back_by_their_locations(tmp_path: Path, writer: EntryLogWriter) -> None:
     records = records_of([3, 5, 9], 20)
     locations = append(writer, records)
     writer.force()
@@ -82,7 +82,7 @@ def test_a_full_log_is_sealed_with_its_ledgers_map_and_the_newest_is_not(
     assert (tmp_path / "lastId").read_bytes() == b"%x\n" % ids[-1]
 
 
-def test_no_log_is_made_in_a_directory_that_took_the_place_of_the_writers(tmp_path: Path) -> None:
+def test_no_log_is_created_in_a_directory_that_has_replaced_the_writers(tmp_path: Path) -> None:
     """As a mount point does when its disk is unmounted in the middle of a flush."""
     place = tmp_path / "current"
     place.mkdir()
@@ -140,7 +140,7 @@ def test_a_log_of_an_earlier_run_is_never_appended_to(tmp_path: Path) -> None:
         (["1.log", "7ffffffe.log", "zz.log", "1.log.compacting"], b"7ffffffe\n", 0x7FFFFFFF),
     ],
 )
-def test_the_id_of_the_next_log(
+def test_the_id_of_a_new_log_follows_from_last_id_and_the_existing_files(
     tmp_path: Path, files: list[str], last_id: bytes | None, next_id: int
 ) -> None:
     for name in files:
@@ -176,7 +176,9 @@ def test_more_logs_than_open_files_are_read(tmp_path: Path) -> None:
     reader.close()
 
 
-def test_another_entry_or_no_entry_at_the_place_is_corrupt(tmp_path: Path, writer: EntryLogWriter) -> None:
+def test_a_location_with_another_entry_or_none_is_reported_as_corrupt(
+    tmp_path: Path, writer: EntryLogWriter
+) -> None:
     locations = append(writer, records_of([1], 3))
     reader = EntryLogReader(tmp_path, OsFs())
     for wanted in (
@@ -241,7 +243,7 @@ def test_a_scan_crosses_its_window_at_any_place() -> None:
     assert scanned(log_of(*(record(7, e, 2000 + e % 97) for _, e in entries))) == entries
 
 
-def test_a_scan_refuses_what_no_writer_leaves() -> None:
+def test_a_scan_reports_a_negative_or_excessive_size_as_corruption() -> None:
     for broken in (b"\xff\xff\xff\xff", b"\x80\0\0\0"):
         data = log_of(record(1, 0), broken, bytes(100))
         entries = fmt.scan(lambda position, size, data=data: data[position : position + size], len(data))  # type: ignore[misc]
@@ -257,7 +259,7 @@ def test_a_scan_refuses_what_no_writer_leaves() -> None:
 
 @settings(deadline=None)
 @given(st.binary(max_size=3000), st.binary(max_size=40))
-def test_a_scan_of_any_bytes_ends(tail: bytes, head: bytes) -> None:
+def test_a_scan_of_arbitrary_bytes_ends_or_reports_corruption(tail: bytes, head: bytes) -> None:
     for data in (log_of(tail), head + tail):
         try:
             assert len(scanned(data)) <= len(data)
@@ -267,7 +269,7 @@ def test_a_scan_of_any_bytes_ends(tail: bytes, head: bytes) -> None:
 
 @settings(deadline=None)
 @given(st.binary(max_size=200), st.integers(-(2**31), 2**31 - 1))
-def test_a_ledgers_map_of_any_bytes_is_read_or_corrupt(data: bytes, count: int) -> None:
+def test_a_ledgers_map_of_arbitrary_bytes_is_reported_as_corrupt(data: bytes, count: int) -> None:
     header = fmt.Header(ledgers_map_offset=1024, ledgers_count=count)
     with pytest.raises(CorruptDataError):
         fmt.unpack_ledgers_map(data, header)
@@ -291,7 +293,7 @@ def test_a_cut_or_changed_ledgers_map_is_corrupt() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"BKLO", b"BKLE" + bytes(1020), b"BKLO\0\0\0\2" + bytes(1016)])
-def test_a_header_that_is_none_is_corrupt(data: bytes) -> None:
+def test_a_short_or_unknown_header_is_reported_as_corrupt(data: bytes) -> None:
     with pytest.raises(CorruptDataError, match="entry log header"):
         fmt.unpack_header(data)
 

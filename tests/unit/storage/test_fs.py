@@ -101,7 +101,7 @@ def test_allocated_space_reads_as_zeros(tmp_path: Path) -> None:
     fs.close(fd)
 
 
-def test_space_and_names(tmp_path: Path) -> None:
+def test_directory_operations_take_effect_and_the_usable_space_is_within_the_total(tmp_path: Path) -> None:
     fs = OsFs()
     fs.mkdir(tmp_path / "a" / "b")
     fs.mkdir(tmp_path / "a" / "b")
@@ -113,7 +113,7 @@ def test_space_and_names(tmp_path: Path) -> None:
     assert 0 < fs.usable_bytes(tmp_path) <= fs.total_bytes(tmp_path)
 
 
-def test_the_space_of_a_large_file_is_given_back_behind_its_deletion(tmp_path: Path) -> None:
+def test_a_discarded_large_file_disappears_at_once_and_its_space_is_freed_later(tmp_path: Path) -> None:
     """Nobody waits for that, but it must come: the descriptor that holds the file is closed."""
     large = tmp_path / "large"
     large.touch()

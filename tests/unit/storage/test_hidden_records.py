@@ -83,7 +83,7 @@ def log(tmp_path):
 @DIGESTS
 @pytest.mark.parametrize("sealed", [True, False])
 @pytest.mark.parametrize("rewrite", [True, False])
-def test_a_record_behind_a_corrupt_size_field(log, digest, sealed, rewrite):
+def test_a_record_behind_a_corrupt_size_field_keeps_its_log(log, digest, sealed, rewrite):
     hidden = entry(LIVE, 1, digest)
     log.write(entry(LIVE, 0, digest), entry(DELETED, 0), hidden, entry(DELETED, 1), sealed=sealed)
     log.index(0)
@@ -91,14 +91,14 @@ def test_a_record_behind_a_corrupt_size_field(log, digest, sealed, rewrite):
     log.assert_kept_until_stored_again(hidden, rewrite)
 
 
-def test_a_record_behind_a_size_field_that_looks_like_a_torn_write(log):
+def test_a_record_behind_a_size_field_that_looks_like_a_torn_write_keeps_its_log(log):
     log.write(entry(DELETED, 0), entry(DELETED, 1), entry(LIVE, 0), sealed=False)
     log.enlarge(1, 1 << 20)
     log.assert_kept_until_stored_again(entry(LIVE, 0), rewrite=False)
 
 
 @DIGESTS
-def test_a_record_inside_a_superseded_record_of_the_same_ledger(log, digest):
+def test_a_record_inside_a_superseded_record_of_the_same_ledger_keeps_its_log(log, digest):
     first, hidden = entry(LIVE, 0, digest), entry(LIVE, 1, digest)
     log.write(first, hidden, first)
     log.index(2)
@@ -107,7 +107,7 @@ def test_a_record_inside_a_superseded_record_of_the_same_ledger(log, digest):
 
 
 @DIGESTS
-def test_a_record_beside_a_bad_sector(log, digest):
+def test_a_record_beside_a_bad_sector_keeps_its_log(log, digest):
     hidden = entry(LIVE, 0, digest)
     log.write(*(entry(DELETED, n) for n in range(20)), hidden)
     log.disk.refresh()
@@ -115,7 +115,7 @@ def test_a_record_beside_a_bad_sector(log, digest):
     log.assert_kept_until_stored_again(hidden)
 
 
-def test_a_record_that_is_too_large_for_the_scan(log):
+def test_a_record_that_is_too_large_for_the_scan_keeps_its_log_until_it_is_indexed(log):
     log.write(entry(LIVE, 0), entry(LIVE, 1, payload=b"x" * RECORD_BYTES_MAX))
     log.index(0)
     assert log.kept_for() == [LIVE]
@@ -123,7 +123,7 @@ def test_a_record_that_is_too_large_for_the_scan(log):
     assert log.kept_for() == []
 
 
-def test_a_record_of_a_ledger_that_neither_the_index_nor_a_map_knows(log):
+def test_a_record_of_a_ledger_that_neither_the_index_nor_a_map_knows_keeps_its_log(log):
     log.write(entry(DELETED, 0), entry(UNKNOWN, 0), sealed=False)
     log.enlarge(0, 100)
     assert log.kept_for() == [UNKNOWN]

@@ -14,7 +14,9 @@ RECORDS = st.lists(st.tuples(st.integers(0, 400), st.integers(0, 3), st.integers
 
 @settings(max_examples=25)
 @given(st.lists(RECORDS, max_size=6))
-def test_it_counts_as_a_counter_does(flushes: list[list[tuple[int, int, int]]]) -> None:
+def test_the_bytes_of_each_ledger_agree_with_a_counter_after_random_flushes(
+    flushes: list[list[tuple[int, int, int]]],
+) -> None:
     counted, expected = LedgerBytes(), Counter[int]()
     for records in flushes:
         records.sort()
@@ -36,7 +38,7 @@ def test_memory_grows_with_the_ledgers_and_not_with_the_flushes() -> None:
     assert counted[999] == 400
 
 
-def test_a_flush_may_have_more_records_than_one_step_takes() -> None:
+def test_a_flush_with_more_records_than_one_step_is_counted_completely() -> None:
     counted, keys = LedgerBytes(), [entry_key(number // 3, number) for number in range(9_000)]
     counted.add(keys, np.arange(len(keys)))
     assert dict(counted.items()) == {ledger_id: 9 * ledger_id + 3 for ledger_id in range(3_000)}

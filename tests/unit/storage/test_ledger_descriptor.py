@@ -37,7 +37,7 @@ def test_ledgers_with_one_key_share_it() -> None:
     assert created[1].master_key == new_key(b"other")
 
 
-def test_a_ledger_keeps_a_state_of_its_own() -> None:
+def test_ledgers_that_share_a_key_keep_their_own_fence_lac_and_limbo_flag() -> None:
     ledgers = states(
         (1, LedgerData(True, new_key())),
         (2, LedgerData(False, new_key(), b"a LAC")),
@@ -62,7 +62,9 @@ def test_many_keys_do_not_stay_in_memory_for_ever(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.usefixtures("_frozen")
-def test_no_search_for_garbage_goes_through_many_loaded_ledgers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_loaded_ledgers_are_excluded_from_the_cyclic_garbage_collector(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(ledger_descriptor, "MANY_OBJECTS", 3)
     ledgers = states(*((ledger_id, LedgerData(False, new_key())) for ledger_id in range(3)))
     searched = {id(known) for known in gc.get_objects()}

@@ -38,6 +38,6 @@ def test_deleted_ledgers_take_no_memory() -> None:
     assert [len(chunk) for chunk in ids._full] == [0, 0, 0]
 
 
-def test_no_ids_at_all() -> None:
+def test_a_directory_without_ledgers_lists_no_ids() -> None:
     assert LedgerIds({}).ascending().tolist() == []
     assert ascending_ids(LedgerIds({}).ascending()).tolist() == []

@@ -59,7 +59,7 @@ def some(directory: DirectoryStorage, ledger_id: int, first: int, count: int, by
     return entries
 
 
-def test_records_are_the_entries_wherever_they_are(directory: DirectoryStorage) -> None:
+def test_a_batch_returns_the_stored_entries_from_any_cache_or_log(directory: DirectoryStorage) -> None:
     rng = random.Random(7)
     stored: dict[int, dict[int, bytes]] = {1: {}, 2: {}, 3: {}}
     frozen = False
@@ -90,7 +90,7 @@ def test_records_are_the_entries_wherever_they_are(directory: DirectoryStorage) 
             assert at > first or first not in stored[ledger_id]
 
 
-def test_one_read_gets_all_records_that_stand_together(directory: DirectoryStorage) -> None:
+def test_one_read_returns_all_contiguous_records_within_its_limits(directory: DirectoryStorage) -> None:
     entries = [add(directory, 1, n, bytes(100)) for n in range(300)]
     flush(directory)
     assert some(directory, 1, 0, 300, 1 << 20) == entries
@@ -100,7 +100,9 @@ def test_one_read_gets_all_records_that_stand_together(directory: DirectoryStora
     assert some(directory, 1, 300, 100, 1 << 20) == []
 
 
-def test_a_large_entry_comes_alone_when_it_is_the_first(directory: DirectoryStorage) -> None:
+def test_the_first_entry_of_a_batch_is_returned_even_if_it_exceeds_the_byte_limit(
+    directory: DirectoryStorage,
+) -> None:
     sizes = [100, 40_000, 100]
     entries = [add(directory, 1, n, bytes(size)) for n, size in enumerate(sizes)]
     flush(directory)
@@ -127,7 +129,7 @@ def test_a_corrupt_record_ends_the_batch_and_is_an_error_when_it_is_the_first(
         some(directory, 1, 6, 1, 1 << 20)
 
 
-def test_a_log_that_a_compaction_deleted_meanwhile_is_asked_for_once_more(
+def test_the_lookup_is_repeated_once_if_a_compaction_has_deleted_the_log(
     directory: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     entries = [add(directory, 1, n) for n in range(3)]
@@ -158,7 +160,7 @@ def test_records_of_a_ledger_whose_deletion_is_not_durable_yet_are_gone(director
     assert some(directory, 1, 0, 1, 1 << 20) == [entry_of(1, 0, b"new")]
 
 
-def test_records_are_packed_as_on_disk(directory: DirectoryStorage) -> None:
+def test_cached_records_have_the_same_layout_as_on_disk(directory: DirectoryStorage) -> None:
     entries = [add(directory, 1, n) for n in range(3)]
     slices, count = directory.cached_records(1, 0, 3, 1 << 20)
     assert (b"".join(slices), count) == (pack_records(entries), 3)
@@ -166,7 +168,7 @@ def test_records_are_packed_as_on_disk(directory: DirectoryStorage) -> None:
 
 @pytest.mark.parametrize("again", [None, 0, 1, 20, 39])
 @pytest.mark.parametrize("bytes_max", [1, 36 * 8, 36 * 9 - 1, 36 * 20, 1 << 20])
-def test_records_of_one_size_are_those_that_the_index_names(
+def test_a_batch_of_equal_sized_records_follows_the_index_if_one_was_added_again(
     directory: DirectoryStorage, again: int | None, bytes_max: int
 ) -> None:
     """Also where one was added again later, under the same size: then it stands elsewhere."""
@@ -205,7 +207,9 @@ def window_of(sizes: list[int], gap_bytes: int) -> tuple[bytes, list[int], list[
 
 @pytest.mark.parametrize("gap_bytes", [0, 77])
 @pytest.mark.parametrize("sizes", [[0], [10, 900, 10], [100_000] * 4])
-def test_records_are_picked_from_their_locations(loops: Any, sizes: list[int], gap_bytes: int) -> None:
+def test_picking_records_stops_at_the_window_the_byte_limit_or_a_wrong_id(
+    loops: Any, sizes: list[int], gap_bytes: int
+) -> None:
     window, locations, records = window_of(sizes, gap_bytes)
     assert loops.pick_records(window, locations, 1, 5, 1 << 20) == (b"".join(records), len(sizes))
     assert loops.pick_records(window[:-1], locations, 1, 5, 1 << 20) == (

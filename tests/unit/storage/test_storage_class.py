@@ -56,7 +56,7 @@ def test_empty_leftovers_of_another_storage_are_not_an_obstacle(tmp_path: Path, 
 
 
 @pytest.mark.fault("F15")
-def test_an_index_without_its_first_file_is_refused_also_where_no_entry_is_stored(tmp_path: Path) -> None:
+def test_an_index_without_its_current_file_is_rejected_even_if_no_entry_is_stored(tmp_path: Path) -> None:
     """It may hold fences of ledgers that nobody wrote to."""
     made = storage(tmp_path / "ledgers")
     made.open()
@@ -68,7 +68,7 @@ def test_an_index_without_its_first_file_is_refused_also_where_no_entry_is_store
         opened(tmp_path / "ledgers")
 
 
-def test_an_index_whose_making_was_interrupted_is_made(tmp_path: Path) -> None:
+def test_an_index_whose_creation_was_interrupted_opens(tmp_path: Path) -> None:
     index = tmp_path / "index" / "current" / "ledgers"
     index.mkdir(parents=True)
     (index / "MANIFEST-000001").write_bytes(b"anything")

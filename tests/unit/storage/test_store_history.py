@@ -20,7 +20,7 @@ def ids(*ledger_ids: int) -> LedgerIdArray:
     return np.array(sorted(ledger_ids), np.int64)
 
 
-def test_everything_is_loaded_again_from_whichever_directory_has_it(tmp_path: Path) -> None:
+def test_the_history_is_loaded_from_whichever_directory_has_it(tmp_path: Path) -> None:
     """`bookie expand` may put a new directory first."""
     history = StoreHistory(OsFs(), [tmp_path])
     record = fmt.GenerationRecord(7, True, 1, 2, 3, 4, 5, 6, (8, 9))

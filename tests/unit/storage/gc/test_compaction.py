@@ -49,7 +49,7 @@ def mixed(disk: Disk) -> Disk:
 RECORD = fmt.SIZE_BYTES + len(entry_of(0, 0))
 
 
-def test_what_a_log_holds_comes_from_its_map_and_live_bytes_follow_the_ledgers(mixed: Disk) -> None:
+def test_the_live_bytes_of_a_log_decrease_as_its_ledgers_are_deleted(mixed: Disk) -> None:
     mixed.refresh()
     assert mixed.usage(0) == (7 * RECORD, 7 * RECORD)
     mixed.delete(2)
@@ -60,7 +60,7 @@ def test_what_a_log_holds_comes_from_its_map_and_live_bytes_follow_the_ledgers(m
     assert mixed.usage(0) == (7 * RECORD, 0)
 
 
-def test_only_closed_logs_are_checked(mixed: Disk) -> None:
+def test_the_open_log_is_kept_even_if_all_its_ledgers_are_deleted(mixed: Disk) -> None:
     mixed.delete(1, 2, 3)
     mixed.compact()
     assert mixed.logs() == [4]  # dead too, but it is written to
@@ -128,7 +128,7 @@ def test_a_log_with_very_many_ledgers_has_no_record_and_is_scanned_only_once(
     assert [mixed.usage(log_id) for log_id in (0, 1)] == [(7 * RECORD, 4 * RECORD), (7 * RECORD, 3 * RECORD)]
 
 
-def test_a_record_of_another_file_under_the_same_id_is_not_believed(mixed: Disk) -> None:
+def test_a_cached_record_of_another_file_with_the_same_log_id_is_ignored(mixed: Disk) -> None:
     """It tells of a larger log, in which no ledger is alive: believed, the log would be deleted."""
     store = EntryLogMetadataIndex.open(mixed.current / "metadata-cache")
     store.put(EntryLogMetadata(0, 100 * KIB, 0, {}))
@@ -185,7 +185,7 @@ def test_a_bad_header_or_map_does_not_cost_a_live_ledger(mixed: Disk, damage: Ca
     assert [mixed.read(1, entry_id) for entry_id in range(14)] == [entry_of(1, n) for n in range(14)]
 
 
-def test_the_scan_of_a_log_without_a_map_reports_the_same(mixed: Disk) -> None:
+def test_scanning_a_log_without_a_map_gives_the_same_metadata_as_the_map(mixed: Disk) -> None:
     path = mixed.current / "0.log"
     by_map = read_metadata(mixed.fs, path, 0)
     mixed.overwrite(0, 8, bytes(12))
@@ -199,7 +199,7 @@ def test_a_log_without_entries_is_deleted(disk: Disk, size_bytes: int) -> None:
     assert disk.logs() == []
 
 
-def test_live_entries_move_byte_for_byte_and_the_old_logs_go(mixed: Disk) -> None:
+def test_a_compaction_moves_live_entries_unchanged_and_deletes_the_old_logs(mixed: Disk) -> None:
     mixed.delete(2)
     before = sum((mixed.current / fmt.file_name(i)).stat().st_size for i in mixed.logs())
     done = mixed.compact()
@@ -221,7 +221,7 @@ def test_a_copy_is_a_sealed_log_that_compacts_like_any_other(mixed: Disk) -> Non
     assert mixed.logs() == [4]
 
 
-def test_entries_added_again_and_deleted_ledgers_win_over_their_copies(mixed: Disk) -> None:
+def test_a_compaction_does_not_undo_a_concurrent_add_or_deletion(mixed: Disk) -> None:
     """T10: both happen between the copy and the change of the index."""
     compactor_move = mixed.directory.move_entries
     once = threading.Event()
@@ -260,7 +260,7 @@ def test_a_corrupt_log_is_left_alone_and_keeps_no_other_from_being_compacted(mix
 
 
 @pytest.mark.fault("F21")
-def test_what_cannot_be_scanned_is_left_alone(mixed: Disk) -> None:
+def test_a_log_that_cannot_be_scanned_is_kept_and_reported(mixed: Disk) -> None:
     mixed.overwrite(0, 8, bytes(12))
     mixed.overwrite(0, fmt.FIRST_POSITION + RECORD, b"\xee" * 20)
     mixed.delete(1, 2)
@@ -296,7 +296,7 @@ def test_a_compaction_that_was_cut_off_is_finished_by_the_index(mixed: Disk) -> 
     assert {0, 1, 2, 3} & set(mixed.logs()) == set()
 
 
-def test_a_reader_that_asked_the_index_before_the_log_went_finds_the_entry(mixed: Disk) -> None:
+def test_a_read_succeeds_if_a_compaction_deletes_its_log_after_the_lookup(mixed: Disk) -> None:
     mixed.delete(2)
     windows = mixed.directory._reader.read_windows
     first = threading.Event()
@@ -312,7 +312,7 @@ def test_a_reader_that_asked_the_index_before_the_log_went_finds_the_entry(mixed
     assert mixed.directory.load_entries([(1, 0)]) == [entry_of(1, 0)]
 
 
-def test_small_logs_are_put_together_when_asked_and_not_again_and_again(disk: Disk, tmp_path: Path) -> None:
+def test_small_logs_are_merged_on_request_and_only_once(disk: Disk, tmp_path: Path) -> None:
     for life in range(4):  # each start leaves a small log
         disk.add(1, life)
         disk.add(2, life)
@@ -339,7 +339,7 @@ def test_the_emptiest_logs_come_first_and_fit_one_log_together(mixed: Disk) -> N
     assert plan_compactions(logs, CompactionThreshold(0.3), 8 * KIB) == []
 
 
-def test_one_small_log_is_not_written_again_alone() -> None:
+def test_a_single_small_log_is_not_rewritten_only_for_being_small() -> None:
     small = CompactionThreshold(0.9, log_bytes=1000)
     assert plan_compactions({1: LogUsage(100, 95)}, small, 1000) == []
     assert plan_compactions({1: LogUsage(100, 85)}, small, 1000) == [[1]]
@@ -370,7 +370,7 @@ def test_a_stopped_compaction_leaves_everything_as_it_was(mixed: Disk) -> None:
     assert not list(mixed.current.glob("*compact*"))
 
 
-def test_the_pace_holds_entries_and_bytes_to_their_rates() -> None:
+def test_the_rate_limiter_waits_according_to_either_entries_or_bytes() -> None:
     waited: list[float] = []
 
     class Clock(threading.Event):
@@ -510,7 +510,7 @@ def test_a_log_whose_map_lost_a_ledger_far_behind_its_start_is_kept(tmp_path: Pa
     disk.close()
 
 
-def test_a_dead_log_without_a_map_is_read_before_it_goes(disk: Disk) -> None:
+def test_a_seemingly_dead_log_without_a_map_is_kept_if_its_scan_finds_corruption(disk: Disk) -> None:
     """As a crash leaves it. Its only entry of a stored ledger shows the id of a deleted one."""
     disk.add(1, 0)
     disk.add(2, *range(7))
@@ -580,7 +580,7 @@ class NoLinks(OsFs):
         raise PermissionError(errno.EPERM, "Operation not permitted", old, None, new)
 
 
-def test_a_file_system_without_links_gets_its_space_back(tmp_path: Path) -> None:
+def test_a_compaction_frees_space_on_a_file_system_without_hard_links(tmp_path: Path) -> None:
     disk = Disk(tmp_path, NoLinks())
     for entry_id in range(14):
         disk.add(1, entry_id)

@@ -165,7 +165,9 @@ def test_ledgers_that_are_deleted_at_once_do_not_delay_lookups(tmp_path: Path) -
     ledgers.close()
 
 
-def test_t2_the_16_byte_key_of_a_rebuilt_index_wins_until_the_ledger_changes(tmp_path: Path) -> None:
+def test_t2_the_16_byte_key_of_a_rebuilt_index_has_precedence_until_the_ledger_changes(
+    tmp_path: Path,
+) -> None:
     database = raw(tmp_path / "ledgers")
     for ledger_id in (5, 6, 7):
         database.put(fmt.ledger_key(ledger_id), fmt.pack_ledger_data(fmt.LedgerData(False, KEY)))
@@ -220,7 +222,7 @@ def test_a_record_that_breaks_the_format_of_ledgers_is_corrupt(
     ledgers.close()
 
 
-def test_a_location_that_is_none_is_corrupt(tmp_path: Path) -> None:
+def test_a_location_of_the_wrong_size_is_corrupt(tmp_path: Path) -> None:
     database = raw(tmp_path / "locations")
     database.put(fmt.entry_key(1, 0), b"seven")
     database.close()
@@ -238,7 +240,7 @@ def test_undefined_storage_flags_are_corrupt(value: bytes) -> None:
         fmt.unpack_storage_flags(value)
 
 
-def test_an_index_in_use_cannot_be_opened_again_and_a_closed_one_says_so(tmp_path: Path) -> None:
+def test_opening_an_index_twice_or_using_a_closed_one_fails(tmp_path: Path) -> None:
     locations = open_locations(tmp_path)
     with pytest.raises(BookieStartError, match="cannot open the index"):
         open_locations(tmp_path)
@@ -260,7 +262,9 @@ def test_a_corrupt_index_is_one_clear_error(tmp_path: Path) -> None:
         open_locations(tmp_path)
 
 
-def test_offline_sees_a_running_bookie_and_leaves_no_trace(tmp_path: Path) -> None:
+def test_an_offline_tool_reads_the_indexes_of_a_running_bookie_without_changing_a_file(
+    tmp_path: Path,
+) -> None:
     ledgers, locations = LedgersIndex.open(tmp_path / "ledgers"), open_locations(tmp_path)
     ledgers.write({3: fmt.LedgerData(True, KEY)}, [])
     locations.put([fmt.entry_key(3, 0), fmt.entry_key(3, 1)], [1028, 1228])
@@ -290,7 +294,9 @@ MUST_MATCH = (
 
 
 @pytest.mark.parametrize("name", ["ledgers", "locations"])
-def test_the_options_are_those_of_java(tmp_path: Path, name: str) -> None:
+def test_the_options_that_affect_compatibility_match_those_of_apache_bookkeeper(
+    tmp_path: Path, name: str
+) -> None:
     """Sizes of buffers, blocks, files and thread pools may differ, as may the number of files in level 0."""
     LedgersIndex.open(tmp_path / "ledgers").close()
     open_locations(tmp_path).close()
@@ -375,7 +381,7 @@ def test_corruption_in_an_offline_index_names_the_file_and_not_its_link(tmp_path
 # The cache of entry logs' metadata
 
 
-def test_a_corrupt_cache_of_metadata_is_made_anew(tmp_path: Path) -> None:
+def test_a_corrupt_metadata_cache_is_recreated_empty(tmp_path: Path) -> None:
     path = tmp_path / "metadata-cache"
     store = EntryLogMetadataIndex.open(path)
     store.put(EntryLogMetadata(7, 100, 60, {1: 60}))
@@ -389,7 +395,7 @@ def test_a_corrupt_cache_of_metadata_is_made_anew(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_record_that_cannot_be_read_or_is_of_another_log_counts_as_none(tmp_path: Path) -> None:
+def test_a_cached_record_that_is_unreadable_or_of_another_log_counts_as_missing(tmp_path: Path) -> None:
     store = EntryLogMetadataIndex.open(tmp_path / "metadata-cache")
     store._database.put(pack_key(7), b"no metadata")
     store._database.put(pack_key(8), encode(EntryLogMetadata(9, 100, 60, {1: 60})))
@@ -407,7 +413,7 @@ def test_tombstones_are_not_ledgers(tmp_path: Path) -> None:
     ledgers.close()
 
 
-def test_an_index_that_once_had_no_space_is_closed_all_the_same(
+def test_closing_an_index_only_logs_an_earlier_write_error(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """RocksDB says so once more at the end; what was synced is there."""
@@ -447,7 +453,7 @@ def test_an_index_on_a_full_disk_can_be_read(
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT, errno.EIO])
-def test_an_error_of_the_index_keeps_its_kind(tmp_path: Path, number: int) -> None:
+def test_an_error_of_rocksdb_keeps_its_errno(tmp_path: Path, number: int) -> None:
     with (
         pytest.raises(OSError, match="locations") as caught,
         database.translate_errors(tmp_path / "locations"),

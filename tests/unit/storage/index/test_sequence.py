@@ -21,7 +21,7 @@ def log_of(index: Path) -> Path:
     return max(index.glob("*.log"))
 
 
-def test_no_kill_and_no_work_of_rocksdb_makes_an_index_refused(tmp_path: Path) -> None:
+def test_an_index_opens_after_a_kill_at_any_point_of_random_work(tmp_path: Path) -> None:
     """Changes, syncs, deletions, compactions; a copy of the files at any time, as a kill would leave them."""
     rng = random.Random(4)
     path = tmp_path / "locations"
@@ -47,7 +47,9 @@ def test_no_kill_and_no_work_of_rocksdb_makes_an_index_refused(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("left", [0.0, 0.5, 0.99])
-def test_a_log_that_lost_synced_changes_is_refused_again_and_again(tmp_path: Path, left: float) -> None:
+def test_an_index_whose_log_lost_synced_changes_is_rejected_at_every_start(
+    tmp_path: Path, left: float
+) -> None:
     index = opened(tmp_path / "locations")
     for entry_id in range(20):
         index.put([fmt.entry_key(7, entry_id)], [0x404])
@@ -61,7 +63,7 @@ def test_a_log_that_lost_synced_changes_is_refused_again_and_again(tmp_path: Pat
             opened(tmp_path / "killed")
 
 
-def test_what_was_not_synced_may_be_lost(tmp_path: Path) -> None:
+def test_an_index_whose_log_lost_only_unsynced_changes_opens(tmp_path: Path) -> None:
     index = opened(tmp_path / "locations")
     index.put([fmt.entry_key(7, 0)], [0x404])
     index.sync()
@@ -77,7 +79,7 @@ def test_what_was_not_synced_may_be_lost(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("note", [None, b"", b"12x", b"\0" * 21])
-def test_an_index_without_a_readable_note_is_taken(tmp_path: Path, note: bytes | None) -> None:
+def test_an_index_without_a_readable_sequence_number_is_accepted(tmp_path: Path, note: bytes | None) -> None:
     if note is not None:
         (tmp_path / "bkctl-synced").write_bytes(note)
     check_synced(tmp_path, 0)

@@ -59,7 +59,9 @@ async def test_entries_are_written_once(tmp_path: Path, fs: OsFs) -> None:
         check(bookie, range(3))
 
 
-async def test_a_log_is_one_as_any_other_once_its_journal_is_not_needed(tmp_path: Path, fs: OsFs) -> None:
+async def test_a_journal_file_becomes_an_ordinary_entry_log_once_the_mark_has_passed_it(
+    tmp_path: Path, fs: OsFs
+) -> None:
     with opened(tmp_path, fs) as bookie:
         await fill(bookie, range(3))
         (log,) = bookie.currents[0].glob("*.log")
@@ -95,7 +97,9 @@ async def test_a_log_that_a_killed_bookie_left_is_read_by_a_scan(tmp_path: Path,
         check(bookie, range(3))
 
 
-async def test_a_log_that_is_a_journal_is_not_for_the_garbage_collection(tmp_path: Path, fs: OsFs) -> None:
+async def test_a_log_that_is_still_a_journal_file_is_not_offered_for_garbage_collection(
+    tmp_path: Path, fs: OsFs
+) -> None:
     with opened(tmp_path, fs) as bookie:
         await fill(bookie, range(3))
         (directory,) = bookie.storage.directories
@@ -109,7 +113,9 @@ async def test_a_log_that_is_a_journal_is_not_for_the_garbage_collection(tmp_pat
         assert directory.closed_log_ids() == [0]
 
 
-async def test_the_check_of_entry_logs_knows_them(tmp_path: Path, fs: OsFs) -> None:
+async def test_the_offline_check_verifies_a_former_journal_file_before_and_after_sealing(
+    tmp_path: Path, fs: OsFs
+) -> None:
     with opened(tmp_path, fs) as bookie:
         await fill(bookie, range(3))
         (log,) = bookie.currents[0].glob("*.log")
@@ -148,7 +154,9 @@ async def test_the_check_reads_each_byte_about_once(
         assert sum(sizes) < 3 * log.stat().st_size
 
 
-async def test_scraps_are_copied(tmp_path: Path, fs: OsFs, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_entries_in_short_pieces_of_the_journal_are_copied(
+    tmp_path: Path, fs: OsFs, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Many ledgers in turn, or groups of few bytes."""
     with opened(tmp_path, fs) as bookie:
         logs = bookie.storage.directories[0].journal_logs
@@ -161,7 +169,7 @@ async def test_scraps_are_copied(tmp_path: Path, fs: OsFs, monkeypatch: pytest.M
         check(bookie, range(3))
 
 
-async def test_what_is_in_no_journal_is_copied(tmp_path: Path, fs: OsFs) -> None:
+async def test_entries_are_copied_if_one_of_them_is_in_no_journal(tmp_path: Path, fs: OsFs) -> None:
     with opened(tmp_path, fs) as bookie:
         bookie.add(entry_of(1, 0))
         assert bookie.storage.directories[0].active.put(1, 1, entry_of(1, 1))
@@ -257,7 +265,7 @@ async def test_a_name_that_may_not_be_durable_is_not_used(tmp_path: Path) -> Non
         check(bookie, range(1))
 
 
-async def test_the_index_never_points_to_what_a_power_loss_takes(tmp_path: Path) -> None:
+async def test_a_flush_syncs_a_journal_file_before_the_index_points_into_it(tmp_path: Path) -> None:
     """The journal's thread has written a group, and not synced it yet: the flush syncs it."""
     fs = FaultyFs()
     with opened(tmp_path / "bookie", fs) as bookie:
@@ -309,6 +317,6 @@ def _log_scan(filler: bytes) -> list[tuple[int, int]]:
     return [(entry.ledger_id, entry.entry_id) for entry in found]
 
 
-def test_corruption_in_front_of_whole_groups_is_found_behind_fillers_too() -> None:
+def test_later_groups_are_found_after_corruption_even_if_they_end_in_fillers() -> None:
     group = _entry() + journal_format.filler_record(len(_entry()), 512)
     assert journal_format.find_groups(bytes(512) + group + group, 6) == 512

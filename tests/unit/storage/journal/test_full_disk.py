@@ -100,7 +100,7 @@ def entries(directory: Path) -> list[int]:
 
 @pytest.mark.parametrize("payload_bytes", [10, 600_000], ids=["zeros ahead", "allocated"])
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
-def test_without_space_tokens_come_back_and_the_records_follow_once_there_is_space(
+def test_without_space_tokens_are_returned_and_the_records_are_written_later(
     tmp_path: Path, payload_bytes: int, number: int
 ) -> None:
     disk = SmallDisk(number=number)
@@ -136,7 +136,7 @@ def test_a_token_without_records_waits_for_everything_before_it(tmp_path: Path) 
     assert entries(tmp_path) == [0, 1]
 
 
-def test_buffers_are_free_again_while_there_is_no_space(tmp_path: Path) -> None:
+def test_a_journal_releases_the_callers_buffers_while_it_has_no_space(tmp_path: Path) -> None:
     """A checkpoint, which may make room, waits for nothing else than `written`."""
     disk = SmallDisk()
     with running(tmp_path, disk, preallocate_bytes=4096) as watched:
@@ -154,7 +154,7 @@ def test_buffers_are_free_again_while_there_is_no_space(tmp_path: Path) -> None:
     assert watched.journal.written == watched.journal.appended
 
 
-def test_half_a_group_that_was_written_is_written_again_in_its_place(tmp_path: Path) -> None:
+def test_a_partly_written_group_is_written_again_at_the_same_offset(tmp_path: Path) -> None:
     disk = SmallDisk("write_all", half=True)
     with running(tmp_path, disk) as watched:
         disk.full = True
@@ -179,7 +179,7 @@ def test_a_journal_starts_without_space_for_its_file(tmp_path: Path) -> None:
     assert entries(tmp_path) == [0]
 
 
-def test_the_old_file_grows_on_when_there_is_no_space_for_the_next(tmp_path: Path) -> None:
+def test_the_current_file_keeps_growing_while_there_is_no_space_for_the_next(tmp_path: Path) -> None:
     disk = SmallDisk("write")
     with running(tmp_path, disk, size_bytes_max=4096) as watched:
         disk.full = True
@@ -211,7 +211,7 @@ def test_the_last_blocks_are_used_where_the_whole_reserve_does_not_fit(tmp_path:
         assert watched.tokens("stalled") == []
 
 
-def test_a_stalled_journal_stops_and_what_it_held_was_never_acknowledged(tmp_path: Path) -> None:
+def test_a_stalled_journal_stops_without_acknowledging_its_waiting_records(tmp_path: Path) -> None:
     disk = SmallDisk()
     with running(tmp_path, disk, preallocate_bytes=4096) as watched:
         watched.journal.append([record(0)], "first")

@@ -96,7 +96,7 @@ def written(fs: Fs, directory: Path, settings: dict[str, Any]) -> tuple[list[byt
     return [(directory / f"{number:x}.txn").read_bytes() for number in journal_ids(fs, directory)], places
 
 
-def test_what_comes_while_a_group_is_written_is_the_next_one(tmp_path: Path) -> None:
+def test_appends_that_arrive_during_a_write_share_the_next_group_commit(tmp_path: Path) -> None:
     with running(NativeFs(), tmp_path) as (journal, told):
         for number in range(3000):
             journal.append([record(number, 10)], number)
@@ -146,7 +146,7 @@ def test_a_full_disk_is_awaited(tmp_path: Path) -> None:
     assert data.index(record(0)) < data.index(record(1)) < data.index(record(2))
 
 
-def test_the_queue_is_as_pythons() -> None:
+def test_the_compiled_queue_behaves_like_the_standard_librarys() -> None:
     appends: Any = native.compiled.GroupQueue()  # type: ignore[union-attr]
     with pytest.raises(queue.Empty):
         appends.get(timeout=0.001)

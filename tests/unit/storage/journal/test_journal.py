@@ -173,7 +173,7 @@ def test_a_token_completes_after_the_sync_of_its_bytes(tmp_path: Path) -> None:
     assert running.disk.events[:6] == ["write", "fdatasync", [0], "write", "fdatasync", [1]]
 
 
-def test_what_completed_survives_a_crash_that_drops_every_unsynced_byte(tmp_path: Path) -> None:
+def test_completed_appends_survive_a_crash_that_drops_every_unsynced_byte(tmp_path: Path) -> None:
     crashed = tmp_path / "crashed"
     crashed.mkdir()
     directory = tmp_path / "journal"
@@ -192,7 +192,7 @@ def test_what_completed_survives_a_crash_that_drops_every_unsynced_byte(tmp_path
     assert len(journal_ids(OsFs(), crashed)) > 3
 
 
-def test_a_group_is_bounded(tmp_path: Path) -> None:
+def test_a_group_commit_ends_when_it_reaches_its_size_limit(tmp_path: Path) -> None:
     with Running(tmp_path, group_bytes_max=3000) as running:
         running.hold()
         for i in range(1, 10):
@@ -293,14 +293,14 @@ def test_without_sync_a_token_completes_when_written(tmp_path: Path) -> None:
         assert running.journal.mark() > start
 
 
-def test_without_sync_the_last_bytes_are_synced_after_the_interval(tmp_path: Path) -> None:
+def test_without_sync_data_the_last_bytes_are_synced_after_the_interval(tmp_path: Path) -> None:
     with Running(tmp_path, sync_data=False, sync_interval_ms=20) as running:
         running.add(0)
         assert running.disk.data_synced.wait(WAIT_S)
     assert running.journal.mark().offset == 1024
 
 
-def test_without_sync_stop_syncs_all_the_same(tmp_path: Path) -> None:
+def test_a_stop_syncs_the_journal_even_without_sync_data(tmp_path: Path) -> None:
     with Running(tmp_path, sync_data=False, sync_interval_ms=3_600_000) as running:
         running.journal._synced_s = float("inf")  # no sync is due
         running.add(0)
@@ -364,7 +364,7 @@ def test_a_full_file_is_followed_by_the_next(tmp_path: Path) -> None:
     assert entry_ids(replayed(tmp_path)) == list(range(60))
 
 
-def test_a_file_that_is_to_end_is_followed_by_the_next_though_it_is_not_full(tmp_path: Path) -> None:
+def test_the_journal_starts_a_new_file_on_request_although_the_old_one_is_not_full(tmp_path: Path) -> None:
     with Running(tmp_path) as running:
         running.add(0)
         running.journal.end_file()
@@ -375,7 +375,7 @@ def test_a_file_that_is_to_end_is_followed_by_the_next_though_it_is_not_full(tmp
     assert len(journal_ids(OsFs(), tmp_path)) == 2
 
 
-def test_an_end_asked_for_during_a_sync_is_not_forgotten(tmp_path: Path) -> None:
+def test_a_request_for_a_new_file_during_a_sync_is_not_lost(tmp_path: Path) -> None:
     class Asking(Disk):
         asked = False
 
@@ -505,7 +505,7 @@ def replay_of(directory: Path, data: bytes, **kwargs: Any) -> list[JournalRecord
 
 
 @pytest.mark.fault("F13")
-def test_a_file_cut_at_any_byte_of_the_last_group_keeps_whole_records_alone(
+def test_a_file_cut_at_any_byte_of_the_last_group_replays_only_whole_records(
     tmp_path: Path, crash_case: tuple[bytes, int, int]
 ) -> None:
     data, begin, end = crash_case
@@ -577,7 +577,7 @@ def test_a_record_that_a_kill_tore_is_not_replayed(tmp_path: Path, length_first:
         assert [r.body for r in found[1:]] == ([key[4:]] if whole else []), written
 
 
-def test_an_unfinished_record_is_reported_at_any_end_of_what_is_read_at_once(tmp_path: Path) -> None:
+def test_a_torn_record_at_the_boundary_of_a_read_is_not_replayed(tmp_path: Path) -> None:
     torn = record(1, b"A" * 100 + bytes(7))
     for more_bytes in range(6):
         first = record(0, b"A" * (4 * 2**20 - 2 * 24 - len(torn) - more_bytes))
@@ -690,7 +690,9 @@ def test_records_of_unknown_kinds_are_skipped_with_a_warning(
         pytest.param(6, struct.pack(">i", journal_format.RECORD_BYTES_MAX + 1) + bytes(64), id="too long"),
     ],
 )
-def test_bytes_that_no_writer_leaves_are_corruption(tmp_path: Path, version: int, bad: bytes) -> None:
+def test_an_invalid_record_stops_the_replay_unless_skipping_is_enabled(
+    tmp_path: Path, version: int, bad: bytes
+) -> None:
     header = journal_format.header(version) if version >= 4 else b"BKLG" + version.to_bytes(4)
     data = header + record(0) + bad + record(1)
     with pytest.raises(CorruptDataError, match=f"corrupt at byte {len(header) + len(record(0))}: "):
@@ -722,7 +724,7 @@ def test_a_foreign_txn_file_is_named(tmp_path: Path) -> None:
         journal_ids(OsFs(), tmp_path)
 
 
-def test_any_bytes_are_scanned_without_an_exception_of_python(tmp_path: Path) -> None:
+def test_a_replay_of_arbitrary_bytes_succeeds_or_reports_corruption(tmp_path: Path) -> None:
     seeds = [b"\0", b"\1", b"\xff", b"BKLG", b"BKLG\0\0\0\6", b"\0\0\0\x10", b"\xff\xff\xff\0", record(0)]
     for count, (a, b) in itertools.product((1, 7, 200), itertools.permutations(seeds, 2)):
         for data in (a * count + b, journal_format.header(6) + a + b * count):
@@ -745,7 +747,9 @@ def ledger_dirs(tmp_path: Path) -> list[Path]:
 
 
 @pytest.mark.fault("F16")
-def test_the_highest_last_mark_counts(ledger_dirs: list[Path], caplog: pytest.LogCaptureFixture) -> None:
+def test_the_highest_readable_last_mark_of_all_directories_is_used(
+    ledger_dirs: list[Path], caplog: pytest.LogCaptureFixture
+) -> None:
     fs = OsFs()
     assert read_last_marks(fs, ledger_dirs, 0, 1) == ZERO_MARK
     write_last_mark(fs, ledger_dirs[1:2], 0, 1, LogMark(6, 512))
@@ -772,7 +776,7 @@ def test_each_of_several_journals_has_its_own_last_mark(ledger_dirs: list[Path])
     assert sorted(p.name for p in ledger_dirs[0].iterdir()) == ["lastMark.0", "lastMark.1"]
 
 
-def test_a_directory_that_fails_is_passed_over_unless_all_do(ledger_dirs: list[Path]) -> None:
+def test_writing_the_last_mark_fails_only_if_every_directory_fails(ledger_dirs: list[Path]) -> None:
     fs = OsFs()
     shutil.rmtree(ledger_dirs[0])
     write_last_mark(fs, ledger_dirs, 0, 1, LogMark(1, 512))

@@ -7,7 +7,7 @@ import pytest
 from bkctl.storage.journal.writer import _get_within
 
 
-def test_a_deadline_that_has_passed_at_once_ends_the_wait():
+def test_a_wait_with_a_tiny_timeout_never_hangs():
     for _ in range(20_000):  # a plain `get` hangs if it is delayed by a microsecond at the wrong moment
         with pytest.raises(queue.Empty):
             _get_within(queue.SimpleQueue(), 1e-9)
