@@ -75,7 +75,9 @@ def test_only_the_write_set_of_an_entry_is_named_for_it(metadata, entry_id, name
         (None, UNKNOWN),
     ],
 )
-async def test_the_metadata_decides_about_a_denial(tmp_path, metadata, expected):
+async def test_a_fencing_read_gets_a_denial_only_if_the_metadata_names_the_bookie(
+    tmp_path, metadata, expected
+):
     async with bookie_with(tmp_path, metadata) as server:
         assert await outcomes(server, 0) == await outcomes(server, -1) == {expected}
         assert server.storage.ledger(7).fenced

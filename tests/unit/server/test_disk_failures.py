@@ -180,7 +180,7 @@ async def test_a_version_3_add_that_waits_for_a_full_journal_is_refused_as_read_
         assert (answer.header.txnId, answer.addResponse.ledgerId, answer.addResponse.entryId) == (1, 7, 3)
 
 
-async def test_a_fence_is_answered_once_the_full_journal_has_space_again(tmp_path: Path) -> None:
+async def test_a_fence_gets_its_response_once_the_full_journal_has_space_again(tmp_path: Path) -> None:
     metadata, fs = MemoryStore(), TroubledFs(".txn")
     async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
         wire, fencing = await Wire.to(server), await Wire.to(server)
@@ -214,7 +214,7 @@ async def test_a_bookie_starts_read_only_when_the_journal_disk_is_full(tmp_path:
         assert (await wire.ask(add(7, 1))).rc == 0
 
 
-async def test_old_journals_go_when_their_disk_lacks_space(tmp_path: Path) -> None:
+async def test_old_journal_files_are_deleted_when_their_disk_lacks_space(tmp_path: Path) -> None:
     """What journalMaxBackups keeps is of no use to a bookie that cannot write."""
 
     fs = TroubledFs()
@@ -259,7 +259,7 @@ async def test_a_full_entry_log_disk_makes_the_bookie_read_only_until_there_is_s
             assert (await wire.ask(read(7, n))).entry == entry(7, n)
 
 
-async def test_a_peer_that_waits_for_cache_capacity_is_rejected_and_may_read_when_a_disk_is_full(
+async def test_an_add_that_waits_for_the_cache_is_rejected_on_a_full_disk_and_reads_continue(
     tmp_path: Path,
 ) -> None:
     fs = TroubledFs(".log")
@@ -410,7 +410,9 @@ async def test_the_minimum_for_entry_log_creation_makes_no_bookie_read_only(tmp_
         assert (await (await Wire.to(server)).ask(add(1, 0))).rc == 0
 
 
-async def test_the_reserve_is_kept_whatever_the_threshold_says(tmp_path: Path) -> None:
+async def test_a_bookie_becomes_read_only_at_its_reserve_even_below_the_usage_threshold(
+    tmp_path: Path,
+) -> None:
     fs = TroubledFs()
     settings = {"bkctl.ledgerReserveBytes": str(1 << 38), "diskCheckInterval": "10"}
     async with running_bookie(tmp_path, fs=fs, **settings) as server:
@@ -424,7 +426,7 @@ async def test_the_reserve_is_kept_whatever_the_threshold_says(tmp_path: Path) -
         await eventually_async(lambda: not server.bookie.read_only)
 
 
-async def test_recovery_adds_are_taken_by_a_full_bookie_down_to_their_own_limit(tmp_path: Path) -> None:
+async def test_a_full_bookie_accepts_recovery_adds_down_to_their_own_limit(tmp_path: Path) -> None:
     fs = TroubledFs()
     settings = {"minUsableSizeForHighPriorityWrites": str(1 << 35), "diskCheckInterval": "10"}
     async with running_bookie(tmp_path, fs=fs, **settings, **THRESHOLDS) as server:
@@ -553,7 +555,7 @@ async def test_a_journal_that_fails_while_the_bookie_stops_does_not_hold_it_up(t
     assert isinstance(server.failed.result(), OSError)
 
 
-def test_nothing_is_made_beneath_the_mount_point_of_a_disk_that_went(tmp_path: Path) -> None:
+def test_no_metadata_cache_is_created_below_the_mount_point_of_an_unmounted_disk(tmp_path: Path) -> None:
     """The first collection may come later than that."""
     with pytest.raises(FileNotFoundError):
         open_log_metadata(tmp_path, tmp_path)

@@ -40,7 +40,9 @@ def watch(server, prefix):
     ("role", "name", "limit_ms"),
     [(DirectoryRole.JOURNAL, "journal", 250), (DirectoryRole.LEDGERS, "ledgers", 1000)],
 )
-async def test_a_disk_is_slow_from_its_limit_until_half_of_it(tmp_path, role, name, limit_ms):
+async def test_a_disk_is_reported_as_slow_at_its_limit_until_it_is_below_half_of_that(
+    tmp_path, role, name, limit_ms
+):
     async with running_bookie(tmp_path) as server:
         news = watch(server, "disk_slow")
 
@@ -54,7 +56,7 @@ async def test_a_disk_is_slow_from_its_limit_until_half_of_it(tmp_path, role, na
         assert news_at(limit_ms / 2 - 1) == [f"disk_slow_over: {tmp_path / name} is no longer slow"]
 
 
-async def test_a_stuck_journal(tmp_path):
+async def test_a_stuck_journal_is_reported_and_so_is_its_recovery(tmp_path):
     async with running_bookie(tmp_path) as server:
         news, [(path, progress)] = watch(server, "journal_stuck"), server.watchdog.journals.items()
         progress.stuck = True
@@ -63,7 +65,7 @@ async def test_a_stuck_journal(tmp_path):
         assert news() == [f"journal_stuck_over: {path} syncs again"]
 
 
-async def test_a_full_disk(tmp_path, monkeypatch):
+async def test_a_full_directory_is_reported_and_so_is_its_recovery(tmp_path, monkeypatch):
     class FillingFs(OsFs):
         full = False
 
@@ -81,7 +83,7 @@ async def test_a_full_disk(tmp_path, monkeypatch):
         assert news() == [f"directory_full_over: {tmp_path}/ledgers is no longer full"]
 
 
-async def test_scrub_repairs_and_entries_without_an_intact_replica(tmp_path):
+async def test_the_scrub_reports_its_repairs_and_the_entries_without_an_intact_replica(tmp_path):
     async with running_pair(tmp_path) as pair:
         news = watch(pair.one.server, "entries_")
         for ledger_id in (1, 2):

@@ -152,7 +152,7 @@ def test_an_entry_belongs_here_once_its_segment_ended_and_its_write_set_names_th
 @pytest.mark.parametrize(
     ("metadata", "rc"), [(OPEN, 0), (MOVED_AWAY, 101), (IN_RECOVERY, 104), (CLOSED, 104), (None, 104)]
 )
-async def test_an_add_is_answered_as_the_metadata_says(
+async def test_the_state_and_ensemble_of_a_ledger_determine_the_result_of_its_first_add(
     tmp_path: Path, metadata: LedgerMetadata | None, rc: int
 ) -> None:
     async with cluster(tmp_path) as c:
@@ -164,7 +164,7 @@ async def test_an_add_is_answered_as_the_metadata_says(
 
 
 @pytest.mark.parametrize("known", ["unknown", "fenced", "limbo", "fenced, in limbo"])
-async def test_what_a_closed_ledger_has_here_is_stored_and_nothing_else(tmp_path: Path, known: str) -> None:
+async def test_a_closed_ledger_accepts_only_the_entries_up_to_its_end(tmp_path: Path, known: str) -> None:
     """In one run: an entry that comes late does not open the ledger to what is behind its end."""
     async with cluster(tmp_path) as c:
         await c.make(7, CLOSED)
@@ -182,7 +182,7 @@ async def test_what_a_closed_ledger_has_here_is_stored_and_nothing_else(tmp_path
         assert (await c.wire.ask(read(7, 4))).rc
 
 
-async def test_what_an_earlier_segment_has_here_is_stored_over_either_protocol(tmp_path: Path) -> None:
+async def test_an_entry_of_an_earlier_segment_is_accepted_over_either_protocol(tmp_path: Path) -> None:
     """The ledger goes on elsewhere, or here: then the writer's other adds are taken as always."""
     async with cluster(tmp_path) as c:
         await c.make(7, MOVED_AWAY)
@@ -230,14 +230,14 @@ async def test_a_wrong_password_adds_nothing_to_a_ledger_that_is_unknown_here(
             assert await c.add(ledger_id) == 0
 
 
-async def test_a_refused_v3_add_is_answered_in_v3(tmp_path: Path) -> None:
+async def test_a_rejected_v3_add_gets_a_v3_response(tmp_path: Path) -> None:
     async with cluster(tmp_path) as c:
         await c.make(7, CLOSED)
         response = await c.wire.ask_v3(pb.ADD_ENTRY, ledgerId=7, entryId=4, masterKey=KEY, body=entry(7, 4))
         assert response.addResponse.status == ResultCode.EFENCED.status
 
 
-async def test_a_pipeline_waits_together_and_is_answered_in_order(tmp_path: Path) -> None:
+async def test_pipelined_adds_wait_together_and_get_their_responses_in_order(tmp_path: Path) -> None:
     async with cluster(tmp_path) as c:
         await c.make(7)
         for entry_id in range(50):
@@ -247,7 +247,7 @@ async def test_a_pipeline_waits_together_and_is_answered_in_order(tmp_path: Path
 
 
 @pytest.mark.parametrize("version", [2, 3])
-async def test_a_pipeline_that_waited_is_taken_as_a_run(tmp_path: Path, version: int) -> None:
+async def test_pipelined_adds_that_waited_are_journaled_as_a_run(tmp_path: Path, version: int) -> None:
     """One by one, 4,000 adds held the event loop for 0.3 s at the begin of each ledger."""
     async with cluster(tmp_path) as c:
         await c.make(7)
@@ -267,7 +267,7 @@ async def test_a_pipeline_that_waited_is_taken_as_a_run(tmp_path: Path, version:
         assert journal.appended <= 5
 
 
-async def test_what_waited_waits_on_where_the_write_cache_is_full(tmp_path: Path) -> None:
+async def test_held_adds_that_exceed_the_write_cache_are_all_stored(tmp_path: Path) -> None:
     payload = bytes(200_000)
     async with cluster(tmp_path, dbStorage_writeCacheMaxSizeMb="4") as c:
         await c.make(7)
@@ -278,7 +278,7 @@ async def test_what_waited_waits_on_where_the_write_cache_is_full(tmp_path: Path
             assert (await c.wire.ask(read(7, entry_id))).entry[32:] == entry(7, entry_id, payload)[32:]
 
 
-async def test_the_store_is_asked_once_per_ledger(tmp_path: Path) -> None:
+async def test_the_metadata_is_read_only_for_the_first_add_of_a_ledger(tmp_path: Path) -> None:
     async with cluster(tmp_path) as c:
         await c.make(7)
         assert await c.add(7) == 0
@@ -286,7 +286,7 @@ async def test_the_store_is_asked_once_per_ledger(tmp_path: Path) -> None:
         assert await c.add(7, 1) == 0
 
 
-async def test_a_writer_of_the_past_is_refused_by_a_bookie_that_was_formatted(tmp_path: Path) -> None:
+async def test_a_formatted_bookie_rejects_the_old_writer_of_a_closed_ledger(tmp_path: Path) -> None:
     """Upstream issue 4812: replaced bookies under the old addresses acknowledge to a stale writer."""
     memory = MemoryStore()
     async with cluster(tmp_path / "before", memory) as c:
@@ -318,7 +318,7 @@ async def test_recovery_adds_are_not_checked_and_do_not_open_the_ledger_to_write
         assert await c.add(7, 4) == ResultCode.EFENCED.rc
 
 
-async def test_a_wrong_key_is_reported_before_the_store_is_asked(tmp_path: Path) -> None:
+async def test_a_wrong_key_is_reported_before_the_metadata_is_read(tmp_path: Path) -> None:
     async with cluster(tmp_path) as c:
         await c.make(7, CLOSED)
         assert await c.add(7, 0, flags=v2.RECOVERY_ADD) == 0
@@ -362,7 +362,9 @@ async def test_other_ledgers_of_the_connection_do_not_wait(
         assert (answer.ledger_id, answer.rc) == (7, 0)
 
 
-async def test_a_fence_that_comes_meanwhile_holds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_fence_that_arrives_during_the_check_rejects_the_held_add(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with cluster(tmp_path) as c:
         await c.make(7)
         await c.verify_identity()
@@ -382,7 +384,7 @@ async def test_an_id_that_no_ledger_can_have_is_a_bad_request(tmp_path: Path) ->
 @pytest.mark.parametrize(
     "trouble", [IncorrectParameterError("more than 10 digits"), MetadataSerializationError("no metadata")]
 )
-async def test_trouble_with_one_ledger_is_not_that_of_others(
+async def test_a_failed_lookup_of_one_ledger_does_not_affect_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: BookKeeperError
 ) -> None:
     async with cluster(tmp_path) as c:
@@ -410,7 +412,7 @@ def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize("trouble", [None, MetadataUnreachableError("away")], ids=["slow", "away"])
-async def test_a_new_ledger_is_taken_though_the_store_does_not_answer(
+async def test_a_new_ledger_accepts_adds_although_the_store_does_not_respond(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: BookKeeperError | None
 ) -> None:
     async with cluster(tmp_path) as c:
@@ -427,7 +429,7 @@ async def test_a_new_ledger_is_taken_though_the_store_does_not_answer(
 
 @pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize("why", ["listed", "not listed yet", "its fence may be forgotten"])
-async def test_an_old_ledger_is_refused_without_an_answer_and_asked_for_again(
+async def test_an_old_ledger_rejects_adds_without_the_store_and_is_checked_again_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
     """This bookie was fenced, replaced in the metadata, and formatted: no look before the start finds it."""
@@ -451,7 +453,7 @@ async def test_an_old_ledger_is_refused_without_an_answer_and_asked_for_again(
     await store.close()
 
 
-async def test_no_refusal_is_reported_where_the_store_answers_just_as_the_time_ends(
+async def test_no_rejection_is_logged_if_the_store_responds_just_at_the_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with cluster(tmp_path) as c:
@@ -490,7 +492,7 @@ async def test_a_store_that_fails_for_a_moment_fails_no_add(
         assert v2.decode_response(await c.wire.frame()).rc == 0
 
 
-async def test_a_ledger_whose_answer_is_late_holds_up_no_other_one(
+async def test_a_slow_lookup_of_one_ledger_delays_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fence_lookup, "_SHORT_WAIT_S", 1e6)
@@ -507,7 +509,7 @@ async def test_a_ledger_whose_answer_is_late_holds_up_no_other_one(
 
 
 @pytest.mark.usefixtures("short_waits")
-async def test_a_late_add_behind_a_fence_waits_for_the_store(
+async def test_an_add_to_a_fenced_ledger_waits_for_the_store_and_is_stored_if_it_belongs_here(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its ledger may have it for good, and a recovery that found the other copies sends no third one."""
@@ -527,7 +529,9 @@ async def test_a_late_add_behind_a_fence_waits_for_the_store(
         assert {answer.entry_id: answer.rc for answer in answers} == {0: 0, 4: ResultCode.EFENCED.rc}
 
 
-async def test_only_ledgers_that_came_later_are_new(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_ledgers_outside_a_complete_listing_after_the_start_count_as_new(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Also where the session was lost while they were listed: the next server may lag behind."""
     monkeypatch.setattr(fence_lookup, "_LIST_RETRY_S", 0.01)
     memory = MemoryStore()
@@ -569,7 +573,7 @@ class _Peer:
         self.paused.discard(reason)
 
 
-def test_what_waits_is_bounded_and_the_peer_is_paused() -> None:
+def test_a_peer_is_paused_when_the_held_adds_reach_their_byte_limit() -> None:
     asked: dict[int, Callable[[AddVerdict], None]] = {}
     adds = FenceCheck(asked.__setitem__, held_bytes_max=100)
     peer, taken = _Peer(), []
@@ -581,7 +585,7 @@ def test_what_waits_is_bounded_and_the_peer_is_paused() -> None:
     assert adds.hold(peer, LedgerId(8), 1000, lambda: taken.append(1000)), "a single frame always fits"
 
 
-def test_only_the_ledger_that_was_asked_for_is_let_through() -> None:
+def test_a_verdict_applies_only_to_the_held_adds_of_its_own_ledger() -> None:
     asked: dict[int, Callable[[AddVerdict], None]] = {}
     adds = FenceCheck(asked.__setitem__, held_bytes_max=100)
 

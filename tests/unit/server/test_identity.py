@@ -32,7 +32,7 @@ def identity(**settings: str) -> str:
     return bookie_id_of(loaded, bookie_address(loaded, 3181))
 
 
-def test_an_interface_has_an_address_and_maybe_a_name() -> None:
+def test_the_listening_interface_provides_the_address_or_host_name_of_the_id() -> None:
     assert identity(listeningInterface="lo") == "127.0.0.1:3181"
     name = socket.gethostbyaddr("127.0.0.1")[0]
     assert identity(listeningInterface="lo", useHostNameAsBookieID="true") == f"{name}:3181"
@@ -40,7 +40,7 @@ def test_an_interface_has_an_address_and_maybe_a_name() -> None:
         identity(listeningInterface="no-such-interface")
 
 
-def test_a_name_that_leads_to_this_machine_alone_is_refused_with_its_address() -> None:
+def test_a_name_that_resolves_to_a_loopback_address_is_rejected_with_that_address() -> None:
     """As Debian's /etc/hosts has it for a machine's own name."""
     with pytest.raises(
         BookieStartError, match=r"^localhost resolves to 127\.0\.0\.1, a loopback .* /etc/hosts"
@@ -56,7 +56,7 @@ async def test_a_bookie_keeps_the_name_that_its_directories_have(tmp_path: Path)
     assert identity(**by_name, journalDirectories=f"{tmp_path}/other") != "127.0.0.1:3181"
 
 
-async def test_an_address_that_comes_later_does_not_rename_a_bookie(
+async def test_a_new_address_of_its_interface_does_not_rename_an_existing_bookie(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_bookie(tmp_path, bookieId=""):
@@ -71,7 +71,7 @@ async def test_an_address_that_comes_later_does_not_rename_a_bookie(
 @pytest.mark.parametrize(
     ("told", "ip"), [("127.0.0.2", "127.0.0.2"), ("::1", "::1"), ("192.0.2.1", "127.0.0.1")]
 )
-def test_a_bookie_listens_on_its_advertised_address(
+def test_a_bookie_listens_on_its_advertised_address_if_its_interface_has_it(
     monkeypatch: pytest.MonkeyPatch, told: str, ip: str
 ) -> None:
     """If the interface has that address; another one belongs to a machine between them."""
@@ -80,7 +80,7 @@ def test_a_bookie_listens_on_its_advertised_address(
     assert listening_host(settings) == ip
 
 
-async def test_a_bookie_keeps_the_longest_of_the_names_of_its_machine(
+async def test_an_existing_bookie_keeps_the_qualified_host_name_in_its_id(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That one was its id before it was the first name, as for Apache's bookie."""
@@ -100,7 +100,7 @@ def test_the_name_of_an_interface_is_cut_at_its_first_dot(monkeypatch: pytest.Mo
     assert identity(listeningInterface="lo", **both) == "host:3181"
 
 
-def test_a_name_that_leads_elsewhere_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_host_name_that_resolves_to_another_address_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     knows(monkeypatch, {"old.example": "192.0.2.9"}, name="old.example")
     with pytest.raises(BookieStartError, match=r"^useHostNameAsBookieID=true: 127\.0\.0\.1 has the name old"):
         identity(listeningInterface="lo", useHostNameAsBookieID="true")
@@ -136,7 +136,7 @@ def knows(monkeypatch: pytest.MonkeyPatch, addresses: dict[str, str], name: str 
     monkeypatch.setattr(socket, "gethostbyaddr", lambda _: (name, [], []))
 
 
-def test_an_interface_with_ipv6_alone_has_that_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interface_with_only_ipv6_addresses_needs_a_bookie_id(monkeypatch: pytest.MonkeyPatch) -> None:
     has_addresses(monkeypatch, "fe80::1%eth9", "::1")
     assert identity(listeningInterface="eth9", bookieId="six") == "six"
     with pytest.raises(BadInputError, match="::1 needs a bookieId"):
@@ -154,7 +154,7 @@ def test_an_interface_with_ipv6_alone_has_that_address(monkeypatch: pytest.Monke
         ({"listeningInterface": "lo", "advertisedAddress": "bookie-1"}, "127.0.0.1"),
     ],
 )
-def test_a_bookie_listens_where_it_was_configured_to(settings: dict[str, str], host: str) -> None:
+def test_the_listening_host_follows_from_the_address_settings(settings: dict[str, str], host: str) -> None:
     assert listening_host(load_bookie_settings(None, settings)) == host
 
 
@@ -168,7 +168,7 @@ def test_a_bookie_listens_where_it_was_configured_to(settings: dict[str, str], h
         pytest.param("::1", socket.AF_INET6, "::1", marks=pytest.mark.skipif(NO_IPV6, reason="no IPv6")),
     ],
 )
-async def test_both_families_reach_a_bookie(
+async def test_a_bookie_is_reachable_over_ipv4_and_ipv6(
     tmp_path: Path, address: str, family: socket.AddressFamily, reached: str
 ) -> None:
     async with running_bookie(tmp_path, advertisedAddress=address, bookieId="b") as server:
@@ -176,7 +176,9 @@ async def test_both_families_reach_a_bookie(
         writer.close()
 
 
-def test_quotes_are_not_part_of_a_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_quoted_directory_is_rejected_unless_it_already_exists(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     conf = tmp_path / "bk_server.conf"
     conf.write_text(f'\nledgerDirectories="{tmp_path}/a","{tmp_path}/b"\njournalDirectories={tmp_path}/j\n')
@@ -192,7 +194,7 @@ def test_quotes_are_not_part_of_a_directory(tmp_path: Path, monkeypatch: pytest.
         pass
 
 
-def test_directories_may_have_to_have_a_disk_each(tmp_path: Path) -> None:
+def test_ledger_directories_on_one_disk_are_rejected_if_that_is_configured(tmp_path: Path) -> None:
     said = {"journalDirectories": f"{tmp_path}/j", "ledgerDirectories": f"{tmp_path}/a,{tmp_path}/b"}
     with lock_directories(load_bookie_settings(None, said)):
         pass

@@ -48,7 +48,7 @@ async def connected() -> tuple[asyncio.Transport, socket.socket]:
     return transport, peer
 
 
-def test_a_lone_add_is_answered_while_the_event_loop_stalls(tmp_path: Path) -> None:
+def test_a_lone_add_gets_its_response_while_the_event_loop_stalls(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running_bookie(tmp_path) as server:
             peer = socket.create_connection((server.address.host, server.address.port), timeout=60)
@@ -93,7 +93,7 @@ def test_a_peer_that_starts_to_wait_just_as_the_journal_finishes_continues(tmp_p
     run(scenario())
 
 
-def test_answers_keep_the_order_of_the_adds() -> None:
+def test_responses_keep_the_order_of_the_adds_across_the_thread_and_the_event_loop() -> None:
     """A group that the event loop has not heard of yet goes first."""
     said: list[Any] = []
     queued: list[Any] = []
@@ -113,7 +113,7 @@ def test_answers_keep_the_order_of_the_adds() -> None:
     assert said == [("thread", "a"), "no room", ("loop", "b"), ("thread", "c")]
 
 
-def test_thousands_of_fences_are_answered_in_many_turns_and_all_in_order() -> None:
+def test_thousands_of_fences_complete_in_order_over_many_iterations() -> None:
     queued: list[Any] = []
     soon = lambda call, *arguments: queued.append((call, arguments))  # noqa: E731
     turns: list[list[Any]] = []
@@ -137,7 +137,7 @@ def test_thousands_of_fences_are_answered_in_many_turns_and_all_in_order() -> No
     assert not queued, "the thread answers again"
 
 
-def test_an_answer_never_leaves_within_another_one() -> None:
+def test_a_response_is_not_sent_directly_while_the_transport_has_buffered_bytes() -> None:
     async def scenario() -> None:
         transport, peer = await connected()
         send = direct_sender(transport)

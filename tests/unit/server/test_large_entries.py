@@ -6,7 +6,7 @@ from tests.support.embedded_bookie import Wire, add, entry, read, running_bookie
 MIB = 1 << 20
 
 
-async def test_they_are_stored_between_small_ones_and_the_cache_shrinks_again(tmp_path):
+async def test_large_entries_are_stored_between_small_ones_and_the_cache_shrinks_again(tmp_path):
     payloads = [bytes([n]) * size for n, size in enumerate((10, 3 * MIB, 4 * MIB, 10, 3 * MIB, 10))]
     async with running_bookie(tmp_path, dbStorage_writeCacheMaxSizeMb="4") as server:
         wire = await Wire.to(server)

@@ -76,7 +76,7 @@ async def test_a_request_leaves_no_cycle(tmp_path: Path, name: str, checked: str
     assert left.total() < TIMES, left
 
 
-async def test_a_read_whose_ledger_went_while_it_waited_leaves_no_cycle(tmp_path: Path) -> None:
+async def test_a_read_whose_ledger_was_deleted_while_it_waited_leaves_no_cycle(tmp_path: Path) -> None:
     async with running_bookie(tmp_path) as server:
         with cyclic_garbage() as left:
             answers = {type((await server.reads.load([(UNKNOWN, 0)]))[0]) for _ in range(TIMES)}

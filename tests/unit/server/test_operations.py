@@ -29,7 +29,7 @@ async def test_an_added_entry_is_read_back_as_it_came(tmp_path: Path) -> None:
         assert await wire.ask(read(7, -1)) == v2.ReadResponse(0, 7, -1, entry(7, 0))
 
 
-async def test_pipelined_adds_are_answered_in_order_with_their_ids(tmp_path: Path) -> None:
+async def test_pipelined_adds_get_their_responses_in_order_with_their_ids(tmp_path: Path) -> None:
     async with running_bookie(tmp_path) as server:
         wire = await Wire.to(server)
         wire.send(b"".join(add(ledger, n, b"x" * n).encode() for n in range(300) for ledger in (3, 4)))
@@ -44,7 +44,7 @@ async def test_pipelined_adds_are_answered_in_order_with_their_ids(tmp_path: Pat
     ("state", "rc"),
     [("open", E.EOK), ("fenced", E.EFENCED), ("limbo", E.EIO), ("another key", E.EUA), ("unknown", E.EOK)],
 )
-async def test_ledgers_that_take_turns_on_a_connection_are_judged_each_by_itself(
+async def test_interleaved_adds_each_get_the_result_for_their_own_ledger(
     tmp_path: Path, state: str, rc: ResultCode, loops: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One batch of three ledgers; the one in the middle is in this state. Sizes are alike, then grow."""
@@ -72,7 +72,7 @@ async def test_ledgers_that_take_turns_on_a_connection_are_judged_each_by_itself
         assert (await wire.ask(read(9, -1))).entry == entry(9, 49, payloads[9, 49])
 
 
-async def test_pipelined_v3_adds_are_judged_each_by_itself(
+async def test_interleaved_v3_adds_each_get_the_result_for_their_own_ledger(
     tmp_path: Path, loops: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Of three ledgers in turn the one in the middle is fenced; a recovery's adds come between."""
@@ -160,7 +160,7 @@ async def test_a_rejected_request_gets_its_code_and_affects_no_other(
         ),
     ],
 )
-async def test_what_cannot_be_understood_closes_that_connection_only(tmp_path: Path, garbage: bytes) -> None:
+async def test_an_invalid_frame_closes_only_its_own_connection(tmp_path: Path, garbage: bytes) -> None:
     async with running_bookie(tmp_path) as server:
         wire, other = await Wire.to(server), await Wire.to(server)
         assert (await other.ask(add(7, 0))).rc == 0
@@ -231,7 +231,7 @@ async def test_a_batch_read_counts_bytes_as_upstream_does(tmp_path: Path) -> Non
         assert (await wire.ask(v2.BatchReadRequest(0, 7, 10, 57, 1, 100))).rc == E.ENOENTRY.rc
 
 
-async def test_auth_without_a_provider_says_that_it_is_disabled(tmp_path: Path) -> None:
+async def test_a_bookie_without_a_provider_responds_that_authentication_is_disabled(tmp_path: Path) -> None:
     async with running_bookie(tmp_path) as server:
         wire = await Wire.to(server)
         answer = await wire.ask_v3(pb.AUTH, authPluginName="sasl", payload=b"x")
@@ -256,7 +256,7 @@ async def test_v3_adds_and_reads_carry_the_greatest_lac(tmp_path: Path) -> None:
         assert (answer.status, answer.readResponse.status) == (pb.ENOLEDGER, pb.ENOLEDGER)
 
 
-async def test_many_v3_reads_at_once_leave_others_their_turn(tmp_path: Path) -> None:
+async def test_many_pipelined_v3_reads_are_spread_over_several_event_loop_iterations(tmp_path: Path) -> None:
     async with running_bookie(tmp_path) as server:
         wire, other = await Wire.to(server), await Wire.to(server)
         assert (await other.ask(add(7, 0))).rc == 0
@@ -362,7 +362,7 @@ async def test_a_long_poll_gets_the_same_response_from_the_cache_as_from_the_dis
         assert spawned
 
 
-async def test_a_deferred_add_is_answered_and_force_makes_it_durable(tmp_path: Path) -> None:
+async def test_a_deferred_add_and_a_force_of_any_ledger_succeed(tmp_path: Path) -> None:
     async with running_bookie(tmp_path) as server:
         wire = await Wire.to(server)
         answer = await wire.ask_v3(
@@ -389,7 +389,7 @@ async def test_the_list_of_entries_has_a_group_per_run(tmp_path: Path) -> None:
         assert (await wire.ask_v3(pb.GET_LIST_OF_ENTRIES_OF_LEDGER, ledgerId=8)).status == pb.ENOLEDGER
 
 
-async def test_what_a_bookie_lists_it_has_synced(tmp_path: Path) -> None:
+async def test_a_bookie_syncs_a_ledger_before_it_lists_the_entries(tmp_path: Path) -> None:
     """A worker of autorecovery lets another copy go because of this one."""
 
     async with running_bookie(tmp_path) as server:
@@ -404,7 +404,7 @@ async def test_what_a_bookie_lists_it_has_synced(tmp_path: Path) -> None:
         assert synced == [7]
 
 
-async def test_bookie_info_gives_only_what_was_asked(tmp_path: Path) -> None:
+async def test_bookie_info_contains_only_the_requested_fields(tmp_path: Path) -> None:
     async with running_bookie(tmp_path) as server:
         wire = await Wire.to(server)
         both = (await wire.ask_v3(pb.GET_BOOKIE_INFO, requested=3)).getBookieInfoResponse
@@ -413,7 +413,7 @@ async def test_bookie_info_gives_only_what_was_asked(tmp_path: Path) -> None:
         assert (one.HasField("totalDiskCapacity"), one.HasField("freeDiskSpace")) == (False, True)
 
 
-async def test_unserved_v3_operations_and_start_tls_are_answered(tmp_path: Path) -> None:
+async def test_unsupported_v3_operations_and_versions_get_an_error_response(tmp_path: Path) -> None:
     async with running_bookie(tmp_path) as server:
         wire = await Wire.to(server)
         start_tls = v3.new_request(pb.START_TLS, 5)
@@ -443,7 +443,7 @@ async def test_a_read_only_bookie_serves_reads_fences_and_recovery_adds(tmp_path
         assert (await wire.ask(add(7, 2, flags=v2.RECOVERY_ADD | v2.HIGH_PRIORITY))).rc == E.EREADONLY.rc
 
 
-def test_more_reads_than_are_worked_on_at_once_are_all_answered(tmp_path: Path) -> None:
+def test_reads_beyond_the_concurrency_limit_all_get_their_responses(tmp_path: Path) -> None:
     """After a restart they come from the disk, and the limits pause and resume the peer."""
     metadata = MemoryStore()
 

@@ -49,7 +49,9 @@ def synced(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return calls
 
 
-async def test_a_bookie_syncs_the_drive_too(tmp_path: Path, synced: list[str]) -> None:
+async def test_journals_and_indexes_get_a_full_sync_where_the_system_needs_one(
+    tmp_path: Path, synced: list[str]
+) -> None:
     large = bytes(_MIB)
     metadata = MemoryStore()
     async with running_bookie(tmp_path, metadata=metadata) as server:
@@ -100,14 +102,14 @@ def test_space_is_reserved_by_writing_where_the_system_has_no_other_way(
     assert (tmp_path / "f").stat().st_blocks * 512 >= 3 * _MIB
 
 
-def test_the_doctor_measures_syncs(tmp_path: Path, synced: list[str]) -> None:
+def test_the_doctor_measures_full_syncs_and_leaves_no_file(tmp_path: Path, synced: list[str]) -> None:
     assert sync_times(tmp_path).error == ""
     assert synced
     assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.parametrize(("soft", "allowed"), [(256, 10_240), (20_000, 20_000)])
-def test_as_many_files_are_allowed_as_the_system_takes(
+def test_the_limit_of_open_files_is_raised_as_far_as_the_system_allows(
     monkeypatch: pytest.MonkeyPatch, soft: int, allowed: int
 ) -> None:
     """macOS says that there is no limit, and refuses more than 10,240."""
@@ -124,7 +126,7 @@ def test_as_many_files_are_allowed_as_the_system_takes(
     assert limits == [allowed]
 
 
-def test_a_kernel_without_large_pages_has_write_caches(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_write_cache_works_on_a_kernel_without_huge_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """It answers EINVAL, as every kernel does to advice that it does not know."""
     monkeypatch.setattr(mmap, "MADV_HUGEPAGE", 1_000, raising=False)
     assert WriteCache(_MIB).put(1, 0, bytes(32))

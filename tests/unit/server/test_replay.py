@@ -16,7 +16,7 @@ from tests.support.embedded_bookie import Wire, add, metadata_store, running_boo
 MIB = 1 << 20
 
 
-def test_a_replay_reports_its_bytes_up_to_all_of_them(tmp_path: Path) -> None:
+def test_the_reported_progress_of_a_replay_rises_to_the_total_size(tmp_path: Path) -> None:
     """More than one journal file, and room at the end that was only reserved."""
     told: list[tuple[int, int, bool]] = []
     settings = {"journalMaxSizeMB": "3", "flushInterval": "600000", "dbStorage_writeCacheMaxSizeMb": "64"}

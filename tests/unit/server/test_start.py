@@ -55,7 +55,9 @@ async def check_some(directory: Path, metadata: MemoryStore) -> None:
         assert (await wire.ask(wrong_key)).rc == ResultCode.EUA.rc  # compared with the stored key
 
 
-def test_everything_is_there_after_an_orderly_stop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_orderly_stop_keeps_all_data_and_leaves_nothing_to_replay(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     """In entry logs and indexes: nothing is left to replay."""
     caplog.set_level(logging.INFO)
 
@@ -71,7 +73,9 @@ def test_everything_is_there_after_an_orderly_stop(tmp_path: Path, caplog: pytes
     asyncio.run(scenario())
 
 
-def test_peers_do_not_wait_until_it_has_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_peer_that_connects_during_the_start_fails_instead_of_waiting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A client that gets no answer for as long as a replay takes would wait for its timeout."""
     opened, reached, go_on = phases._open_directories, threading.Event(), threading.Event()
 
@@ -121,7 +125,7 @@ async def test_everything_acknowledged_is_there_after_a_crash(tmp_path: Path) ->
     await check_some(home, metadata)
 
 
-def test_a_bookie_that_is_killed_again_and_again_replays_each_record_once(
+def test_a_bookie_that_is_killed_repeatedly_replays_each_record_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -235,7 +239,9 @@ async def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("count", [2, 3])
-async def test_several_journals_and_ledger_directories(tmp_path: Path, count: int) -> None:
+async def test_entries_in_several_journal_and_ledger_directories_survive_a_restart(
+    tmp_path: Path, count: int
+) -> None:
     metadata = MemoryStore()
     directories = {
         "journalDirectories": ",".join(str(tmp_path / f"j{n}") for n in range(2)),

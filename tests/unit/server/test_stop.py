@@ -9,7 +9,7 @@ from tests.support.embedded_bookie import running_bookie
 
 
 @pytest.mark.parametrize("fails", [False, True])
-async def test_a_stop_is_clean_only_with_its_last_checkpoint(
+async def test_a_stop_counts_as_clean_only_if_its_last_checkpoint_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: bool
 ) -> None:
     async with running_bookie(tmp_path) as server:

@@ -31,7 +31,7 @@ def test_one_module_hands_work_from_the_event_loop_to_threads():
     }
 
 
-def test_no_object_asks_itself_for_an_attribute():
+def test_no_object_calls_hasattr_on_itself():
     def asks(node):
         return calls("hasattr")(node) and name_of(node.args[0]) == "self"
 

@@ -137,7 +137,9 @@ async def test_a_separate_index_directory_takes_its_ledger_directory_offline(tmp
     [("disk-", errno.EIO), ("disk-1", errno.ENOSPC), ("disk-1", errno.EMFILE)],
     ids=["all disks", "full disk", "too many files"],
 )
-async def test_no_directory_goes_offline_for(tmp_path: Path, failing: str, number: int) -> None:
+async def test_no_directory_goes_offline_if_all_fail_or_space_or_descriptors_run_out(
+    tmp_path: Path, failing: str, number: int
+) -> None:
     site = Site(tmp_path)
     async with site.bookie() as server:
         wire = await write_both(server)
@@ -238,7 +240,7 @@ async def test_an_unreadable_directory_is_offline_from_the_start(tmp_path: Path)
         await check_only_one_serves(server, 0, 2)
 
 
-async def test_a_missing_directory_needs_consent_and_an_intact_one(tmp_path: Path) -> None:
+async def test_a_start_with_a_missing_directory_needs_consent_and_another_intact_one(tmp_path: Path) -> None:
     site, consent = Site(tmp_path), {"bkctl.acceptMissingDirectories": "true"}
     async with site.bookie() as server:
         await write_both(server)

@@ -75,7 +75,9 @@ def reject_links(monkeypatch, site, number):
 
 @pytest.mark.parametrize("keep_data", [True, False])
 @pytest.mark.parametrize("cause", ["failure", "command", "crash", "start", "no links"])
-async def test_the_next_disk_receives_the_entries(site, monkeypatch, cause, keep_data):
+async def test_the_next_disk_receives_the_unflushed_entries_of_an_offline_directory(
+    site, monkeypatch, cause, keep_data
+):
     if cause == "no links":
         reject_links(monkeypatch, site, errno.EPERM)
     async with site.bookie() as server:
@@ -217,7 +219,7 @@ async def test_a_reused_id_is_recognized_after_another_disk_has_served(site):
         assert await stored(server) == [UNKNOWN, UNKNOWN]
 
 
-async def test_a_clock_jump_is_no_reuse(site, monkeypatch):
+async def test_a_jump_of_the_bookies_clock_is_not_mistaken_for_a_reused_id(site, monkeypatch):
     monkeypatch.setattr(LedgerIdentifier, "run", AsyncMock())  # an identity would decide
     async with site.bookie() as server:
         await write(server)
@@ -229,7 +231,7 @@ async def test_a_clock_jump_is_no_reuse(site, monkeypatch):
 
 
 @pytest.mark.parametrize("metadata", [OPEN, CLOSED], ids=["open", "closed"])
-async def test_an_offline_directory_is_lost_only_if_the_operator_says_so(site, metadata):
+async def test_an_offline_directory_counts_as_lost_only_if_the_operator_names_its_bookie(site, metadata):
     async with site.bookie() as server, client_over(await metadata_store(site.metadata), PATIENT) as client:
         await write(server, metadata)
         await fail(site, server)

@@ -62,7 +62,7 @@ async def fail(site, server):
 
 @pytest.mark.parametrize("disk", ["flushed", "unflushed", "empty"])
 @pytest.mark.parametrize(("token", "expected"), [(1, SERVED), (2, UNKNOWN)], ids=["undo", "reuse"])
-async def test_the_identity_decides_although_every_clock_says_otherwise(site, disk, token, expected):
+async def test_the_identity_decides_although_every_clock_suggests_otherwise(site, disk, token, expected):
     metadata = replace(CLOSED, ctime_ms=now_ms() + (HOUR_MS if token == 1 else -HOUR_MS))
     async with site.bookie() as server:
         await create(server, metadata, 1)

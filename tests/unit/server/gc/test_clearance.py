@@ -162,7 +162,9 @@ async def test_a_ledger_that_both_the_index_and_a_restored_store_lack_is_kept_un
 
 
 @pytest.mark.parametrize("obstacle", ["is retained", "was restored", "cannot be verified"])
-async def test_an_otherwise_collectable_ledger_is_not_cleared(tmp_path, monkeypatch, obstacle):
+async def test_a_ledger_is_not_cleared_if_it_is_retained_restored_or_unverifiable(
+    tmp_path, monkeypatch, obstacle
+):
     async with world(tmp_path) as w:
         guard, ledger_id = w.server.guard, await w.create(described(["other"], last=2))
         replicas = Mock(missing_replica=AsyncMock(return_value=""))

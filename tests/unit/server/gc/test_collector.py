@@ -85,7 +85,7 @@ async def world(tmp_path: Path, **overrides: str) -> AsyncIterator[World]:
             await store.close()
 
 
-async def test_a_ledger_that_was_deleted_is_gone_and_its_disk_space_is_back(tmp_path: Path) -> None:
+async def test_a_collection_removes_a_deleted_ledger_and_reclaims_its_logs(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         await w.write(1, count=20)
         await w.flush()
@@ -120,7 +120,7 @@ async def test_requests_are_served_between_the_deletions_of_cached_ledgers(
         run.cancel()
 
 
-async def test_a_forced_run_and_a_full_disk_also_give_back_what_is_dead_in_the_newest_log(
+async def test_a_forced_run_or_a_full_disk_also_reclaims_the_newest_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing is added to a full disk: its newest log would never be full, and the bookie never writable."""
@@ -145,7 +145,7 @@ async def test_a_forced_run_and_a_full_disk_also_give_back_what_is_dead_in_the_n
         assert await w.wire.ask(read(3, 2)) == v2.ReadResponse(0, 3, 2, entry(3, 2, b"x" * 1000))
 
 
-async def test_nothing_is_deleted_on_a_disk_that_was_mounted_over_the_bookies(tmp_path: Path) -> None:
+async def test_nothing_is_deleted_on_a_disk_that_was_mounted_over_the_bookies_own(tmp_path: Path) -> None:
     """Its logs are another bookie's: of ledgers that this one does not know."""
     async with world(tmp_path) as w:
         await w.write(1, count=20)
@@ -182,7 +182,7 @@ async def test_nothing_is_deleted_on_a_disk_that_is_mounted_while_the_logs_are_r
         assert log_ids(current, OsFs()) == held != []
 
 
-async def test_a_major_compaction_copies_what_is_alive(tmp_path: Path) -> None:
+async def test_a_major_compaction_copies_only_the_live_entries(tmp_path: Path) -> None:
     async with world(tmp_path, compactionRate="100000") as w:
         await w.create(1)
         await w.create(2)
@@ -338,7 +338,7 @@ async def stray_node(w: World) -> None:
         stray_node,
     ],
 )
-async def test_where_the_metadata_leaves_a_doubt_nothing_is_deleted(
+async def test_nothing_is_deleted_if_the_store_or_its_listing_cannot_be_trusted(
     tmp_path: Path, trouble: Callable[[World], object]
 ) -> None:
     async with world(tmp_path) as w:
@@ -351,7 +351,7 @@ async def test_where_the_metadata_leaves_a_doubt_nothing_is_deleted(
         assert status.error.startswith("ledgers: ")
 
 
-async def test_what_was_verified_before_a_failure_is_deleted_durably(tmp_path: Path) -> None:
+async def test_ledgers_that_were_verified_before_a_failure_are_deleted_durably(tmp_path: Path) -> None:
     async with world(tmp_path, gcOverreplicatedLedgerMaxConcurrentRequests="1") as w:
         await w.write(1, listed=False)
         await w.write(2)
@@ -432,7 +432,7 @@ async def test_a_pause_ends_a_compaction_that_runs_and_loses_nothing(tmp_path: P
             assert answer == v2.ReadResponse(0, 2, entry_id, entry(2, entry_id, b"\2" * 1000))
 
 
-async def test_full_disks_force_a_run_if_the_settings_say_so(tmp_path: Path) -> None:
+async def test_full_disks_force_a_run_if_that_is_configured(tmp_path: Path) -> None:
     async with world(tmp_path, isForceGCAllowWhenNoSpace="true") as w:
         await w.write(1, listed=False)
         w.collector.update_disk_usage([0.9999])
@@ -440,7 +440,7 @@ async def test_full_disks_force_a_run_if_the_settings_say_so(tmp_path: Path) -> 
         await eventually_async(lambda: not w.held())
 
 
-async def test_one_run_at_a_time(tmp_path: Path) -> None:
+async def test_a_second_run_is_rejected_while_one_is_in_progress(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         first = asyncio.create_task(w.collector.run_now())
         await asyncio.sleep(0)
@@ -448,7 +448,7 @@ async def test_one_run_at_a_time(tmp_path: Path) -> None:
         assert await first
 
 
-async def test_runs_come_by_themselves(tmp_path: Path) -> None:
+async def test_collections_run_periodically_without_a_request(tmp_path: Path) -> None:
     async with world(tmp_path, gcWaitTime="20") as w:
         await w.write(1, listed=False)
         async with asyncio.timeout(60):

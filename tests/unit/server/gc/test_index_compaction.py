@@ -56,7 +56,7 @@ async def compacting(storage: Any, interval_s: float, until: Callable[[], bool])
         await compaction.close()
 
 
-def test_every_directory_is_compacted_again_and_again_off_the_loop() -> None:
+def test_every_directory_is_compacted_periodically_on_a_thread() -> None:
     one, other = Directory(), Directory()
     asyncio.run(compacting(Storage(one, other), 0.001, lambda: min(one.count, other.count) >= 3))
     assert one.thread.startswith("index-compaction")
@@ -69,7 +69,9 @@ def test_an_offline_directory_is_not_compacted() -> None:
     assert offline.count == 0
 
 
-def test_a_failure_is_reported_and_the_next_time_comes(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failed_compaction_is_logged_and_repeated_after_the_interval(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     def fail(_stopped: threading.Event) -> None:
         raise OSError(errno.EIO, "index /x/locations: no room")
 
@@ -78,7 +80,9 @@ def test_a_failure_is_reported_and_the_next_time_comes(caplog: pytest.LogCapture
     assert "was not compacted" in caplog.text
 
 
-def test_the_interval_is_stretched_by_up_to_as_much_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_interval_is_randomly_extended_to_at_most_twice_its_length(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     slept = []
 
     async def sleep(seconds: float) -> None:
@@ -124,7 +128,7 @@ def test_an_operator_compacts_one_index_once() -> None:
     asyncio.run(run())
 
 
-def test_a_stop_waits_for_the_slice_that_runs_and_no_more() -> None:
+def test_a_stop_signals_the_running_compaction_to_end() -> None:
     begun = threading.Event()
 
     def work(stopped: threading.Event) -> None:
@@ -169,7 +173,7 @@ def test_deleted_entries_free_their_space_and_the_rest_stays(tmp_path: Path, kno
     close()
 
 
-def test_a_stop_leaves_out_the_slices_that_follow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stop_skips_the_remaining_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     storage, _, close = stored(tmp_path, 0)
     for ledger_id in range(1000):
         storage.create_ledger(ledger_id, b"")

@@ -39,7 +39,7 @@ async def old_cluster(directory: Path) -> World:
     return w
 
 
-async def test_an_empty_listing_of_a_cluster_without_instance_id_is_not_believed(tmp_path: Path) -> None:
+async def test_an_empty_listing_of_a_cluster_without_an_instance_id_deletes_nothing(tmp_path: Path) -> None:
     w = await old_cluster(tmp_path)
     await w.add(1, [0])
     error, held = await w.collect(), w.held()
@@ -50,7 +50,9 @@ async def test_an_empty_listing_of_a_cluster_without_instance_id_is_not_believed
 
 
 @pytest.mark.parametrize("step", ["children", "exists"], ids=["listing", "second lookup"])
-async def test_a_store_that_is_wiped_during_a_collection_makes_no_garbage(tmp_path: Path, step: str) -> None:
+async def test_nothing_is_deleted_if_the_store_is_wiped_during_a_collection(
+    tmp_path: Path, step: str
+) -> None:
     async with world(tmp_path) as w:
         ledger_id = await w.written(described([ME]))
         tree, root = w.server.store.tree, w.store.root
@@ -71,7 +73,9 @@ async def test_a_store_that_is_wiped_during_a_collection_makes_no_garbage(tmp_pa
 
 
 @pytest.mark.parametrize("with_cookie", [False, True], ids=["instance id", "instance id and cookie"])
-async def test_another_cluster_in_the_same_place_makes_no_garbage(tmp_path: Path, with_cookie: bool) -> None:
+async def test_nothing_is_deleted_if_another_cluster_has_replaced_the_store(
+    tmp_path: Path, with_cookie: bool
+) -> None:
     async with world(tmp_path) as w:
         await w.add(100, [0])
         await w.restart()  # this session has not listed the ledgers of the old cluster
@@ -339,7 +343,7 @@ async def test_a_recovery_is_never_denied_a_ledger_that_was_handed_off(tmp_path:
             await w.restart()
 
 
-async def test_the_record_ends_when_every_entry_has_been_moved_back(tmp_path: Path) -> None:
+async def test_a_ledger_is_no_longer_handed_off_once_every_entry_has_been_moved_back(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ledger_id = await w.written(described("a", last=2))
         await w.collect()
@@ -353,7 +357,7 @@ async def test_the_record_ends_when_every_entry_has_been_moved_back(tmp_path: Pa
         assert [await w.read(ledger_id, n, fencing=True) for n in (1, 4)] == ["EOK", "ENOENTRY"]
 
 
-async def test_the_record_ends_with_the_ledger_so_that_its_id_can_be_used_again(tmp_path: Path) -> None:
+async def test_a_deleted_ledger_is_no_longer_handed_off_so_that_its_id_can_be_reused(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ledger_id = await w.written(described("a", last=2))
         await w.collect()

@@ -164,7 +164,7 @@ def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(integrity_check, "_RETRY_S_MAX", 0.1)
 
 
-async def test_what_is_missing_is_copied_byte_for_byte(tmp_path: Path) -> None:
+async def test_the_check_copies_the_missing_entries_unchanged_and_ends_limbo(tmp_path: Path) -> None:
     metadata, peers = MemoryStore(), FakePeers()
     ledgers = {
         1: ledger(CLOSED, (ME, A, B), last=9),
@@ -197,7 +197,9 @@ async def test_only_entries_of_the_bookies_own_stripe_are_copied(tmp_path: Path)
         assert asked == {(A, 0), (A, 3), (A, 6), (B, 1), (B, 4), (B, 7)}
 
 
-async def test_a_corrupt_replica_is_not_taken_and_another_one_is(tmp_path: Path) -> None:
+async def test_a_corrupt_replica_is_skipped_and_the_entry_is_copied_from_another_bookie(
+    tmp_path: Path,
+) -> None:
     metadata, peers = MemoryStore(), FakePeers()
     flipped = bytearray(stored(1, 3))
     flipped[-1] ^= 1
@@ -246,7 +248,7 @@ async def test_a_lost_entry_blocks_no_other_and_limbo_ends_once_it_is_given_up(
         assert await entries(server, 1) == {n: stored(1, n) for n in range(20) if n != 3}
 
 
-async def test_peers_that_are_unavailable_delay_the_check(tmp_path: Path) -> None:
+async def test_a_ledger_stays_in_limbo_until_one_of_its_other_bookies_is_available(tmp_path: Path) -> None:
     metadata, peers = MemoryStore(), FakePeers()
     peers.down = {A, B}
     described = ledger(CLOSED, (ME, A, B), last=9)
@@ -258,7 +260,7 @@ async def test_peers_that_are_unavailable_delay_the_check(tmp_path: Path) -> Non
         assert len(await entries(server, 1)) == 10
 
 
-async def test_a_bookie_that_does_not_answer_is_asked_once_for_a_segment(tmp_path: Path) -> None:
+async def test_an_unresponsive_bookie_gets_only_one_request_for_a_segment(tmp_path: Path) -> None:
     metadata, peers = MemoryStore(), FakePeers(size=200_000)
     peers.down = {A}
     described = ledger(CLOSED, (ME, A, B), last=39)
@@ -342,7 +344,7 @@ async def test_a_deleted_ledger_is_left_to_the_garbage_collection(tmp_path: Path
         assert server.storage.ledger(1) is None
 
 
-async def test_a_check_that_another_server_began_is_ended(tmp_path: Path) -> None:
+async def test_a_check_that_another_implementation_began_is_completed(tmp_path: Path) -> None:
     """It has the flag set, and closed ledgers out of limbo that lack entries."""
 
     metadata, peers = MemoryStore(), FakePeers()
@@ -354,7 +356,7 @@ async def test_a_check_that_another_server_began_is_ended(tmp_path: Path) -> Non
         assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
 
 
-async def test_more_than_the_caches_hold_is_copied(tmp_path: Path) -> None:
+async def test_a_ledger_that_exceeds_the_write_cache_is_copied_completely(tmp_path: Path) -> None:
     metadata, peers = MemoryStore(), FakePeers(size=200_000)
     described = ledger(CLOSED, (ME, A, B), last=49)
     small = {"dbStorage_writeCacheMaxSizeMb": "4", "bkctl.queuedAddBytesMax": str(1 << 20)}
@@ -364,7 +366,7 @@ async def test_more_than_the_caches_hold_is_copied(tmp_path: Path) -> None:
         assert found == {n: stored(1, n, 200_000) for n in range(50)}
 
 
-async def test_the_rate_is_kept(tmp_path: Path) -> None:
+async def test_copying_is_limited_to_the_configured_rate(tmp_path: Path) -> None:
     metadata, peers = MemoryStore(), FakePeers(size=10_000)
     described = ledger(CLOSED, (ME, A, B), last=99)
     slow = {"bkctl.integrityBytesPerSecond": str(2_000_000)}
@@ -382,7 +384,7 @@ async def test_the_rate_is_kept(tmp_path: Path) -> None:
         assert now() - began[0] > 0.3  # 1 MB takes half a second
 
 
-async def test_a_metadata_store_that_fails_ends_nothing(
+async def test_the_check_retries_while_the_metadata_store_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     metadata, peers = MemoryStore(), FakePeers()
@@ -425,7 +427,7 @@ def test_a_ledger_leaves_limbo_only_when_its_replicas_are_synced(
     asyncio.run(scenario())
 
 
-async def test_the_need_of_a_check_lasts_until_its_result_is_flushed(
+async def test_a_check_remains_required_until_its_result_is_flushed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     metadata, peers = MemoryStore(), FakePeers()

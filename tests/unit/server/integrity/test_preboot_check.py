@@ -95,7 +95,9 @@ async def refusal(directory: Path, metadata: MemoryStore, **overrides: str) -> s
         (ledger(IN_RECOVERY, (A, B, C)), LossAction.FENCED),  # the recovery may have written here
     ],
 )
-def test_what_the_metadata_reports_of_what_was_here(metadata: LedgerMetadata, trace: LossAction) -> None:
+def test_the_metadata_determines_whether_a_lost_ledger_is_fenced_or_only_in_limbo(
+    metadata: LedgerMetadata, trace: LossAction
+) -> None:
     assert loss_action_for(metadata, ME) is trace
 
 
@@ -150,7 +152,7 @@ async def test_a_first_start_notes_every_ledger_that_names_the_bookie(tmp_path: 
         assert server.storage.needs_integrity_check()
 
 
-async def test_a_new_bookie_of_a_cluster_without_its_traces_needs_no_check(tmp_path: Path) -> None:
+async def test_a_new_bookie_that_no_ledger_names_needs_no_check(tmp_path: Path) -> None:
     metadata = MemoryStore()
     await cluster(metadata, {5: _LEDGERS[5]})
     async with running_bookie(tmp_path, metadata=metadata) as server:
@@ -158,7 +160,7 @@ async def test_a_new_bookie_of_a_cluster_without_its_traces_needs_no_check(tmp_p
         assert not server.storage.needs_integrity_check()
 
 
-async def test_everything_negative_about_a_ledger_in_limbo_is_unknown(tmp_path: Path) -> None:
+async def test_a_ledger_in_limbo_gets_unknown_instead_of_any_denial(tmp_path: Path) -> None:
     metadata = MemoryStore()
     await cluster(metadata, _LEDGERS)
     async with running_bookie(tmp_path, metadata=metadata) as server:
@@ -181,7 +183,7 @@ async def test_everything_negative_about_a_ledger_in_limbo_is_unknown(tmp_path: 
         assert (await plain.ask(read(5, 0))).rc == ResultCode.ENOLEDGER.rc  # it never had one of these
 
 
-async def test_what_is_there_of_a_ledger_in_limbo_is_served(tmp_path: Path) -> None:
+async def test_a_ledger_in_limbo_serves_its_entries_but_not_its_last_entry_or_lac(tmp_path: Path) -> None:
     """A recovery or a repair may bring entries; what is newer may be missing all the same."""
 
     metadata = MemoryStore()
@@ -203,7 +205,7 @@ async def test_what_is_there_of_a_ledger_in_limbo_is_served(tmp_path: Path) -> N
         assert [lac.status, last.status, polled.status] == [EUNKNOWN.status] * 3
 
 
-async def test_no_writer_continues_in_limbo(tmp_path: Path) -> None:
+async def test_a_ledger_in_limbo_rejects_normal_adds(tmp_path: Path) -> None:
     """One whose ledger names the bookie last is fenced; another finds a bookie that lost nothing."""
 
     metadata = MemoryStore()
@@ -249,7 +251,7 @@ def test_limbo_is_stored_as_apache_bookkeeper_stores_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.fault("F42")
-async def test_a_ledger_with_corrupt_metadata_may_have_been_here(tmp_path: Path) -> None:
+async def test_a_ledger_with_corrupt_metadata_is_fenced_and_put_in_limbo(tmp_path: Path) -> None:
     """A new bookie starts all the same, beside a node among the ledgers that is none."""
 
     metadata = MemoryStore()
@@ -346,7 +348,9 @@ async def _written(tmp_path: Path, metadata: MemoryStore) -> None:
 
 
 @pytest.mark.fault("F32")
-async def test_a_wiped_directory_is_taken_in_when_asked(tmp_path: Path) -> None:
+async def test_a_wiped_directory_is_accepted_with_consent_and_its_ledgers_go_into_limbo(
+    tmp_path: Path,
+) -> None:
     """Only the ledgers that were in it are in limbo."""
 
     metadata = MemoryStore()
@@ -366,7 +370,7 @@ async def test_a_wiped_directory_is_taken_in_when_asked(tmp_path: Path) -> None:
         assert traces(server)[3] == (True, True)
 
 
-async def test_a_start_on_a_wiped_directory_that_dies_continues_without_being_asked_again(
+async def test_an_interrupted_start_on_a_wiped_directory_needs_no_second_consent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     metadata = MemoryStore()
@@ -383,7 +387,7 @@ async def test_a_start_on_a_wiped_directory_that_dies_continues_without_being_as
 
 
 @pytest.mark.fault("F32")
-async def test_foreign_data_is_never_taken_in(tmp_path: Path) -> None:
+async def test_a_directory_with_foreign_data_is_rejected_even_with_consent(tmp_path: Path) -> None:
     metadata = MemoryStore()
     await _written(tmp_path, metadata)
     version = tmp_path / "l1" / "current" / "VERSION"
@@ -401,7 +405,7 @@ async def test_foreign_data_is_never_taken_in(tmp_path: Path) -> None:
 
 
 @pytest.mark.fault("F16", "F32")
-async def test_a_lost_journal_puts_everything_of_it_in_limbo(tmp_path: Path) -> None:
+async def test_a_lost_journal_puts_all_its_ledgers_in_limbo(tmp_path: Path) -> None:
     """What entry logs have is served; the mark of the lost files is forgotten."""
 
     metadata = MemoryStore()
@@ -426,7 +430,7 @@ async def test_a_bookie_formatted_with_its_cookie_kept_needs_consent(tmp_path: P
         assert traces(server) == dict.fromkeys((2, 3, 4, 5), (True, True))
 
 
-async def test_a_directory_with_nothing_but_its_stamp_is_an_empty_one(tmp_path: Path) -> None:
+async def test_a_directory_with_nothing_but_its_cookie_counts_as_empty(tmp_path: Path) -> None:
     """A cookie that was written anew by hand proves no data."""
 
     metadata = MemoryStore()
@@ -475,7 +479,7 @@ async def test_unsynced_entries_are_lost_only_with_the_kernel_that_had_them(
     ("overrides", "lost"),
     [({}, False), ({"journalSyncData": "false"}, True), ({"journalWriteData": "false"}, True)],
 )
-async def test_what_another_server_left_is_judged_by_the_settings(
+async def test_a_crash_of_an_apache_bookie_counts_as_a_loss_only_without_journal_syncs(
     tmp_path: Path, overrides: dict[str, str], *, lost: bool
 ) -> None:
     metadata = MemoryStore()
@@ -496,7 +500,7 @@ def test_a_clean_stop_loses_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.fault("F14")
-async def test_records_that_a_replay_skips_may_be_entries(tmp_path: Path) -> None:
+async def test_skipping_invalid_journal_records_puts_the_ledgers_in_limbo(tmp_path: Path) -> None:
     metadata = MemoryStore()
     home = tmp_path / "bookie"
     await _killed(home, metadata)

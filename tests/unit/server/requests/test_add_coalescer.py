@@ -261,7 +261,9 @@ def test_a_bulk_writer_returns_to_the_event_loop(
     runner.run(scenario())
 
 
-def test_backpressure_takes_precedence(tmp_path: Path, runner: asyncio.Runner) -> None:
+def test_a_paused_connection_is_not_read_at_the_end_of_an_interval(
+    tmp_path: Path, runner: asyncio.Runner
+) -> None:
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
             wire = await control.writer(7)

@@ -31,7 +31,7 @@ async def test_an_authenticated_client_may_do_everything(tmp_path: Path) -> None
         assert after == v2.AuthPacket("AuthDisabledPlugin", b"")
 
 
-async def test_before_that_all_else_is_refused(tmp_path: Path) -> None:
+async def test_other_requests_are_rejected_until_the_client_has_authenticated(tmp_path: Path) -> None:
     async with running_bookie(tmp_path, **with_logins(tmp_path)) as server:
         wire = await Wire.to(server)
         for operation, fields in (
@@ -79,7 +79,9 @@ async def test_a_rejected_client_gets_one_clear_response(
         assert server.storage.ledger(1) is None
 
 
-async def test_a_new_user_may_come_in_at_once(tmp_path: Path) -> None:
+async def test_a_user_that_is_added_to_the_jaas_file_can_authenticate_without_a_restart(
+    tmp_path: Path,
+) -> None:
     async with running_bookie(tmp_path, **with_logins(tmp_path)) as server:
         (tmp_path / "jaas.conf").write_text(JAAS.replace("user_hd", 'user_hugo="new"\n    user_hd'))
         assert (await log_in_v3(await Wire.to(server), "hugo", "new")).status == pb.EOK
@@ -106,7 +108,7 @@ async def test_another_kind_of_login_is_refused(tmp_path: Path) -> None:
         ({"bkctl.rightsFile": "/none"}, "/none: cannot read the permissions file"),
     ],
 )
-async def test_a_bookie_does_not_start_with_what_it_cannot_keep(
+async def test_a_bookie_does_not_start_with_unusable_authentication_settings(
     settings: dict[str, str], fault: str, tmp_path: Path
 ) -> None:
     with pytest.raises(BadInputError, match=fault):

@@ -60,7 +60,7 @@ async def test_each_operation_needs_its_permission(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("rights", "code"), [("read", ResultCode.EUA), ("write", ResultCode.EBADREQ)])
-async def test_an_add_that_is_too_large_is_answered_too(
+async def test_an_oversized_add_gets_the_error_for_its_permission_and_keeps_the_connection(
     tmp_path: Path, rights: str, code: ResultCode
 ) -> None:
     """And the connection goes on."""

@@ -32,7 +32,7 @@ ROLES = {
         ("writer", "the certificate of localhost has no role in its OU, such as 0:writer"),
     ],
 )
-async def test_the_first_role_lets_a_client_in(
+async def test_a_certificate_is_accepted_only_if_its_first_role_is_authorized(
     tmp_path: Path, unit: str, reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     keys = authority().write_pem(tmp_path / "bookie")
@@ -68,7 +68,9 @@ async def test_a_certificate_has_the_permissions_of_its_name_and_its_roles(tmp_p
 
 
 @pytest.mark.parametrize("when", ["before", "with", "after"])
-async def test_java_s_clients_begin_their_login_around_start_tls(tmp_path: Path, when: str) -> None:
+async def test_a_java_client_may_begin_its_authentication_before_or_after_start_tls(
+    tmp_path: Path, when: str
+) -> None:
     """In clear, just before it, in the same packet or in the next one; they get the answer over TLS."""
     keys = authority().write_pem(tmp_path / "bookie") | {"bkctl.tlsRequired": "true"}
     async with running_bookie(tmp_path, **with_logins(tmp_path, **keys)) as server:

@@ -29,7 +29,9 @@ def large_v3(size: int) -> bytes:
 
 
 @pytest.mark.parametrize("size", SIZES)
-async def test_a_v2_add(tmp_path: Path, size: int, caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_oversized_v2_add_is_rejected_and_the_connection_continues(
+    tmp_path: Path, size: int, caplog: pytest.LogCaptureFixture
+) -> None:
     async with running_bookie(tmp_path, **LIMIT) as server:
         wire = await Wire.to(server)
         assert (await wire.ask(add(1, 0))).rc == 0
@@ -41,7 +43,9 @@ async def test_a_v2_add(tmp_path: Path, size: int, caplog: pytest.LogCaptureFixt
 
 
 @pytest.mark.parametrize("size", SIZES)
-async def test_a_v3_add(tmp_path: Path, size: int) -> None:
+async def test_an_oversized_v3_add_is_rejected_and_the_connection_continues(
+    tmp_path: Path, size: int
+) -> None:
     async with running_bookie(tmp_path, **LIMIT) as server:
         wire = await Wire.to(server)
         small = v3.new_request(pb.GET_BOOKIE_INFO, 100)

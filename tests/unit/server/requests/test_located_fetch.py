@@ -60,7 +60,7 @@ def open_files():
     return {os.path.realpath(fd) for fd in Path("/proc/self/fd").iterdir()}
 
 
-def test_it_gives_the_result_of_a_whole_fetch(disk):
+def test_a_located_fetch_gives_the_same_result_as_a_whole_fetch(disk):
     reads = missed(disk, read(1, 3), v2.BatchReadRequest(0, 1, 1, 9, 4, MIB), read(1, 5))
     disk.directory._read_ahead.count = 0
     fetched, fetch = disk.directory.fetch(reads, MIB), disk.directory.prepare_fetch(reads, MIB)
@@ -76,7 +76,7 @@ def test_the_index_and_closed_logs_are_left_to_a_whole_fetch(disk):
     assert disk.directory.prepare_fetch(missed(disk, read(1, 2), read(1, 3)), MIB) is None
 
 
-def test_it_runs_while_another_thread_holds_the_gil(disk):
+def test_a_located_fetch_runs_while_another_thread_holds_the_gil(disk):
     pool = disk.directory.read_pool
     fetches = [disk.directory.prepare_fetch(missed(disk, read(1, n)), MIB) for n in (2, 4)]
     run(disk, fetches[0])  # the thread has now started, and waits in the queue
@@ -88,7 +88,7 @@ def test_it_runs_while_another_thread_holds_the_gil(disk):
     assert pool._queue.finished() == [("outcome", fetches[1])]
 
 
-def test_it_keeps_a_deleted_log_open_and_caches_nothing_stale(disk):
+def test_a_located_fetch_keeps_a_deleted_log_open_and_caches_nothing_stale(disk):
     reads = missed(disk, read(1, 2))
     disk.directory.fetch(reads, MIB)  # so that the cache would admit the entry
     fetch = disk.directory.prepare_fetch(reads, MIB)
@@ -104,7 +104,7 @@ def test_it_keeps_a_deleted_log_open_and_caches_nothing_stale(disk):
 
 
 @pytest.mark.parametrize("fault", ["truncated", "other entry", "read error"])
-def test_it_declines_what_it_cannot_read(disk, fault):
+def test_a_located_fetch_declines_an_entry_that_it_cannot_read(disk, fault):
     reads = missed(disk, read(1, 2))
     fetch = disk.directory.prepare_fetch(reads, MIB)
     with open(disk.current / "0.log", "r+b") as log, open(os.devnull, "wb") as unreadable:
@@ -119,7 +119,7 @@ def test_it_declines_what_it_cannot_read(disk, fault):
     assert disk.directory.finish_fetch(fetch) == (1, b"", 0, 0, reads)
 
 
-def test_it_reports_entries_that_match_no_crc(disk):
+def test_a_located_fetch_reports_entries_that_match_no_crc(disk):
     disk.directory.corruption.notify = lambda: None
     fetch = disk.directory.prepare_fetch(missed(disk, read(1, 2)), MIB)
     run(disk, fetch)
@@ -136,7 +136,7 @@ def test_a_withdrawn_fetch_declines_its_reads(disk):
     assert disk.directory.finish_fetch(fetch) == (1, b"", 0, 0, reads)
 
 
-def test_it_runs_and_finishes_only_once(disk):
+def test_a_located_fetch_runs_and_finishes_only_once(disk):
     fetch = disk.directory.prepare_fetch(missed(disk, read(1, 2)), MIB)
     with pytest.raises(ValueError, match="is not done"):
         fetch.finish()

@@ -62,7 +62,7 @@ def test_notifying_many_readers_yields_to_the_event_loop_in_between() -> None:
     _run(scenario)
 
 
-def test_a_peer_that_goes_before_its_turn_gets_no_answer() -> None:
+def test_a_peer_that_disconnects_after_its_poll_was_woken_gets_no_response() -> None:
     async def scenario(polls: LongPolls, waiters: LacWaiters, answered: list[tuple[int, bool]]) -> None:
         gone, stays = Peer(), Peer()
         for number, peer in enumerate((gone, stays)):
@@ -101,7 +101,7 @@ async def _some_steps() -> None:
         await asyncio.sleep(0)
 
 
-async def test_few_answers_are_loaded_for_one_peer_and_others_do_not_wait_for_it() -> None:
+async def test_at_most_16_responses_are_loaded_for_one_peer_and_other_peers_do_not_wait() -> None:
     """Every third answer needs no loading."""
     waiters, slow, other = LacWaiters(), Peer(), Peer()
     loads, answered = [], []
@@ -127,7 +127,7 @@ async def test_few_answers_are_loaded_for_one_peer_and_others_do_not_wait_for_it
     assert not any((slow.waiting, polls._polls, polls._woken, polls._loading, polls._ready_peers))
 
 
-async def test_a_peer_that_goes_while_its_answers_are_loaded_leaves_nothing() -> None:
+async def test_a_peer_that_disconnects_while_its_responses_are_loaded_leaves_no_state() -> None:
     waiters, peer, load = LacWaiters(), Peer(), asyncio.get_running_loop().create_future()
     polls = LongPolls(waiters, lambda *_: load)
     for ledger_id in range(COUNT):

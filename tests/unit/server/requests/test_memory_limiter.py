@@ -50,7 +50,7 @@ def test_ample_memory_needs_no_detailed_accounting(size_mib: int, is_large: bool
         assert memory.fits(much, REQUEST_HEADROOM_BYTES)
 
 
-def test_a_frame_takes_as_much_memory_as_came_of_it(tmp_path: Path) -> None:
+def test_an_incomplete_frame_holds_only_the_bytes_that_have_arrived(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running_bookie(tmp_path) as server:
             for _ in range(20):
@@ -62,7 +62,9 @@ def test_a_frame_takes_as_much_memory_as_came_of_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("payload_bytes", [100, 200_000, 3 * MIB])
-def test_frames_that_come_in_pieces_are_taken_whole(tmp_path: Path, payload_bytes: int) -> None:
+def test_frames_that_arrive_in_pieces_are_reassembled_and_their_buffers_freed(
+    tmp_path: Path, payload_bytes: int
+) -> None:
     async def scenario() -> None:
         async with running_bookie(tmp_path, dbStorage_writeCacheMaxSizeMb="64") as server:
             wire = await Wire.to(server)
@@ -81,7 +83,7 @@ def test_frames_that_come_in_pieces_are_taken_whole(tmp_path: Path, payload_byte
 
 
 @pytest.mark.fault("F40")
-def test_a_reader_that_takes_nothing_holds_a_few_answers(tmp_path: Path) -> None:
+def test_a_peer_that_does_not_read_holds_bounded_memory_and_blocks_no_other(tmp_path: Path) -> None:
     """And others are served; all it asked for comes once it reads."""
 
     async def scenario() -> None:
@@ -200,7 +202,7 @@ def test_long_polls_end_with_their_connection_and_are_bounded(tmp_path: Path) ->
     asyncio.run(scenario())
 
 
-def test_a_connection_that_has_ended_is_freed_without_a_search_for_garbage(tmp_path: Path) -> None:
+def test_a_closed_connection_is_freed_without_the_cyclic_garbage_collector(tmp_path: Path) -> None:
     """There is none among what was there when many ledgers were created: see bkctl.runtime.python_gc."""
 
     async def scenario() -> None:
@@ -218,7 +220,7 @@ def test_a_connection_that_has_ended_is_freed_without_a_search_for_garbage(tmp_p
     asyncio.run(scenario())
 
 
-def test_an_explicit_lac_cannot_store_megabytes(tmp_path: Path) -> None:
+def test_an_oversized_explicit_lac_is_rejected_and_creates_no_ledger(tmp_path: Path) -> None:
     """It stays in memory for as long as its ledger lives, and whoever writes it may name any ledger."""
 
     async def scenario() -> None:
@@ -232,7 +234,7 @@ def test_an_explicit_lac_cannot_store_megabytes(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_a_master_key_cannot_store_megabytes(tmp_path: Path) -> None:
+def test_an_oversized_master_key_is_rejected_and_creates_no_ledger(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running_bookie(tmp_path) as server:
             wire = await Wire.to(server)
@@ -267,7 +269,7 @@ def test_a_waiting_request_holds_no_unknown_fields(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_reads_that_fence_make_so_many_ledgers_known(tmp_path: Path) -> None:
+def test_fencing_reads_create_only_a_limited_number_of_unknown_ledgers(tmp_path: Path) -> None:
     """The bookie must remember a fence; plain reads leave nothing behind."""
 
     async def scenario() -> None:
@@ -345,7 +347,7 @@ def test_a_stalled_peer_is_disconnected_sooner_while_others_wait(wanted: int, ke
     assert asyncio.run(scenario()) == kept
 
 
-def test_peers_that_wait_for_each_other_continue_one_by_one() -> None:
+def test_peers_whose_incomplete_frames_fill_the_budget_finish_without_a_deadlock() -> None:
     """Each has begun a large frame, and together these beginnings take all that is for them."""
 
     async def scenario() -> None:
@@ -373,7 +375,7 @@ def test_peers_that_wait_for_each_other_continue_one_by_one() -> None:
     asyncio.run(scenario())
 
 
-def test_names_that_peers_choose_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_rejections_with_many_distinct_reasons_do_not_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
     refusals = RejectionLog(now_s=lambda: 0.0)
     for number in range(5000):
         refusals.record(f"there is no user {number}", "peer", f"there is no user {number}")
@@ -396,7 +398,7 @@ def test_a_rejected_peer_is_logged_as_host_and_port(
     assert caplog.messages == [f"closing the connection from {text}: reason"]
 
 
-def test_thousands_of_refusals_are_one_line_and_their_number(caplog: pytest.LogCaptureFixture) -> None:
+def test_repeated_rejections_are_logged_once_and_then_as_a_count(caplog: pytest.LogCaptureFixture) -> None:
     now_s = 0.0
     refusals = RejectionLog(now_s=lambda: now_s)
     for port in range(5000):

@@ -49,7 +49,7 @@ def test_the_last_entry_is_found_while_it_is_flushed() -> None:
 
 
 @pytest.mark.parametrize("where", ["write cache", "disk"])
-def test_a_read_that_comes_alone_is_answered_as_one_of_many(tmp_path: Path, where: str) -> None:
+def test_a_lone_read_gets_the_same_response_and_statistics_as_one_of_many(tmp_path: Path, where: str) -> None:
     """It takes a shorter way, wherever the entry is, and if there is none."""
     wanted = [read(7, 1), read(7, 2), read(7, 9), read(7, -1), read(8, 0), read(7, 0)]
 
@@ -74,7 +74,7 @@ def test_a_read_that_comes_alone_is_answered_as_one_of_many(tmp_path: Path, wher
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-def test_a_lone_read_is_answered_whether_or_not_its_answer_leaves_at_once(
+def test_a_lone_read_gets_its_response_whether_or_not_that_can_be_sent_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_once: bool
 ) -> None:
     if not at_once:
