@@ -54,7 +54,7 @@ async def _address(known: BookieAddresses, bookie_id: BookieId) -> Address:
     return (await known.locate(bookie_id)).address
 
 
-async def test_while_the_store_is_unavailable_the_last_known_address_holds() -> None:
+async def test_the_last_known_address_is_used_while_the_store_is_unavailable() -> None:
     async with _world() as (tree, known):
         await _register(tree, NAMED, OLD)
         assert await _address(known, NAMED) == OLD
@@ -63,7 +63,7 @@ async def test_while_the_store_is_unavailable_the_last_known_address_holds() -> 
         assert await _address(known, SPELLED) == SPELLED_ADDRESS
 
 
-async def test_what_was_learnt_needs_no_store_at_the_first_connect() -> None:
+async def test_a_prefetched_address_needs_no_store_at_the_first_connect() -> None:
     async with _world() as (tree, known):
         await _register(tree, NAMED, OLD)
         await known.prefetch([NAMED, SPELLED, BookieId("gone")])
@@ -81,14 +81,14 @@ async def test_a_slow_store_holds_no_connection_up(monkeypatch: pytest.MonkeyPat
             assert await _address(known, SPELLED) == SPELLED_ADDRESS
 
 
-async def test_a_bookie_without_a_session_is_where_its_id_says() -> None:
+async def test_an_unregistered_bookie_is_found_only_if_its_id_is_an_address() -> None:
     async with _world() as (_, known):
         assert await _address(known, SPELLED) == SPELLED_ADDRESS
         with pytest.raises(BookieHandleNotAvailableError, match="shelf-7 is not registered"):
             await _address(known, NAMED)
 
 
-async def test_a_bookie_that_published_another_address_is_there() -> None:
+async def test_a_registered_address_has_precedence_over_the_one_in_the_id() -> None:
     async with _world() as (tree, known):
         await _register(tree, SPELLED, OLD)
         assert await _address(known, SPELLED) == OLD
@@ -96,14 +96,16 @@ async def test_a_bookie_that_published_another_address_is_there() -> None:
         assert await _address(known, SPELLED) == OLD
 
 
-async def test_what_nothing_else_reports_is_awaited_over_a_lost_session() -> None:
+async def test_a_lookup_of_an_unknown_address_waits_for_a_new_session() -> None:
     async with _world() as (tree, known):
         await _register(tree, NAMED, OLD)
         tree.expire_session()
         assert await _address(known, NAMED) == OLD
 
 
-async def test_a_second_outage_finds_the_addresses_known(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_addresses_are_refreshed_after_an_outage_so_that_they_outlast_the_next(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The first one ended all sessions, and the client is back before the bookie is."""
     monkeypatch.setattr(addresses, "REFRESH_INTERVAL_S", 0.001, raising=False)
     async with _world() as (tree, known), asyncio.timeout(10):
@@ -126,7 +128,7 @@ async def test_a_second_outage_finds_the_addresses_known(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("lost", [False, True])
-async def test_an_address_that_may_be_another_bookies_by_now_is_forgotten(lost: bool) -> None:
+async def test_an_address_that_may_now_belong_to_another_bookie_is_forgotten(lost: bool) -> None:
     """Nobody asked for it since: the store said that it no longer holds, or had no way to say so."""
     async with _world() as (tree, known):
         path = await _register(tree, NAMED, OLD)

@@ -33,7 +33,7 @@ async def names(tree: MetadataTree, path: str = ROOT) -> set[str]:
     return set((await tree.children(path))[0])
 
 
-async def test_init_makes_what_upstream_makes_and_parents_too() -> None:
+async def test_init_creates_the_same_nodes_as_upstream_and_the_parents_of_the_root() -> None:
     tree = await session(MemoryStore())
     result = await init_cluster(tree, "/a/b/ledgers", LONG_LAYOUT)
     assert result.created
@@ -54,7 +54,7 @@ async def test_init_again_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("missing", ["LAYOUT", "INSTANCEID", "available/readonly"])
-async def test_init_completes_what_was_interrupted(missing: str) -> None:
+async def test_init_creates_the_nodes_that_an_interrupted_init_has_left_out(missing: str) -> None:
     _, tree = await cluster()
     await tree.delete(f"{ROOT}/{missing}", ANY_VERSION)
     assert (await init_cluster(tree, ROOT, DEFAULT_LAYOUT)).created
@@ -73,7 +73,7 @@ async def test_an_unreadable_cluster_is_not_a_missing_one() -> None:
         await read_instance_id(tree, ROOT)
 
 
-async def test_format_forgets_ledgers_and_cookies_and_is_a_new_cluster() -> None:
+async def test_format_deletes_ledgers_and_cookies_and_gives_a_new_instance_id() -> None:
     _, tree = await cluster()
     await fill(tree)
     old_id = await read_instance_id(tree, ROOT)
@@ -84,7 +84,7 @@ async def test_format_forgets_ledgers_and_cookies_and_is_a_new_cluster() -> None
     assert await names(tree, f"{ROOT}/underreplication") == {"disable"}  # a setting, kept as upstream does
 
 
-async def test_nuke_leaves_nothing() -> None:
+async def test_nuke_deletes_the_root_and_fails_if_there_is_no_cluster() -> None:
     _, tree = await cluster()
     await fill(tree)
     await nuke_cluster(tree, ROOT, instance_id=await read_instance_id(tree, ROOT))
@@ -106,7 +106,7 @@ async def test_nuke_needs_the_right_instance_id_or_force() -> None:
 
 
 @pytest.mark.parametrize("parent", ["available", "available/readonly"])
-async def test_live_bookies_forbid_both(parent: str) -> None:
+async def test_format_and_nuke_are_rejected_while_a_bookie_is_registered(parent: str) -> None:
     store, tree = await cluster()
     await fill(tree)
     bookie: MemoryTree = await session(store)
@@ -121,7 +121,7 @@ async def test_live_bookies_forbid_both(parent: str) -> None:
     await nuke_cluster(tree, ROOT, force=True)
 
 
-async def test_nuke_spares_what_bookkeeper_did_not_make() -> None:
+async def test_nuke_is_rejected_if_the_root_has_a_foreign_node() -> None:
     _, tree = await cluster()
     await fill(tree)
     await tree.create(f"{ROOT}/mine")

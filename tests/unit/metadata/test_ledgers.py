@@ -66,7 +66,7 @@ async def test_new_ledgers_count_from_0_and_leave_no_id_nodes() -> None:
     assert (await tree.children(f"{ROOT}/idgen"))[0] == []
 
 
-async def test_what_is_read_says_when_the_store_made_it_and_does_not_write_that_back() -> None:
+async def test_a_read_provides_the_nodes_creation_time_and_a_write_does_not_store_it() -> None:
     _, tree, manager = await manager_of()
     await manager.create(METADATA, creator_token=7)
     stored = await tree.get(path_of(0))
@@ -76,7 +76,7 @@ async def test_what_is_read_says_when_the_store_made_it_and_does_not_write_that_
     assert (await tree.get(path_of(0))).data == stored.data
 
 
-async def test_an_id_that_is_taken_is_skipped_when_drawn_and_refused_when_asked_for() -> None:
+async def test_an_id_in_use_is_skipped_if_it_is_generated_and_rejected_if_it_is_chosen() -> None:
     _, _, manager = await manager_of()
     await manager.create(METADATA, LedgerId(0), creator_token=1)
     ledger_id, _ = await manager.create(METADATA, creator_token=2)
@@ -93,7 +93,7 @@ async def test_a_create_whose_reply_was_lost_is_recognised() -> None:
     assert await manager.read(LedgerId(5)) == created
 
 
-async def test_a_drawn_ledger_survives_lost_replies_of_draw_and_create() -> None:
+async def test_a_creation_succeeds_if_the_responses_for_its_id_and_its_node_are_lost() -> None:
     store, _ = await cluster()
     tree = FlakyTree(store)
     await tree.open()
@@ -153,7 +153,7 @@ async def test_when_short_ids_run_out_long_ones_follow() -> None:
     assert await listed(manager) == [0, SEQUENCE_END - 1, *((1 << 32) + i for i in range(3)), 2 << 32]
 
 
-async def test_only_the_newest_high_order_bits_are_kept() -> None:
+async def test_long_ids_come_from_the_highest_range_and_old_ranges_are_deleted() -> None:
     _, tree, manager = await manager_of(ManagerType.LONG_HIERARCHICAL)
     for hob in range(1, 6):
         await tree.create(f"{ROOT}/idgen-long/HOB-{hob:010d}", parents=True)
@@ -164,7 +164,7 @@ async def test_only_the_newest_high_order_bits_are_kept() -> None:
     assert (await manager.create(METADATA, creator_token=1))[0] == 6 << 32
 
 
-async def test_a_manager_without_long_ids_says_when_they_run_out() -> None:
+async def test_a_manager_without_long_ids_fails_when_the_short_ones_run_out() -> None:
     store, tree, manager = await manager_of(ManagerType.FLAT)
     root = store.find(ROOT)
     assert root is not None
@@ -230,7 +230,7 @@ async def test_a_deletion_survives_a_lost_reply() -> None:
     assert await listed(manager) == []
 
 
-async def test_delete_leaves_parents_where_java_does() -> None:
+async def test_the_legacy_manager_keeps_empty_parents_as_the_java_client_does() -> None:
     _, tree, manager = await manager_of(ManagerType.LEGACY_HIERARCHICAL)
     await manager.create(METADATA, LedgerId(1), creator_token=1)
     await manager.delete(LedgerId(1))
@@ -320,7 +320,7 @@ async def test_a_listing_raises_on_any_doubt(manager_type: ManagerType, path: st
     assert await listed(manager) == [9]
 
 
-async def test_only_stray_nodes_are_deleted_as_such() -> None:
+async def test_delete_stray_rejects_every_node_that_is_not_a_stray_leaf() -> None:
     _, tree, manager = await manager_of()
     await manager.create(METADATA, LedgerId(9), creator_token=1)
     await tree.create(f"{ROOT}/00/0000/backup/old", parents=True)

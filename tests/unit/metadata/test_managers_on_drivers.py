@@ -41,7 +41,7 @@ async def open_store(driver: Driver) -> MetadataStore:
     return await MetadataStore.open("memory:///ledgers", create=True, tree=driver.tree())
 
 
-async def test_two_clients_share_ledgers(driver: Driver) -> None:
+async def test_two_clients_see_each_others_creations_changes_and_deletions_of_ledgers(driver: Driver) -> None:
     first, second = await open_store(driver), await open_store(driver)
     made = await asyncio.gather(
         *(each.ledgers.create(METADATA, creator_token=1) for each in (first, second) * 5)
@@ -70,7 +70,7 @@ async def test_two_clients_share_ledgers(driver: Driver) -> None:
         await each.close()
 
 
-async def test_a_bookie_comes_back_with_its_new_session(driver: Driver) -> None:
+async def test_a_bookie_registers_again_after_its_session_is_lost(driver: Driver) -> None:
     client, bookie = await open_store(driver), await open_store(driver)
     seen: list[BookieSets] = []
     await client.registration.watch_bookies(seen.append)
@@ -103,7 +103,9 @@ async def test_a_bookie_comes_back_with_its_new_session(driver: Driver) -> None:
         await each.close()
 
 
-async def test_one_session_is_the_auditor_and_the_next_follows_when_it_is_lost(driver: Driver) -> None:
+async def test_the_next_candidate_becomes_the_auditor_when_the_first_loses_its_session(
+    driver: Driver,
+) -> None:
     first, second = await open_store(driver), await open_store(driver)
     in_doubt = await first.underreplication.wait_until_elected(A)
     next_one = asyncio.create_task(second.underreplication.wait_until_elected(B))
@@ -119,7 +121,7 @@ async def test_one_session_is_the_auditor_and_the_next_follows_when_it_is_lost(d
         await each.close()
 
 
-async def test_an_auditor_that_leaves_while_it_is_checked_is_followed(
+async def test_a_candidate_is_elected_if_the_auditor_leaves_while_its_node_is_checked(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An auditor of Pulsar's driver has the node; it is gone when the next one asks whose it is."""

@@ -255,7 +255,9 @@ async def test_a_refused_registration_is_repeated_until_it_is_there(
 
 
 @pytest.mark.parametrize("error", [REFUSED, NO_ANSWER])
-async def test_a_bookie_that_cannot_register_at_its_start_says_why(error: MetadataStoreError) -> None:
+async def test_a_start_fails_with_the_stores_error_if_the_bookie_cannot_register(
+    error: MetadataStoreError,
+) -> None:
     store, _ = await cluster()
     bookie = RefusingTree(store, session_timeout_ms=10)
     await bookie.open()

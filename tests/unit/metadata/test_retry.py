@@ -49,7 +49,7 @@ async def test_a_connected_store_that_is_busy_is_retried_and_logged_once(
     assert caplog.messages[1] != away
 
 
-async def test_without_timeout_only_what_can_be_repeated_is() -> None:
+async def test_a_zero_timeout_allows_only_the_configured_retries() -> None:
     tree = await _tree()
     with pytest.raises(MetadataUnreachableError, match="busy"):
         await RetryPolicy(tree, 0).call(_fails(1))
@@ -58,12 +58,12 @@ async def test_without_timeout_only_what_can_be_repeated_is() -> None:
         await RetryPolicy(tree, 0, retries=2).call(_fails(3))
 
 
-async def test_the_limit_holds_for_a_store_that_says_nothing() -> None:
+async def test_a_call_times_out_if_the_store_does_not_respond() -> None:
     with pytest.raises(MetadataUnreachableError, match="did not respond within 10 ms"):
         await RetryPolicy(await _tree(), 10).call(asyncio.Event().wait)
 
 
-async def test_a_closed_client_waits_no_longer() -> None:
+async def test_closing_the_client_ends_an_unlimited_wait() -> None:
     tree = await _tree()
     tree.suspend()
     waiting = asyncio.create_task(RetryPolicy(tree, None).call(lambda: tree.exists("/")))

@@ -12,7 +12,7 @@ from bkctl.metadata.session_cache import SessionCache
 pytestmark = pytest.mark.instant
 
 
-async def test_the_next_user_has_the_same_session_and_nothing_of_the_last_one() -> None:
+async def test_a_borrowed_session_is_reused_without_its_ephemeral_nodes_and_watches() -> None:
     made: list[MemoryTree] = []
 
     def make() -> MetadataTree:

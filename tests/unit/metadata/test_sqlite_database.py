@@ -30,7 +30,7 @@ def log_bytes(database: Database) -> int:
     return os.stat(f"{database.path}-wal").st_size
 
 
-def test_the_log_moves_into_the_file_while_writers_are_excluded(
+def test_the_write_ahead_log_is_checkpointed_while_writers_are_excluded(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """SQLite up to 3.51.2 can damage the file when somebody commits meanwhile."""
@@ -58,7 +58,7 @@ def test_the_log_moves_into_the_file_while_writers_are_excluded(
     database.close()
 
 
-def test_sqlite_does_not_move_the_log_by_itself_and_syncs_each_write(database: Database) -> None:
+def test_sqlite_makes_no_automatic_checkpoints_and_syncs_each_write(database: Database) -> None:
     found = [
         database.connection.execute(f"PRAGMA {name}").fetchone()[0]
         for name in ("wal_autocheckpoint", "synchronous")
@@ -81,7 +81,7 @@ def test_a_write_is_done_though_the_log_cannot_be_moved(
     database.close()
 
 
-def test_a_store_that_cannot_be_written_is_reported_beforehand(
+def test_a_read_only_store_is_reported_before_the_first_write(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     require_writable(database.path)
@@ -112,7 +112,9 @@ def test_other_users_cannot_read_the_passwords(tmp_path: Path) -> None:
     assert modes()[0] == 0o660
 
 
-def test_a_store_is_made_where_no_links_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_store_can_be_created_on_a_file_system_without_hard_links(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def link(*_: object) -> None:
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
@@ -126,7 +128,7 @@ def test_a_store_is_made_where_no_links_are(tmp_path: Path, monkeypatch: pytest.
     assert {each.name.partition("-")[0] for each in tmp_path.iterdir()} == {"metadata.db"}
 
 
-def test_to_ask_for_changes_costs_the_same_however_many_there_were(database: Database) -> None:
+def test_polling_for_changes_does_not_scan_the_earlier_ones(database: Database) -> None:
     steps = 0
 
     def count() -> None:

@@ -16,7 +16,7 @@ from tests.support.polling import eventually_async
 from tests.unit.metadata.world import METADATA, ROOT, cluster
 
 
-async def test_a_sqlite_cluster_is_made_once_and_found_again(tmp_path: Path) -> None:
+async def test_a_sqlite_cluster_is_created_only_on_request_and_can_be_opened_again(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/m.db"
     with pytest.raises(NoClusterError, match="bkctl cluster init"):
         await MetadataStore.open(uri)

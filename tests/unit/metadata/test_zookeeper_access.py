@@ -147,7 +147,7 @@ def test_name_and_password_may_come_from_a_java_jaas_file(
         zookeeper_access(settings)
 
 
-def test_a_section_that_is_named_must_be_there(tmp_path: Path) -> None:
+def test_a_configured_jaas_section_that_is_missing_is_an_error(tmp_path: Path) -> None:
     file = tmp_path / "jaas.conf"
     file.touch(0o600)
     file.write_text(f'Mine {{ {_DIGEST} username="alice" password="s3cret"; }};')
@@ -159,7 +159,7 @@ def test_a_section_that_is_named_must_be_there(tmp_path: Path) -> None:
         zookeeper_access(AccessSettings(zk_jaas_section="Mine"))
 
 
-async def test_a_server_that_knows_no_logins_is_refused_at_once() -> None:
+async def test_a_server_without_sasl_support_is_rejected_at_once() -> None:
     """It answers every message of a login with nothing."""
     access = ZooKeeperAccess("alice", "s3cret")
     async with fake_zookeeper() as server:
@@ -172,7 +172,9 @@ async def test_a_server_that_knows_no_logins_is_refused_at_once() -> None:
     )
 
 
-def test_kerberos_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kerberos_without_gssapi_fails_and_names_the_extra_to_install(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     file = tmp_path / "jaas.conf"
     file.write_text("Client { com.sun.security.auth.module.Krb5LoginModule required; };")
     monkeypatch.setitem(sys.modules, "gssapi", None)
@@ -181,7 +183,7 @@ def test_kerberos_says_what_to_install(tmp_path: Path, monkeypatch: pytest.Monke
         zookeeper_access(AccessSettings(jaas_file=str(file)))
 
 
-def test_a_server_s_kerberos_key_has_the_host_that_java_s_client_finds(
+def test_the_kerberos_host_of_a_server_is_chosen_as_in_the_java_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     names = {"10.0.0.1": "zk1.example.com", "10.0.0.2": "elsewhere.example.com"}

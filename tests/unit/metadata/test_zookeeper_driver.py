@@ -52,7 +52,9 @@ async def test_a_silent_server_leaves_time_for_the_next_one(
         await tree.close()
 
 
-async def test_a_server_that_is_slow_gets_the_rest_of_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_second_attempt_at_each_server_gets_the_rest_of_the_session_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Of 16 s, with two servers: a first attempt at each, a second one, and then the session is over."""
     limits: list[float] = []
     monkeypatch.setattr(zookeeper_connection, "time", SimpleNamespace(monotonic=lambda: 0.0))
@@ -92,7 +94,7 @@ async def test_a_name_lookup_that_hangs_leaves_time_for_the_next_server(
 
 
 @pytest.mark.fault("F73")
-def test_servers_stay_where_they_were_while_names_are_not_answered(name_server, monkeypatch):
+def test_a_server_keeps_its_last_address_while_its_name_lookup_hangs_or_fails(name_server, monkeypatch):
     name_server.records["zk1.example"] = ["10.0.0.1"]
     servers = Servers([("zk1.example", 2181)], 1e6)
     assert list(servers) == [("10.0.0.1", 2181)]
@@ -148,7 +150,7 @@ async def test_the_session_timeout_is_what_the_server_grants() -> None:
 
 
 @pytest.mark.parametrize("error", [SESSION_MOVED, THROTTLED])
-async def test_what_the_server_did_not_do_is_asked_again(error: int) -> None:
+async def test_a_request_that_the_server_certainly_did_not_apply_is_sent_again(error: int) -> None:
     async with fake_zookeeper(errors=[error, error]) as server:
         tree = ZooKeeperTree(server.hosts, session_timeout_ms=LONG_MS)
         await tree.open()
@@ -174,7 +176,7 @@ async def test_a_read_that_timed_out_is_repeated_and_the_outcome_of_a_write_is_u
         await tree.close()
 
 
-async def test_many_reads_are_repeated_if_one_was_not_answered_and_fail_if_one_is_refused() -> None:
+async def test_many_reads_are_repeated_if_one_is_throttled_and_fail_on_an_unknown_error() -> None:
     """No failure is taken for a node that is not there, and none keeps a place among those in flight."""
     paths = [f"/{number}" for number in range(100)]
     async with fake_zookeeper() as server:
@@ -190,7 +192,7 @@ async def test_many_reads_are_repeated_if_one_was_not_answered_and_fail_if_one_i
         await tree.close()
 
 
-async def test_a_transaction_that_was_throttled_is_asked_again() -> None:
+async def test_a_throttled_transaction_is_sent_again() -> None:
     async with fake_zookeeper(errors=[THROTTLED, UNKNOWN]) as server:
         tree = ZooKeeperTree(server.hosts, session_timeout_ms=LONG_MS)
         await tree.open()

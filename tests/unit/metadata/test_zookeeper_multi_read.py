@@ -46,7 +46,9 @@ def test_long_paths_are_split_among_requests() -> None:
 @pytest.mark.parametrize(
     ("size", "count", "expected"), [(300, 16, 32), (300, 128, 128), (100_000, 128, 5), (1_000_000, 16, 1)]
 )
-def test_the_next_request_follows_the_largest_node(size: int, count: int, expected: int) -> None:
+def test_the_size_of_the_next_request_depends_on_the_largest_node(
+    size: int, count: int, expected: int
+) -> None:
     stat = Stat(0, 0, 0, 0, 0)
     assert next_count([None, Node(bytes(size), stat), Node(b"", stat)], count) == expected
 
