@@ -82,6 +82,7 @@ CODES = {  # the exit codes of commands that need not return 0
     "bkctl ledger delete 0 --no-input": {4},
     "bkctl repl -e 'ledger show 999' -e health": {3},  # there is no such ledger
     "bkctl health": _OF_THE_MACHINE,
+    "bkctl doctor limits -c bk_server.conf": _OF_THE_MACHINE,
     "bkctl bookie config lint -c bk_server.conf": _OF_THE_MACHINE,
     "bkctl bookie config diff -c bk_server.conf --against b1:3181": {0, 10},  # the test uses other ports
     "bkctl bookie decommission b1:3181 --dry-run": {4},  # there is no fourth bookie
