@@ -9,6 +9,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 CHECKED_TESTS = ("tests/sim", "tests/support", "tests/tools")
+CORE_PACKAGES = ("quorum", "client", "storage", "server", "metadata")
 
 # Regular expressions for the glossary's phrases that have no legitimate use here, each with its replacement.
 # Words that are wrong in only one sense, such as "copy", "take" or "place", are left to reviewers.
@@ -66,6 +67,13 @@ _FRAGMENT = re.compile(
 )
 _NOT_IMPERATIVE = re.compile(
     r"(A|An|The|One|All|Any|No|Whether|What|Which|Why|How|Where|When|\w+[^\Wsu]s)\b(?!-)|[^A-Z]"
+)
+
+# Signs that a test's name does not state a behaviour. Prose may use these words in other senses.
+_VAGUE_NAME = re.compile(
+    r"^test(_[^_]+){1,3}$"  # too short for a subject, a condition and a result
+    r"|^test_(it|they|what|when|where)_"  # no subject
+    r"|_(answer(s|ed)?|ask(s|ed)?|says?|said|believed|anew|again_and_again)(_|$)"
 )
 
 
@@ -135,6 +143,28 @@ def test_no_test_has_a_rejected_phrase_in_its_name() -> None:
         for name in (path.stem, *re.findall(r"def (test_\w+)", path.read_text()))
     ]
     assert not [name for name in names if rejected_phrases(name)]
+
+
+@pytest.mark.parametrize("package", CORE_PACKAGES)
+def test_no_test_of_a_core_package_has_a_vague_name(package: str) -> None:
+    modules = (ROOT / "tests/unit" / package).rglob("test_*.py")
+    names = [name for path in modules for name in re.findall(r"def (test_\w+)", path.read_text())]
+    assert names
+    assert not [*filter(_VAGUE_NAME.search, names)], "state a subject, a condition and a result"
+
+
+@pytest.mark.parametrize(
+    ("name", "is_vague"),
+    [
+        ("test_a_full_disk", True),
+        ("test_it_runs_and_finishes_only_once", True),
+        ("test_a_late_answer_changes_nothing", True),
+        ("test_a_full_disk_makes_the_bookie_read_only", False),
+        ("test_a_cancelled_task_is_not_awaited", False),
+    ],
+)
+def test_vague_names_are_distinguished_from_specifications(name: str, is_vague: bool) -> None:
+    assert bool(_VAGUE_NAME.search(name)) is is_vague
 
 
 def test_every_exception_is_in_use() -> None:

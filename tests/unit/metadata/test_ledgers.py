@@ -133,7 +133,7 @@ async def test_only_one_of_racing_creators_gets_an_explicit_id() -> None:
     assert sum(isinstance(outcome, LedgerExistsError) for outcome in outcomes) == 4
 
 
-async def test_when_short_ids_run_out_long_ones_follow() -> None:
+async def test_long_ids_follow_when_the_short_ones_run_out() -> None:
     store, tree, manager = await manager_of()
     await manager.create(METADATA, creator_token=1)
     counter = store.find(f"{ROOT}/idgen")
