@@ -7,12 +7,13 @@ All integers are big-endian, and the values are part of the on-disk format. The 
     version 5-6    `BKLG` | version i32 | 504 zero bytes        records from offset 512
 
 A record is `length i32 | ledgerId i64 | entryId i64 | rest`, where the length counts from the ledger id.
-Records have no checksum.
+Only an identity has a checksum of its own, which also covers the two ids.
 
     entry          entryId >= 0     rest of the client entry (so the body is the entry itself)
     ledger key     -0x1000          keyLength i32 | master key           from version 3
     fence          -0x2000          nothing                              from version 4
     explicit LAC   -0x8000          length i32 | bytes of the client     from version 6
+    identity       -0x20000         see `ledger_identity` | CRC32        from version 6; only bkctl knows it
     padding        -256 i32 instead of a length | padLength i32 | zeros  from version 5
     filler         the fence of ledger -1, then zeros   padding in a file that also becomes an entry log
     commit         padding, or -0x10000 of ledger -1    ends a group commit; see `journal_commit`
@@ -31,6 +32,7 @@ Source: upstream Journal, JournalChannel, with two differences:
 import enum
 import re
 import struct
+import zlib
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -40,6 +42,7 @@ MAGIC = b"BKLG"
 VERSION_DEFAULT = 6
 VERSIONS_WRITABLE = (4, 5, 6)
 VERSION_EXPLICIT_LAC = 6
+VERSION_IDENTITY = 6
 VERSION_PADDED = 5
 HEADER_BYTES = 512
 SECTOR_BYTES = 512  # alignments are multiples of it
@@ -61,6 +64,7 @@ _LAC = struct.Struct(">q")
 assert (_HEADER.size, _PADDING.size, _PREFIX.size, _META.size) == (8, 8, 20, 24)
 
 _IDS_BYTES = _IDS.size
+_CRC_BYTES = 4
 FILLER_IDS = _IDS.pack(-1, -0x2000)  # the body of a filler begins with these
 _PADDING_START = _PADDING.pack(PADDING_MASK, 0), _LENGTH.size  # with the offset of its size field
 _FILLER_START = _LENGTH.pack(0) + FILLER_IDS, 0
@@ -84,12 +88,11 @@ class RecordKind(enum.IntEnum):
     LEDGER_KEY = -0x1000
     FENCE = -0x2000
     EXPLICIT_LAC = -0x8000
+    IDENTITY = -0x20000  # Apache BookKeeper and older releases skip it as unknown
     UNKNOWN = -1  # any other negative id; written by a newer bookie, and skipped during replay
 
 
-_META_KINDS = {
-    kind.value: kind for kind in (RecordKind.LEDGER_KEY, RecordKind.FENCE, RecordKind.EXPLICIT_LAC)
-}
+_META_KINDS = {kind.value: kind for kind in RecordKind if kind not in (RecordKind.ENTRY, RecordKind.UNKNOWN)}
 _META_VERSION_MIN = {
     RecordKind.LEDGER_KEY: 3,
     RecordKind.FENCE: 4,
@@ -100,7 +103,8 @@ _META_VERSION_MIN = {
 class JournalRecord(NamedTuple):
     """A journal record. `body` begins with the two ids, and `position` is the offset of its length.
 
-    `value` is the master key for LEDGER_KEY, the client's packet for EXPLICIT_LAC, and otherwise empty.
+    `value` is the master key for LEDGER_KEY, the client's packet for EXPLICIT_LAC, the ledger's identity for
+    an IDENTITY whose checksum matches, and otherwise empty.
     """
 
     kind: RecordKind
@@ -113,6 +117,8 @@ class JournalRecord(NamedTuple):
     def value(self) -> bytes:
         if self.kind in (RecordKind.LEDGER_KEY, RecordKind.EXPLICIT_LAC):
             return self.body[_IDS_BYTES + _LENGTH.size :]
+        if self.kind is RecordKind.IDENTITY and self.body == _with_crc(self.body[:-_CRC_BYTES]):
+            return self.body[_IDS_BYTES:-_CRC_BYTES]
         return b""
 
     @property
@@ -234,6 +240,16 @@ def ledger_key_record(ledger_id: int, master_key: bytes) -> bytes:
 def explicit_lac_record(ledger_id: int, explicit_lac: bytes) -> bytes:
     """Return the record for a client's LAC packet. Only version 6 files may contain it."""
     return _meta_record(ledger_id, RecordKind.EXPLICIT_LAC, explicit_lac)
+
+
+def identity_record(ledger_id: int, identity: bytes) -> bytes:
+    """Return the record for a ledger's identity. Readers that predate version 6 may not skip it."""
+    body = _with_crc(_IDS.pack(ledger_id, RecordKind.IDENTITY) + identity)
+    return _LENGTH.pack(len(body)) + body
+
+
+def _with_crc(data: bytes) -> bytes:
+    return data + zlib.crc32(data).to_bytes(_CRC_BYTES)
 
 
 def fence_record(ledger_id: int) -> bytes:

@@ -20,6 +20,9 @@ from bkctl.types import LedgerMetadata
 IMPORTING_KEY = "bkctl.importing"
 """The custom metadata of an unfinished import, whose last step replaces the writer's ctime."""
 
+MIXED = b"mixed"
+"""In place of an identity: the stored entries belong to several ledgers with the same id."""
+
 LIST_BYTES_MAX = 512 << 20
 
 _IDENTITY = Struct(">3qI")
@@ -47,6 +50,8 @@ def _checksum_of_constants(metadata: LedgerMetadata) -> int:
 
 def is_same(recorded: bytes | None, current: bytes) -> bool | None:
     """Return whether two identities belong to one ledger, or None if they do not show that."""
+    if recorded == MIXED:
+        return False
     if recorded is None or len(recorded) != _IDENTITY.size:
         return None
     old_token, old_node, old_ctime, old_constants = _IDENTITY.unpack(recorded)

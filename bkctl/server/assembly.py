@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings, scrub_window
-from bkctl.formats import journal as journal_format
 from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.bookie import Bookie
@@ -65,7 +64,7 @@ def new_bookie(
         was_handed_off=guard.history.was_handed_off,
         on_new_ledger=note_new_ledger,
         on_offline_ledger=markers.watch,
-        explicit_lac_journaled=settings.journal_format >= journal_format.VERSION_EXPLICIT_LAC,
+        journal_version=settings.journal_format,
         fence_check=fence_check,
     )
 

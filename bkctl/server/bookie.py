@@ -94,7 +94,7 @@ class Bookie:
         was_handed_off: Returns whether a ledger's replica was deleted here because other bookies hold it.
         on_new_ledger: Is called before a request creates a ledger.
         on_offline_ledger: Is called when an add or a fence is rejected because its directory is offline.
-        explicit_lac_journaled: False for journal formats before 6, which cannot hold explicit LACs. The next
+        journal_version: The journal format. One before 6 holds no explicit LACs and no identities. The next
             checkpoint then stores them.
         fence_check: None if first adds are not checked against the metadata store.
     """
@@ -109,7 +109,7 @@ class Bookie:
         was_handed_off: Callable[[int], bool],
         on_new_ledger: Callable[[int], None],
         on_offline_ledger: Callable[[int], None],
-        explicit_lac_journaled: bool = True,
+        journal_version: int = journal_format.VERSION_DEFAULT,
         fence_check: FenceCheck | None = None,
     ) -> None:
         self.storage = storage
@@ -131,7 +131,7 @@ class Bookie:
         self._journals = journals
         self._queued_bytes_max = queued_bytes_max
         self._request_checkpoint = request_checkpoint
-        self._explicit_lac_journaled = explicit_lac_journaled
+        self._journal_version = journal_version
         self._paused: dict[Peer, None] = {}  # in the order in which they resume
         self._capacity_waiters: list[Callable[[], None]] = []
         self._unknown_ledgers = UnknownLedgerLimiter(storage, self._now_ns)
@@ -228,7 +228,9 @@ class Bookie:
         descriptor.writer_checked = rejection is None
         if verdict.identity is not None:
             identity = updated_identity(descriptor.identity, verdict.identity)
-            directory.set_identity(descriptor, identity)
+            if identity != descriptor.identity:
+                directory.set_identity(descriptor, identity)
+                descriptor.key_journaled = False  # so that the identity is durable with this entry
         return descriptor
 
     def delete_ledger(self, ledger_id: int) -> None:
@@ -401,11 +403,18 @@ class Bookie:
             placed = logs.note_meta_record if start is None else directory.active.placed(start)
         if not descriptor.key_journaled:
             descriptor.key_journaled = True
-            key_record = journal_format.ledger_key_record(descriptor.ledger_id, descriptor.master_key)
-            parts = (key_record, *parts)
-            if logs is not None:
-                placed = logs.after_meta_record(len(key_record), placed)
+            for record in reversed(self._opening_records(descriptor)):
+                parts = (record, *parts)
+                if logs is not None:
+                    placed = logs.after_meta_record(len(record), placed)
         self._journal_of(descriptor.ledger_id).append(parts, token, deferred=deferred, placed=placed)
+
+    def _opening_records(self, descriptor: LedgerDescriptor) -> list[bytes]:
+        """Return the records from which a replay creates the ledger if the index does not have it yet."""
+        records = [journal_format.ledger_key_record(descriptor.ledger_id, descriptor.master_key)]
+        if descriptor.identity is not None and self._journal_version >= journal_format.VERSION_IDENTITY:
+            records.append(journal_format.identity_record(descriptor.ledger_id, descriptor.identity))
+        return records
 
     @property
     def adds_in_progress(self) -> int:
@@ -602,7 +611,8 @@ class Bookie:
         descriptor = self._open_or_create(ledger_id, master_key)
         descriptor.directory.set_explicit_lac(descriptor, body)
         record = journal_format.explicit_lac_record(ledger_id, body)
-        self._journal(descriptor, (record,) if self._explicit_lac_journaled else (), then)
+        is_journaled = self._journal_version >= journal_format.VERSION_EXPLICIT_LAC
+        self._journal(descriptor, (record,) if is_journaled else (), then)
         self.release_appends()
         self.raise_lac(descriptor, lac)
 

@@ -42,7 +42,7 @@ from bkctl.errors import (
     RefusedError,
 )
 from bkctl.formats.bookie_history import RESTORE_IDS_MAX, GenerationRecord, owner_of
-from bkctl.formats.ledger_identity import identity_of, is_same
+from bkctl.formats.ledger_identity import MIXED, identity_of, is_same
 from bkctl.formats.service_uri import Driver
 from bkctl.metadata.api import SessionState, Sharding
 from bkctl.metadata.cluster import read_instance_id
@@ -249,13 +249,31 @@ class StoreGuard:
         await self.generations.clear_refusal(self.bookie_id)
 
     async def _still_retained(self, local: LedgerIdArray) -> LedgerIdArray:
-        """Return the retained ledgers, except those that are not stored and whose id is in use again.
+        """Return the retained ledgers, except those that have returned, or only their id if none is stored.
 
         The index alone does not end a retention, because it may be stale, or be rebuilt later.
         """
         unindexed = np.setdiff1d(self.history.retained, local, assume_unique=True).tolist()
         reused = [ledger_id for ledger_id in unindexed if await self.store.ledgers.exists(ledger_id)]
-        return np.setdiff1d(self.history.retained, reused, assume_unique=True)
+        return np.setdiff1d(self.history.retained, [*reused, *await self._returned()], assume_unique=True)
+
+    async def _returned(self) -> list[int]:
+        """Return the retained ledgers that the store has again, as their identity proves.
+
+        An undo brings a ledger back, and so does a rollback to a state before its deletion.
+        """
+        identities: dict[LedgerId, bytes] = {}
+        for ledger_id in filter(self.store.ledgers.can_exist, self.history.retained.tolist()):
+            directory = self._storage.directory_for(ledger_id)
+            descriptor = directory.retained.get(ledger_id) or directory.ledgers.get(ledger_id)
+            if descriptor is not None and descriptor.identity:
+                identities[ledger_id] = descriptor.identity
+        return [
+            ledger_id
+            async for group in self.store.ledgers.read_many([*identities])
+            for ledger_id, found in group
+            if isinstance(found, LedgerMetadata) and is_same(identities[ledger_id], identity_of(found))
+        ]
 
     async def _publish_incarnation(self) -> None:
         if await self.generations.incarnation(self.bookie_id) != self._record.incarnation:
@@ -378,6 +396,15 @@ class StoreGuard:
         if missing:
             await self.add_retained(np.array(missing, np.int64))
         return missing
+
+    async def retain_reused(self, identities: Mapping[int, bytes]) -> None:
+        """Retain ledgers that have entries of other ledgers than those with these identities."""
+        for ledger_id, identity in identities.items():
+            descriptor = self._storage.ledger(ledger_id)
+            if descriptor is not None and is_same(descriptor.identity, identity):
+                descriptor.directory.set_identity(descriptor, MIXED)
+        await self._flush()  # first, because a matching identity would end the retention at the next start
+        await self.add_retained(np.array([*identities], np.int64))
 
     async def add_retained(self, ledger_ids: LedgerIdArray) -> None:
         """Retain these ledgers too."""
@@ -694,7 +721,10 @@ class StoreGuard:
         return ascending_ids(self.history.retained, unindexed)
 
     async def release(self, count: int) -> None:
-        """Delete the `releasable` ledgers. Raises RefusedError unless there are `count` of them."""
+        """Delete the `releasable` ledgers, but serve those that the store has again.
+
+        Raises RefusedError unless there are `count` of them.
+        """
         ledger_ids, releasable = self.history.retained, self.releasable
         if len(releasable) != count:
             raise RefusedError(
@@ -705,10 +735,12 @@ class StoreGuard:
                 unindexed, await run_in(self._pool, self._storage.ledger_ids, on_cancel=Cancel.WAIT)
             )
             self.unindexed.difference_update(unindexed.tolist())
-        await self.record_handed_off(ledger_ids.tolist())  # the garbage collector finds out which exist
+        returned = set(await self._returned())
+        # The garbage collector finds out which of the others exist.
+        await self.record_handed_off([each for each in ledger_ids.tolist() if each not in returned])
         await self._mark_needed(ledger_ids)
         for position, ledger_id in enumerate(ledger_ids.tolist(), 1):
-            if self._storage.directory_for(ledger_id).end_retention(ledger_id):
+            if self._storage.directory_for(ledger_id).end_retention(ledger_id) and ledger_id not in returned:
                 self._delete_ledger(ledger_id)
             if position % _LEDGERS_AT_ONCE == 0:
                 await asyncio.sleep(0)
@@ -716,7 +748,10 @@ class StoreGuard:
         async with self._lock:
             remaining = np.setdiff1d(self.history.retained, ledger_ids, assume_unique=True)
             await run_in(self._pool, self.history.save_retained, remaining, on_cancel=Cancel.WAIT)
-        log.warning("an operator released %d retained ledgers, and they were deleted", count)
+        log.warning(
+            "an operator released %d retained ledgers: %d were deleted, and %d are served again",
+            count, count - len(returned), len(returned),
+        )  # fmt: skip
 
     async def _mark_needed(self, ledger_ids: LedgerIdArray) -> None:
         """Let autorecovery copy the ledgers that now have these ids, if they have closed segments here."""

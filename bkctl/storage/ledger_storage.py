@@ -100,6 +100,7 @@ class LedgerStorage:
         self.mark_thread = new_pool(1, "log-marks")
         # The number of records per ledger that the replay skipped because the master key is unknown.
         self._keyless: Counter[int] = Counter()
+        self._only_journaled: set[int] = set()  # the ledgers that the replay has created
 
     @property
     def current_directories(self) -> list[Path]:
@@ -270,6 +271,7 @@ class LedgerStorage:
             elif kind is RecordKind.LEDGER_KEY:
                 if descriptor is None:
                     self.directory_for(ledger_id).create_ledger(ledger_id, value)
+                    self._only_journaled.add(ledger_id)
                 else:
                     descriptor.directory.set_master_key(descriptor, value)
             elif descriptor is None:
@@ -283,10 +285,17 @@ class LedgerStorage:
                     self._replay_entry(descriptor, entry_id, body)
                 elif intact or not _has_better_version(descriptor.directory, record):
                     self._replay_entry(descriptor, entry_id, body)
-            elif kind is RecordKind.FENCE:
-                descriptor.directory.set_fenced(descriptor)
-            elif kind is RecordKind.EXPLICIT_LAC:
-                descriptor.directory.set_explicit_lac(descriptor, value)
+            else:
+                self._replay_state(descriptor, kind, value)
+
+    def _replay_state(self, descriptor: LedgerDescriptor, kind: RecordKind, value: bytes) -> None:
+        if kind is RecordKind.FENCE:
+            descriptor.directory.set_fenced(descriptor)
+        elif kind is RecordKind.EXPLICIT_LAC:
+            descriptor.directory.set_explicit_lac(descriptor, value)
+        elif kind is RecordKind.IDENTITY and value and descriptor.ledger_id in self._only_journaled:
+            # Otherwise a stale index may hold the entries of an earlier ledger with this id.
+            descriptor.directory.set_identity(descriptor, value)
 
     def _new_keys(self, records: Sequence[JournalRecord]) -> set[bytes]:
         """Return the keys of the entries that have no stored version, with one lookup per directory."""
@@ -307,6 +316,7 @@ class LedgerStorage:
 
         If the disk is full, the data stays in memory, and no log mark may advance past it.
         """
+        self._only_journaled.clear()
         if self._keyless:
             ledgers, self._keyless = self._keyless, Counter()
             log.warning(

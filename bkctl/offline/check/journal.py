@@ -244,6 +244,8 @@ class _Check:
             detail = f"a record of an unknown kind, {record.entry_id}"
         elif record.kind is RecordKind.FENCE and len(record.body) != _FENCE_BYTES:
             detail = f"a fence of {len(record.body)} bytes"
+        elif record.kind is RecordKind.IDENTITY and not value:
+            detail = f"an identity of ledger {record.ledger_id} with a wrong checksum"
         elif record.kind is RecordKind.EXPLICIT_LAC:
             detail = self._known.lac_corruption(record.ledger_id, value)
         elif (

@@ -1,12 +1,13 @@
 """Controls the garbage collection of running bookies, also after a rollback of the metadata store."""
 
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from bkctl.operations.bookies.control import call_bookie, call_own_bookie
 from bkctl.operations.status.gc import GcStatus, decode_status, read_http_status
-from bkctl.types import BookieId
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
@@ -63,6 +64,24 @@ async def set_paused(store: "MetadataStore", bookie_id: BookieId, paused: bool, 
 async def release_ledgers(store: "MetadataStore", bookie_id: BookieId, count: int) -> None:
     """Delete a bookie's retained ledgers, if their number is still `count`."""
     await call_own_bookie(store, bookie_id, lambda admin: admin.release_ledgers(count))
+
+
+async def ids_in_use(store: "MetadataStore", retained: Mapping[BookieId, Sequence[int]]) -> list[int]:
+    """Return the retained ids whose ledger exists and names a bookie that retains the id, ascending.
+
+    Such an id has normally been reused. If the bookie has no identity for its entries, it may be mistaken.
+    """
+    bookies_of = defaultdict[LedgerId, set[BookieId]](set)
+    for bookie_id, ledger_ids in retained.items():
+        for ledger_id in filter(store.ledgers.can_exist, map(LedgerId, ledger_ids)):
+            bookies_of[ledger_id].add(bookie_id)
+    return [
+        ledger_id
+        async for group in store.ledgers.read_many(sorted(bookies_of))
+        for ledger_id, found in group
+        if isinstance(found, LedgerMetadata)
+        and any(bookies_of[ledger_id].intersection(segment.ensemble) for segment in found.segments)
+    ]
 
 
 async def accept_older_store(store: "MetadataStore", *, dry_run: bool = False) -> tuple[list[BookieId], int]:

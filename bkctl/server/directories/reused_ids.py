@@ -8,7 +8,6 @@ retaining the entries destroys nothing. No client's clock can make a bookie serv
 """
 
 import logging
-from array import array
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
@@ -16,8 +15,8 @@ from pathlib import Path
 
 from bkctl.errors import BookieStartError
 from bkctl.formats.directory_label import Role
-from bkctl.formats.journal import JournalRecord
-from bkctl.formats.ledger_identity import identity_of, is_same
+from bkctl.formats.journal import JournalRecord, RecordKind
+from bkctl.formats.ledger_identity import MIXED, identity_of, is_same
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.retention import RetainedLedger
 from bkctl.server.directories.startup import StartPlan
@@ -26,7 +25,6 @@ from bkctl.server.integrity.preboot_check import read_all_ledgers
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
-from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.storage.store_history import StoreHistory
@@ -117,10 +115,14 @@ class JoiningLedgers:
         descriptor, outage = self._directory.ledgers.get(ledger_id), self._outage
         if descriptor is None:
             return False
-        if not (outage.keep_data and self.is_obsolete(ledger_id, metadata, outage.offline_ms)):
-            # As at a restart, only a restore of the store ends a retention.
+        same = is_same(descriptor.identity, identity_of(metadata))
+        if outage.keep_data and self.is_obsolete(ledger_id, metadata, outage.offline_ms):
+            if same:
+                self._directory.set_identity(descriptor, MIXED)
+        else:
+            # As at a restart, only the identity or a restore of the store ends a retention.
             stays = ledger_id in self._retained and self._clock.restored_ms < (metadata.created_ms or 0)
-            if not (stays or self._is_reused(descriptor.identity, metadata, outage.offline_ms)):
+            if same or not (stays or self._is_reused(descriptor.identity, metadata, outage.offline_ms)):
                 return False
             # An interrupted attempt leaves the states of new ledgers, without entries.
             load = self._directory.load_last_entry_id
@@ -163,19 +165,22 @@ class StaleLedgers:
             if each.current in plan.verdict.stale
         }
         self._indexed = set(storage.ledger_ids().tolist() if self._labelled_ms else ())
-        self._replayed: set[int] = set()  # from stale journals
+        self._replayed: dict[int, bytes | None] = {}  # from stale journals, with the identities in them
 
     def note_replayed(self, number: int, records: Sequence[JournalRecord]) -> None:
         """Note the ledgers to which the journal at this position has contributed. Any thread may call it."""
         if (Role.JOURNAL, number) in self._labelled_ms:
-            self._replayed.update(record.ledger_id for record in records)
+            for record in records:
+                self._replayed.setdefault(record.ledger_id, None)
+                if record.kind is RecordKind.IDENTITY:
+                    self._replayed[record.ledger_id] = record.value or None
 
     async def retain_reused(self, guard: StoreGuard) -> None:
         """Retain them. Call it after the replay, and before the labels are updated. Raises as `guard`."""
         if not self._labelled_ms:
             return
         clock, next_id = await StoreClock.measure(guard), await guard.generations.next_ledger_id()
-        reused = array("q")
+        reused: dict[int, bytes] = {}
         async for ledger_id, metadata in read_all_ledgers(guard.store.ledgers):
             if metadata is None or (descriptor := self._storage.ledger(ledger_id)) is None:
                 continue
@@ -186,10 +191,10 @@ class StaleLedgers:
                     same = not (since_ms and clock.created_after(metadata, since_ms + delay_ms))
                 if not same and (await held_entries(self._storage, ledger_id)).size:
                     log.warning(_REUSED, ledger_id)
-                    reused.append(ledger_id)
+                    reused[ledger_id] = identity_of(metadata)
                     break
         if reused:
-            await guard.add_retained(ascending_ids(reused))
+            await guard.retain_reused(reused)
         self._indexed.clear()
         self._replayed.clear()
 
@@ -204,4 +209,5 @@ class StaleLedgers:
         if ledger_id in self._replayed:
             journal_ms = self._labelled_ms.get((Role.JOURNAL, ledger_id % self._journal_count), 0)
             # A younger index may have the identity of a ledger that has replaced the journal's.
-            yield journal_ms, identity if index_ms is not None and index_ms <= journal_ms else None
+            indexed = identity if index_ms is not None and index_ms <= journal_ms else None
+            yield journal_ms, self._replayed[ledger_id] or indexed

@@ -8,7 +8,7 @@ from bkctl.autorecovery.gap_check.backlog import Backlog
 from bkctl.autorecovery.gap_check.check import GapCheck
 from bkctl.autorecovery.worker import fragment_replicator
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
-from bkctl.formats import shard_witnesses
+from bkctl.formats import journal, shard_witnesses
 from bkctl.inspection import restorable
 from bkctl.metadata.generations import Generations, StoredGeneration
 from bkctl.metadata.maintenance import MaintenanceManager
@@ -257,6 +257,13 @@ MUTANTS = [
         lambda: edited(StoreGuard, "_loss_test", ("if witnesses := await", "if witnesses := {} and await")),
         "shards before a new disk",
         400,
+    ),
+    Mutant(
+        "O29",
+        "a ledger's identity is lost in a crash before its first flush",
+        lambda: patch.object(journal, "VERSION_IDENTITY", journal.VERSION_DEFAULT + 1),
+        "young ledgers return",
+        100,
     ),
 ]
 

@@ -40,7 +40,6 @@ class Ledger:
     deleted_at: int = 0  # the number of its last deletion
     end_in_doubt: bool = False  # a bookie may be unable to say whether it had the last entries
     premature: bool = False  # it was created after a rollback, before every running bookie had checked that
-    may_be_retained: bool = False  # a bookie has no proof of its age, but must not delete it
     mixed: bool = False  # it shares its id with a premature ledger
     hit: set[int] = field(default_factory=set)  # entries that lost a replica to a fault
     unreadable: set[int] = field(default_factory=set)  # entries that may have no replica in their write set
@@ -52,7 +51,7 @@ class Ledger:
     def is_readable(self, entry_id: int) -> bool:
         """Return whether the entry must be readable once every bookie that still exists is running."""
         promised = self.protected and self.required is None and entry_id < self.acknowledged
-        return promised and not self.may_be_retained and entry_id not in self.unreadable
+        return promised and not self.premature and entry_id not in self.unreadable
 
     def write_set(self, entry_id: int) -> list[BookieId]:
         return [] if self.metadata is None else _write_set(self.metadata, entry_id)
@@ -118,7 +117,7 @@ class Oracle:
         ledger.path, ledger.ledger_id = path, LedgerId(int(path[-4:]) + 10_000 * int(path.split("/")[-2]))
         ledger.metadata, ledger.exists = after, True
         if before is None and ledger.required is None and self.is_rollback_unnoticed():
-            ledger.premature = ledger.may_be_retained = ledger.end_in_doubt = True
+            ledger.premature = ledger.end_in_doubt = True
         if len(same_id := [other for other in self.ledgers.values() if other.path == path]) > 1:
             ledger.end_in_doubt = True  # a bookie that retains the earlier ledger does not serve this id
             if ledger.premature:
@@ -243,7 +242,7 @@ class Oracle:
         """Record that the operator gives up the ledgers with these ids that the store does not know."""
         self._world.covered["retained ledgers released"] += 1
         for ledger in self.ledgers.values():
-            if ledger.ledger_id in ledger_ids and (ledger.may_be_retained or not ledger.exists):
+            if ledger.ledger_id in ledger_ids and (ledger.premature or not ledger.exists):
                 ledger.protected = False
 
     def disks_lost(self, bookie: SimBookie) -> None:

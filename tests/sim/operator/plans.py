@@ -341,6 +341,14 @@ class _ShardGenerator(_Generator):
         alone = [f"start {self.one(bookie, bookie, 'all')}", "recover A"]
         return [self.write(), "snapshot", *moved, *back, *alone, *self.afterwards()]
 
+    def young_ledgers_return(self) -> list[str]:
+        """Crash before a new ledger's first flush and generation, so that only the journals know it."""
+        new = [*self.one([], [f"hold_bookies {self.random.randrange(2, 30)}"]), self.write()]
+        crash = [self.one("close A", "add A 1"), "crash all", "release", "snapshot"]
+        meanwhile = self.one(["delete A", "start"], ["delete A", "start"], [self.split()], [])
+        back = f"rollback {self.one('A', 'all', self.subset())} lost"
+        return [*new, *crash, *meanwhile, back, "start", "accept_store", "start", "release_retained"]
+
     def random_commands_on_shards(self) -> list[str]:
         dangerous = self.one(self.undo_during_gc, self.moves_back_and_forth, self.restore_after_a_move)
         return self.one(self.random_commands, self.random_commands, dangerous)()
@@ -368,6 +376,7 @@ PROFILES: dict[str, Callable[..., list[str]]] = {
         _ShardGenerator.splits_during_a_stop,
         _ShardGenerator.shards_before_a_new_disk,
         _ShardGenerator.random_commands_on_shards,
+        _ShardGenerator.young_ledgers_return,
     )
 }
 

@@ -131,8 +131,8 @@ class ShardSimulation(Simulation):
             for ledger in (each for each in self.oracle.ledgers.values() if each.exists):
                 has_witness = store.shard_of(ledger.path) in witnessed
                 if (ledger, bookie_id) in self._split_early and (is_lost or not has_witness):
-                    ledger.may_be_retained = ledger.end_in_doubt = True
-                elif is_lost and not has_witness and bookie_id in ledger.metadata.last_segment.ensemble:
+                    ledger.end_in_doubt = True
+                if is_lost and not has_witness and bookie_id in ledger.metadata.last_segment.ensemble:
                     ledger.end_in_doubt = True
 
     def _run(self, step: Step) -> None:

@@ -494,6 +494,29 @@ async def test_a_ledger_that_was_recreated_after_a_restore_is_recognized(tmp_pat
         assert (w.retained(), await w.read(ledger_id)) == (set(), "EOK")
 
 
+@pytest.mark.parametrize("event", ["restart", "release"])
+async def test_a_retained_ledger_is_served_again_if_an_undo_brings_it_back(tmp_path, event):
+    async with world(tmp_path) as w:
+        older = await backup(w)
+        await identified(w, ledger_id := await w.written(OPEN_HERE))
+        token = (await w.store.ledgers.read(ledger_id)).value.creator_token
+        await restore(w, older)
+        await w.start()
+        await w.store.ledgers.create(OPEN_HERE, ledger_id, creator_token=token)
+        assert w.retained() == {ledger_id}
+        await (w.restart() if event == "restart" else w.server.guard.release(1))
+        assert (w.retained(), await w.read(ledger_id, 2)) == (set(), "EOK")
+        assert not w.server.guard.history.was_handed_off(ledger_id)
+
+
+async def test_mixed_entries_stay_retained_although_the_index_had_the_current_identity(tmp_path):
+    async with world(tmp_path) as w:
+        await identified(w, ledger_id := await w.written(OPEN_HERE))
+        await w.server.guard.retain_reused({ledger_id: w.server.storage.ledger(ledger_id).identity})
+        await w.restart()
+        assert (w.retained(), await w.read(ledger_id)) == ({ledger_id}, UNKNOWN)
+
+
 async def test_a_fast_clock_does_not_hide_that_a_ledger_predates_a_restore(tmp_path):
     fast = replace(OPEN_HERE, ctime_ms=1 << 50)
     async with world(tmp_path) as w:

@@ -9,7 +9,7 @@ import pytest
 
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError, IllegalOperationError
 from bkctl.formats.index import entry_key
-from bkctl.formats.journal import JournalRecord, RecordKind
+from bkctl.formats.journal import JournalRecord, RecordKind, identity_record
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import OsFs
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
@@ -574,6 +574,16 @@ def test_replay_takes_every_kind_of_record_and_skips_deleted_ledgers(
         storage.replay([record(RecordKind.LEDGER_KEY, 1, value=b"x" * 20)])
     with pytest.raises(CorruptDataError):
         storage.replay([record(RecordKind.FENCE, -7)])
+
+
+def test_replay_applies_only_an_intact_identity_of_a_ledger_that_the_index_lacks(storage, directory):
+    directory.create_ledger(3, KEY)
+    bodies = {ledger_id: identity_record(ledger_id, b"identity")[4:] for ledger_id in (1, 2, 3)}
+    bodies[2] = bodies[2].replace(b"identity", b"identitY")
+    for ledger_id, body in bodies.items():
+        identity = JournalRecord(RecordKind.IDENTITY, ledger_id, RecordKind.IDENTITY, body, 0)
+        storage.replay([record(RecordKind.LEDGER_KEY, ledger_id, value=KEY), identity])
+    assert [directory.ledgers[ledger_id].identity for ledger_id in bodies] == [b"identity", None, None]
 
 
 def test_replay_flushes_when_the_cache_is_full(storage: LedgerStorage, directory: DirectoryStorage) -> None:

@@ -86,13 +86,20 @@ def release(
     `bkctl gc release b1:3181 --confirm 12`
 
     After `metadata restore`, `gc accept-store` or `disk online --keep-data`, a bookie neither serves nor
-    deletes such ledgers. It serves them again after the restore of a newer backup that has them.
-    Releasing them cannot be undone.
+    deletes such ledgers. It serves them again after the restore of a newer backup that has them. If `undo`
+    has brought one back, this command makes the bookie serve it. Deleting the others cannot be undone.
     """
     uri = metadata_uri() if is_dry_run() else metadata_uri_to_change(stored=False)
     call = partial(control.call_bookie, call_grpc=_retained, call_http=_java_retained)
     answers = run(collect_rows(uri, bookies, conf, call, everyone=all_bookies))
     retaining = [row for row in answers.rows if row.get("retained")]
+    retained = {row["bookie_id"]: row["ledger_ids"] for row in retaining}
+    if retained and (in_use := run_on_store(uri, partial(gc.ids_in_use, retained=retained))):
+        note(
+            f"warning: ledgers {_ranges(in_use)} exist and name a bookie that retains their ids; a release"
+            " deletes its entries unless it can prove that they belong to the current ledger, so check"
+            " with 'bkctl ledger verify' that the other bookies have every entry"
+        )
     if retaining and not is_dry_run():
         count = sum(row["retained"] for row in retaining)
         ledger_ids = sorted({ledger_id for row in retaining for ledger_id in row["ledger_ids"]})
