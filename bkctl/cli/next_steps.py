@@ -7,6 +7,7 @@ from bkctl.cli.exit_codes import ExitCode, exit_code_of
 from bkctl.errors import (
     BkctlError,
     BookKeeperError,
+    LedgerFencedError,
     NoSuchLedgerOnMetadataServerError,
     NotEnoughBookiesError,
 )
@@ -30,6 +31,8 @@ def next_step(error: BkctlError) -> str:
         return f"; {notes[0]}"
     if isinstance(error, NotEnoughBookiesError):
         return "; see 'bkctl bookie list'"
+    if isinstance(error, LedgerFencedError):
+        return "; the ledger is fenced, so continue in a new one"
     if isinstance(error, NoSuchLedgerOnMetadataServerError):
         from bkctl.operations.metadata.undo_records import list_undo_records
 
