@@ -45,14 +45,17 @@ plugins:
 
 nav:
   - Overview: README.md
+  - tutorial.md
   - concepts.md
   - install.md
+  - Using bkctl:
+      - admin/top.md
+      - admin/repl.md
+      - admin/scripts.md
   - Administration:
       - admin/deployment.md
       - admin/security.md
       - admin/monitoring.md
-      - admin/top.md
-      - admin/repl.md
       - admin/autorecovery.md
       - admin/disks.md
       - admin/placement.md
@@ -68,6 +71,7 @@ nav:
   - Python library:
       - library/ledgers.md
       - library/streams.md
+      - library/leader-election.md
       - library/admin.md
   - Reference:
       - reference/cli.md

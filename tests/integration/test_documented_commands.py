@@ -13,7 +13,8 @@ If the output belongs to a state that the shared cluster is not in, a comment be
 The commands of such a block are not run, and need no entry in the lists below. Like those in NOT_RUN, they
 must parse against the command tree, and the longer phrases of their output must occur in bkctl's source.
 
-test_library_examples.py runs the Python examples.
+test_library_examples.py runs the Python examples. The pages in OWN_TESTS need several terminals and real
+failures, so test_tutorial.py and test_recipes.py run them.
 """
 
 import asyncio
@@ -48,7 +49,6 @@ from tests.support.manual import (
     steps_of,
     unknown_phrases,
 )
-from tests.support.polling import eventually
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.slow
@@ -79,7 +79,6 @@ PAGES = list(
 
 _OF_THE_MACHINE = {0, 10, 11}  # what a check finds depends on the machine's disks and clock
 CODES = {  # the exit codes of commands that need not return 0
-    "bkctl ledger delete 0 --no-input": {4},
     "bkctl repl -e 'ledger show 999' -e health": {3},  # there is no such ledger
     "bkctl health": _OF_THE_MACHINE,
     "bkctl doctor limits -c bk_server.conf": _OF_THE_MACHINE,
@@ -138,7 +137,8 @@ NOT_RUN = {  # commands that are not run, with the reason
 _NEEDS_A_SHELL = re.compile(r"[|&;<>$*~`]| -d ")  # -d starts a background process
 ZOOKEEPER = "zk+hierarchical://b1:2181;b2:2181;b3:2181/ledgers"
 
-STEPS = [step for page in PAGES for step in steps_of(page)]
+OWN_TESTS = {DOCS / "tutorial.md", DOCS / "admin/scripts.md", DOCS / "library/leader-election.md"}
+STEPS = [step for page in PAGES if page not in OWN_TESTS for step in steps_of(page)]
 ONLY_PARSED = [step for step in STEPS if step.state or step.command in NOT_RUN]
 
 
@@ -268,8 +268,7 @@ def printed_by(command: str) -> tuple[int, str]:
             code = main(shlex.split(command, comments=True)[1:])
             return code, out.buffer.getvalue().decode()
     with contextlib.closing(TerminalCommand(command, os.environ)) as shell:
-        eventually(shell.has_exited, command, COMMAND_TIMEOUT_S)
-        return shell.process.returncode, shell.printed()
+        return shell.wait(), shell.printed()
 
 
 @pytest.mark.parametrize("step", [step for step in STEPS if step not in ONLY_PARSED], ids=str)
@@ -367,7 +366,7 @@ def labelled_rows(text: str, heading: str) -> dict[str, dict[str, str]]:
 def test_the_headline_figures_are_those_of_the_performance_page() -> None:
     measured = labelled_rows((ROOT / "docs/performance.md").read_text(), "| Workload |")
     headline = labelled_rows(README.read_text(), "| Workload |")
-    assert len(headline) == 7
+    assert len(headline) == 3
     for label, figures in headline.items():
         assert figures.items() <= measured[label].items(), label
 

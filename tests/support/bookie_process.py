@@ -109,8 +109,7 @@ class BookieProcess:
         if number == signal.SIGCONT:
             self._resume_index_processes()
         if number == signal.SIGSTOP:
-            with _write_lock(self._uri):
-                _suspend(self.process.pid)
+            suspend_client(self.process.pid, self._uri)
         else:
             self.process.send_signal(number)
 
@@ -160,6 +159,12 @@ def index_processes(pid: int) -> set[psutil.Process]:
                 if "rocksdb.worker" in " ".join(child.cmdline()):
                     found.add(child)
     return found
+
+
+def suspend_client(pid: int, uri: str) -> None:
+    """Suspend a process that uses the metadata store at `uri`, without blocking the store's other clients."""
+    with _write_lock(uri):
+        _suspend(pid)
 
 
 @contextlib.contextmanager

@@ -15,6 +15,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.polling import ConditionTimeoutError, eventually
+
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 OMITTED = "..."
@@ -92,18 +94,20 @@ def _source_words() -> str:
 
 
 class TerminalCommand:
-    """A shell command whose stdout and stderr are a terminal. It leads a process group of its own."""
+    """A shell command whose stdout and stderr are a terminal. It leads a process group of its own.
 
-    def __init__(
-        self, command: str, environment: Mapping[str, str], *, stdin: int = subprocess.DEVNULL
-    ) -> None:
+    With `typed`, stdin is that terminal too, and the text is waiting there. Otherwise stdin is empty.
+    """
+
+    def __init__(self, command: str, environment: Mapping[str, str], *, typed: str = "") -> None:
         self._screen, device = pty.openpty()
         termios.tcsetwinsize(device, (40, int(TERMINAL["COLUMNS"])))
         os.set_blocking(self._screen, False)
+        os.write(self._screen, typed.encode())
         self._printed = b""
         self.process = subprocess.Popen(
             ["bash", "-o", "pipefail", "-c", command],
-            stdin=stdin,
+            stdin=device if typed else subprocess.DEVNULL,
             stdout=device,
             stderr=device,
             env={**environment, **TERMINAL},
@@ -122,6 +126,17 @@ class TerminalCommand:
         """Return whether the command has exited. This also reads its output, so that it cannot block."""
         self.printed()
         return self.process.poll() is not None
+
+    def wait(self) -> int:
+        """Wait until the command has exited, and return its exit code."""
+        eventually(self.has_exited, f"{self.process.args} has exited")
+        return self.process.returncode
+
+    def wait_for(self, shown: Sequence[str]) -> None:
+        """Wait until the output has the shown lines. Fails at once if the command exits without them."""
+        with contextlib.suppress(ConditionTimeoutError):
+            eventually(lambda: self.has_exited() or not missing_lines(shown, self.printed()))
+        assert missing_lines(shown, self.printed()) == [], self.printed()
 
     def close(self) -> None:
         """Kill the command's processes if it is still running, and release the terminal."""
