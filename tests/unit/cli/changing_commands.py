@@ -241,7 +241,9 @@ _HEAD = """\
 This page lists the commands that change metadata, files or running bookies. A test kills each command that
 changes metadata before each of its steps, and checks the table.
 
-- **Preview.** `--dry-run` describes the change without making it. Only the load generators lack it.
+- **Preview.** `--dry-run` describes the change without making it. Only the load generators of `bench` and
+  the commands that run servers lack it. The latter are `bookie start`, `autorecovery start`, `cluster up`
+  and `demo`.
 - **After a kill,** run the same command again. It resumes, or reports that nothing is left to do.
 - **Undo.** A command that was killed and repeated has two runs in `bkctl undo list`. Undo both, the newer one
   first. If the column is empty, `undo` does not apply; use the opposite command to remove what was created.
