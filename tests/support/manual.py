@@ -25,6 +25,7 @@ TERMINAL = {"TERM": "dumb", "COLUMNS": "100"}
 
 _BLOCK = re.compile(r"(?m)^(?:<!-- state: (?P<state>.+) -->\n+)?```console\n(?P<body>(?s:.*?))^```$")
 _STEP = re.compile(r"(?m)^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)")
+_COLOUR = re.compile(r"\x1b\[[\d;]*m")
 _NUMBER = r"\d(?:[\d.,:TZ-]*[\dZ])?"
 _QUANTITY = re.compile(rf"{_NUMBER}(?: ?(?:[KMGT]iB|B|[µm]?s|min|[mhd])\b(?: ?\d+[smh]\b)?)?")
 _PHRASE = re.compile(r"(?<![\w/.-])[a-z]+(?:[,;:]? [a-z]+\b(?![/.-]\w)){4,}")
@@ -116,11 +117,11 @@ class TerminalCommand:
         os.close(device)
 
     def printed(self) -> str:
-        """Return the output so far."""
+        """Return the output so far, without the colours that programs such as jq use on any terminal."""
         with contextlib.suppress(OSError):  # nothing more has arrived, or the command has exited
             while data := os.read(self._screen, 65536):
                 self._printed += data
-        return self._printed.decode(errors="replace").replace("\r\n", "\n")
+        return _COLOUR.sub("", self._printed.decode(errors="replace")).replace("\r\n", "\n")
 
     def has_exited(self) -> bool:
         """Return whether the command has exited. This also reads its output, so that it cannot block."""
