@@ -2,9 +2,12 @@
 
 No single field identifies every ledger. An undo or a restore creates a new node, Apache BookKeeper drops the
 creator token with its first update, and the Java client stores a creation time only on request. The identity
-therefore has all of them. Each is only tested for equality, so no clock needs to be correct.
+therefore has all of them. Each is only tested for equality, so no client's clock needs to be correct.
 
     creator token i64 | the node's ctime i64 | the writer's ctime i64 | CRC32 of the immutable fields
+
+Until the bookie has read the metadata, a ledger has a *provisional* identity. Its only value is the time at
+which the bookie first stored the ledger, on the store's clock, negated and in place of the node's ctime.
 
 Integers are big-endian, and 0 means that a value is missing. A list of identities, as in the file of
 `storage.retained_journals`, is "BKN1", then `ledger id i64 | identity` for each, then a CRC32 of all that.
@@ -39,6 +42,16 @@ def identity_of(metadata: LedgerMetadata) -> bytes:
     )
 
 
+def provisional_identity(stored_ms: int) -> bytes:
+    """Return the identity of a ledger that was first stored no earlier than this time of the store."""
+    return _IDENTITY.pack(0, -max(stored_ms, 1), 0, 0)
+
+
+def is_from_metadata(recorded: bytes | None) -> bool:
+    """Return whether an identity is neither missing nor provisional."""
+    return recorded is not None and (len(recorded) != _IDENTITY.size or _IDENTITY.unpack(recorded)[1] >= 0)
+
+
 def _checksum_of_constants(metadata: LedgerMetadata) -> int:
     sizes = f"{metadata.ensemble_size} {metadata.write_quorum_size} {metadata.ack_quorum_size}"
     parts = [f"{sizes} {int(metadata.digest_type or 0)}".encode(), metadata.password or b""]
@@ -56,6 +69,8 @@ def is_same(recorded: bytes | None, current: bytes) -> bool | None:
         return None
     old_token, old_node, old_ctime, old_constants = _IDENTITY.unpack(recorded)
     token, node, ctime, constants = _IDENTITY.unpack(current)
+    if old_node < 0:  # a younger node may also come from an undo, so it proves no reuse
+        return True if 0 < node <= -old_node else None
     if old_token and token:
         return bool(old_token == token)
     if node and old_node == node:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings, scrub_window
 from bkctl.formats.bookie_identity import BookieIdentity
+from bkctl.formats.ledger_identity import provisional_identity
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.bookie import Bookie
 from bkctl.server.component import BookieView
@@ -49,9 +50,10 @@ def new_bookie(
     markers: ReplicaMarkers,
     checkpoint_wanted: asyncio.Event,
 ) -> Bookie:
-    def note_new_ledger(ledger_id: int) -> None:
+    def note_new_ledger(ledger_id: int) -> bytes:
         guard.note_new_ledger(ledger_id)
         identifier.note_new_ledger(ledger_id)
+        return provisional_identity(guard.store_time_ms())
 
     fence_check = None
     if settings.check_first_adds:

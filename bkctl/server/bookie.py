@@ -92,7 +92,7 @@ class Bookie:
     Args:
         request_checkpoint: Is called when a write cache should be flushed.
         was_handed_off: Returns whether a ledger's replica was deleted here because other bookies hold it.
-        on_new_ledger: Is called before a request creates a ledger.
+        on_new_ledger: Is called before a request creates a ledger, and returns its provisional identity.
         on_offline_ledger: Is called when an add or a fence is rejected because its directory is offline.
         journal_version: The journal format. One before 6 holds no explicit LACs and no identities. The next
             checkpoint then stores them.
@@ -107,7 +107,7 @@ class Bookie:
         queued_bytes_max: int,
         request_checkpoint: Callable[[], None],
         was_handed_off: Callable[[int], bool],
-        on_new_ledger: Callable[[int], None],
+        on_new_ledger: Callable[[int], bytes | None],
         on_offline_ledger: Callable[[int], None],
         journal_version: int = journal_format.VERSION_DEFAULT,
         fence_check: FenceCheck | None = None,
@@ -174,8 +174,8 @@ class Bookie:
         if descriptor is None:
             if reason := self._why_unknown(ledger_id):
                 raise WriteError(reason)
-            self._on_new_ledger(ledger_id)
-            return self.storage.directory_for(ledger_id).create_ledger(ledger_id, master_key)
+            identity = self._on_new_ledger(ledger_id)
+            return self.storage.directory_for(ledger_id).create_ledger(ledger_id, master_key, identity)
         if not compare_digest(descriptor.master_key, master_key):
             if any(descriptor.master_key):
                 raise UnauthorizedAccessError(f"wrong master key for ledger {ledger_id}")

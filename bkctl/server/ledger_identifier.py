@@ -7,8 +7,8 @@ A first add normally provides it. This module reads the metadata in the backgrou
 - New ones that a recovery, a repair or an unchecked add has created.
 - Those whose flush may have stored another ledger's entries, because the id was reused before the garbage
   collector had deleted the old ledger. Retaining such a ledger would hide the entries of the new one.
-- Once after each start, those without an identity. They come from an earlier release, from Apache BookKeeper
-  or from a replay.
+- Once after each start, those whose identity is missing or provisional. They come from an earlier release,
+  from Apache BookKeeper or from a replay.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ import logging
 from collections.abc import Sequence
 
 from bkctl.errors import BkctlError
-from bkctl.formats.ledger_identity import identity_of, updated_identity
+from bkctl.formats.ledger_identity import identity_of, is_from_metadata, updated_identity
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.ledger_storage import LedgerStorage
@@ -81,7 +81,7 @@ class LedgerIdentifier:
 
     def _is_unidentified(self, ledger_id: int) -> bool:
         descriptor = self._storage.ledger(ledger_id)
-        return descriptor is not None and descriptor.identity is None
+        return descriptor is not None and not is_from_metadata(descriptor.identity)
 
     async def _identify(self, ledger_ids: Sequence[int]) -> bool:
         """Record the identities of those ledgers that have metadata. Return False if the store has failed."""

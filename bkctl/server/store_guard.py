@@ -216,6 +216,7 @@ class StoreGuard:
         self._newest_ledger_id = -1
         self._sharding: Sharding | None = None  # at the last generation
         self._new_ledgers: set[int] = set()  # since then, in a sharded store
+        self._raised_s: float | None = None  # the event loop's time after the last generation
         self._restore_id: int | None = None
         self._restored_ms = 0  # when that restore ended, on the store's clock
 
@@ -397,14 +398,12 @@ class StoreGuard:
             await self.add_retained(np.array(missing, np.int64))
         return missing
 
-    async def retain_reused(self, identities: Mapping[int, bytes]) -> None:
-        """Retain ledgers that have entries of other ledgers than those with these identities."""
-        for ledger_id, identity in identities.items():
-            descriptor = self._storage.ledger(ledger_id)
-            if descriptor is not None and is_same(descriptor.identity, identity):
-                descriptor.directory.set_identity(descriptor, MIXED)
+    async def retain_mixed(self, ledger_ids: LedgerIdArray) -> None:
+        """Retain ledgers whose entries may belong to several ledgers with the same id."""
+        for descriptor in filter(None, map(self._storage.ledger, ledger_ids.tolist())):
+            descriptor.directory.set_identity(descriptor, MIXED)
         await self._flush()  # first, because a matching identity would end the retention at the next start
-        await self.add_retained(np.array([*identities], np.int64))
+        await self.add_retained(ledger_ids)
 
     async def add_retained(self, ledger_ids: LedgerIdArray) -> None:
         """Retain these ledgers too."""
@@ -586,6 +585,7 @@ class StoreGuard:
         restore_ids = record.restore_ids
         if restore_id is not None and restore_id not in restore_ids:
             restore_ids = (*restore_ids, restore_id)[-RESTORE_IDS_MAX:]
+        self._raised_s = asyncio.get_running_loop().time()
         self._record = replace(
             record,
             generation=generation,
@@ -629,6 +629,11 @@ class StoreGuard:
     def raised_ms(self) -> int:
         """When the generation was last raised, on the store's clock."""
         return self._record.raised_ms
+
+    def store_time_ms(self) -> int:
+        """Return a lower bound on the time of the store's clock, without asking the store."""
+        elapsed_s = 0 if self._raised_s is None else asyncio.get_running_loop().time() - self._raised_s
+        return self._record.raised_ms + int(elapsed_s * 1000)
 
     async def save_pending(self) -> None:
         """Record the generation if a failed directory has prevented that."""

@@ -21,7 +21,7 @@ class Descriptor(LedgerState, Generic[Directory]):
 
     Attributes:
         explicit_lac: The explicit LAC packet, as the client sent it.
-        identity: See `server.ledger_identifier`; None until the bookie has read the ledger's metadata.
+        identity: See `server.ledger_identifier`; None or provisional until the metadata has been read.
         limbo: Whether the bookie may have lost data of the ledger; see `formats.index.LedgerData`.
         key_journaled: Whether the master key is in the journal or the index.
         max_lac: The highest LAC received; None until it is loaded, and -1 if there is none.

@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from bkctl.errors import IllegalOperationError
 from bkctl.formats import index as fmt
+from bkctl.formats.ledger_identity import is_from_metadata
 from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.storage.index import LedgersIndex
 from bkctl.storage.ledger_descriptor import Descriptor, Directory, SharedStates, load_ledgers
@@ -55,7 +56,9 @@ class LedgerStates(Generic[Directory]):
         self._deleted: set[int] = set()
         self._being_deleted: set[int] = set()  # by the flush in progress
 
-    def create_ledger(self, ledger_id: int, master_key: bytes) -> Descriptor[Directory]:
+    def create_ledger(
+        self, ledger_id: int, master_key: bytes, identity: bytes | None = None
+    ) -> Descriptor[Directory]:
         """Create a ledger that is unknown here (event loop).
 
         An empty `master_key` means that the key is unknown.
@@ -64,7 +67,8 @@ class LedgerStates(Generic[Directory]):
         """
         assert ledger_id >= 0, ledger_id  # the index reserves negative keys for itself
         assert ledger_id not in self.ledgers, ledger_id
-        data = self._shared.of(fmt.LedgerData(ledger_id in self.tombstones, self._shared.key_of(master_key)))
+        fenced, master_key = ledger_id in self.tombstones, self._shared.key_of(master_key)
+        data = self._shared.of(fmt.LedgerData(fenced, master_key, identity=identity))
         descriptor = Descriptor(cast(Directory, self), ledger_id, data)
         self.ledgers[ledger_id] = descriptor
         self._ledger_ids.add(ledger_id)
@@ -172,8 +176,8 @@ class LedgerStates(Generic[Directory]):
         return self._select(lambda ledger: bool(ledger.limbo))
 
     def unidentified_ledgers(self) -> NDArray[np.int64]:
-        """Return the ids of the ledgers without an identity, ascending. This is as slow as `ledger_ids`."""
-        return self._select(lambda ledger: ledger.identity is None)
+        """Return the ids of the ledgers whose metadata was never read, ascending. This is slow."""
+        return self._select(lambda ledger: not is_from_metadata(ledger.identity))
 
     def _select(self, is_chosen: Callable[[Descriptor[Directory]], bool]) -> NDArray[np.int64]:
         ledger_ids = self.ledger_ids()

@@ -8,6 +8,7 @@ retaining the entries destroys nothing. No client's clock can make a bookie serv
 """
 
 import logging
+from array import array
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
@@ -16,7 +17,7 @@ from pathlib import Path
 from bkctl.errors import BookieStartError
 from bkctl.formats.directory_label import Role
 from bkctl.formats.journal import JournalRecord, RecordKind
-from bkctl.formats.ledger_identity import MIXED, identity_of, is_same
+from bkctl.formats.ledger_identity import MIXED, identity_of, is_from_metadata, is_same
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.retention import RetainedLedger
 from bkctl.server.directories.startup import StartPlan
@@ -25,6 +26,7 @@ from bkctl.server.integrity.preboot_check import read_all_ledgers
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
+from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.storage.store_history import StoreHistory
@@ -115,11 +117,8 @@ class JoiningLedgers:
         descriptor, outage = self._directory.ledgers.get(ledger_id), self._outage
         if descriptor is None:
             return False
-        same = is_same(descriptor.identity, identity_of(metadata))
-        if outage.keep_data and self.is_obsolete(ledger_id, metadata, outage.offline_ms):
-            if same:
-                self._directory.set_identity(descriptor, MIXED)
-        else:
+        if not (outage.keep_data and self.is_obsolete(ledger_id, metadata, outage.offline_ms)):
+            same = is_same(descriptor.identity, identity_of(metadata))
             # As at a restart, only the identity or a restore of the store ends a retention.
             stays = ledger_id in self._retained and self._clock.restored_ms < (metadata.created_ms or 0)
             if same or not (stays or self._is_reused(descriptor.identity, metadata, outage.offline_ms)):
@@ -128,6 +127,8 @@ class JoiningLedgers:
             load = self._directory.load_last_entry_id
             if await run_in(self._thread, load, ledger_id, on_cancel=Cancel.ABANDON) < 0:
                 return False
+        if ledger_id in self._unflushed:  # its retained records are about to join the stored entries
+            self._directory.set_identity(descriptor, MIXED)
         log.warning(_REUSED, ledger_id)
         return True
 
@@ -180,7 +181,7 @@ class StaleLedgers:
         if not self._labelled_ms:
             return
         clock, next_id = await StoreClock.measure(guard), await guard.generations.next_ledger_id()
-        reused: dict[int, bytes] = {}
+        reused = array("q")
         async for ledger_id, metadata in read_all_ledgers(guard.store.ledgers):
             if metadata is None or (descriptor := self._storage.ledger(ledger_id)) is None:
                 continue
@@ -191,10 +192,10 @@ class StaleLedgers:
                     same = not (since_ms and clock.created_after(metadata, since_ms + delay_ms))
                 if not same and (await held_entries(self._storage, ledger_id)).size:
                     log.warning(_REUSED, ledger_id)
-                    reused[ledger_id] = identity_of(metadata)
+                    reused.append(ledger_id)
                     break
         if reused:
-            await guard.retain_reused(reused)
+            await guard.retain_mixed(ascending_ids(reused))
         self._indexed.clear()
         self._replayed.clear()
 
@@ -210,4 +211,5 @@ class StaleLedgers:
             journal_ms = self._labelled_ms.get((Role.JOURNAL, ledger_id % self._journal_count), 0)
             # A younger index may have the identity of a ledger that has replaced the journal's.
             indexed = identity if index_ms is not None and index_ms <= journal_ms else None
-            yield journal_ms, self._replayed[ledger_id] or indexed
+            journaled = self._replayed[ledger_id]
+            yield journal_ms, journaled if is_from_metadata(journaled) else indexed or journaled

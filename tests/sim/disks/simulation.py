@@ -13,6 +13,7 @@ from bkctl.client.transport.pool import BookiePool
 from bkctl.client.writer import LedgerWriter
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BkctlError, CorruptDataError, NoSuchEntryError
+from bkctl.formats.ledger_identity import MIXED, is_from_metadata
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import labels
@@ -629,11 +630,12 @@ class Simulation:
         retained = machine.server.storage.directory_for(ledger.ledger_id).retained.get(ledger.ledger_id)
         if retained is None:
             return False
-        is_needless = retained.identity is not None and machine.bookie_id in ledger.returned_while_offline
+        is_identified = is_from_metadata(retained.identity) and retained.identity != MIXED
+        is_needless = is_identified and machine.bookie_id in ledger.returned_while_offline
         assert not is_needless, f"I19: {machine.name} retains ledger {ledger.ledger_id}, although it knows it"
         if not ledger.owed_by(machine.bookie_id):
             return False
-        return bool(ledger.suffix) or (ledger.returned and retained.identity is None)
+        return bool(ledger.suffix) or (ledger.returned and not is_identified)
 
     def _await_replicas(self, machine: Machine, ledger: Ledger, doomed: set[int]) -> None:
         """Wait for the repairs. Only then read the entries, because a read would trigger a repair itself."""

@@ -34,6 +34,8 @@ def test_no_invariant_breaks(profile):
         pytest.param(37, "splits during a stop", id="a current shard has a ledger without an identity"),
         pytest.param(14406, "shards just behind", id="an interrupted increment makes a shard look current"),
         pytest.param(18346, "shards just behind", id="a rollback interrupts a new ledger's increment"),
+        pytest.param(56, "young ledgers return", id="a bookie misses the rollback that returns a ledger"),
+        pytest.param(599, "young ledgers return", id="a first add is accepted without the metadata"),
         pytest.param(17998, "shards before a new disk", id="new disks start on an older shard"),
         pytest.param(3297, "splits during a stop", id="an open ledger is in a shard without a witness"),
         pytest.param(

@@ -11,7 +11,9 @@ from bkctl.formats.ledger_identity import (
     decode_identities,
     encode_identities,
     identity_of,
+    is_from_metadata,
     is_same,
+    provisional_identity,
     updated_identity,
 )
 from bkctl.types import LedgerMetadata, Segment
@@ -40,6 +42,14 @@ RECREATED = {"created_ms": 2000}
 )
 def test_two_versions_are_compared(recorded, changes, expected):
     assert is_same(identity_of(recorded), identity_of(replace(recorded, **changes))) is expected
+
+
+@pytest.mark.parametrize(("stored_ms", "expected"), [(1000, True), (5000, True), (999, None), (0, None)])
+def test_a_provisional_identity_matches_only_a_node_that_already_existed(stored_ms, expected):
+    recorded = provisional_identity(stored_ms)
+    assert is_same(recorded, identity_of(OWN)) is expected
+    assert not is_from_metadata(recorded)
+    assert updated_identity(recorded, identity_of(JAVA)) == identity_of(JAVA)
 
 
 @pytest.mark.parametrize("recorded", [None, b"of a later release"])

@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+import numpy as np
 import pytest
 
 from bkctl.errors import BookieExitCode, BookieStartError, RefusedError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.bookie_history import GENERATION_NAME
+from bkctl.formats.ledger_identity import is_from_metadata
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.generations import mark_restored, timeline_path
@@ -466,7 +468,7 @@ async def test_disks_from_before_a_restore_retain_the_ledgers_that_the_store_los
 
 
 async def identified(w, ledger_id):
-    await eventually_async(lambda: w.server.storage.ledger(ledger_id).identity)
+    await eventually_async(lambda: is_from_metadata(w.server.storage.ledger(ledger_id).identity))
 
 
 async def test_a_restored_ledger_does_not_get_the_entries_of_a_later_one_with_its_id(tmp_path):
@@ -512,7 +514,7 @@ async def test_a_retained_ledger_is_served_again_if_an_undo_brings_it_back(tmp_p
 async def test_mixed_entries_stay_retained_although_the_index_had_the_current_identity(tmp_path):
     async with world(tmp_path) as w:
         await identified(w, ledger_id := await w.written(OPEN_HERE))
-        await w.server.guard.retain_reused({ledger_id: w.server.storage.ledger(ledger_id).identity})
+        await w.server.guard.retain_mixed(np.array([ledger_id]))
         await w.restart()
         assert (w.retained(), await w.read(ledger_id)) == ({ledger_id}, UNKNOWN)
 

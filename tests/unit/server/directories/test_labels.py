@@ -17,6 +17,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.doctor.ledger_storage import check_states
 from bkctl.errors import BookieStartError, RefusedError
 from bkctl.formats.directory_label import LABEL_NAME
+from bkctl.formats.ledger_identity import is_from_metadata
 from bkctl.formats.result_code import ResultCode
 from bkctl.server import phases
 from bkctl.server.directories import labels
@@ -528,7 +529,7 @@ async def test_an_idle_checkpoint_or_collection_writes_no_label_and_a_busy_one_n
     site = three_volumes(tmp_path)
     async with site.bookie() as server:
         await add_entries(server, 7)
-        await eventually_async(lambda: server.storage.ledger(7).identity)
+        await eventually_async(lambda: is_from_metadata(server.storage.ledger(7).identity))
         published = await server.guard.generations.published_labels(ME)
         for _ in range(2):  # the second one follows the log mark
             await server.flush()
