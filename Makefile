@@ -270,6 +270,10 @@ man: $(READY) ## generate man/ from the command tree
 settings: $(READY) ## docs/reference/settings.md from the settings in the code
 	$(BIN)/python -m tests.unit.settings_page > docs/reference/settings.md
 
+.PHONY: health-codes
+health-codes: $(READY) ## docs/reference/health-codes.md from the explanations in the code
+	$(BIN)/python -m tests.unit.health_codes_page > docs/reference/health-codes.md
+
 lock: $(READY) ## pin the newest versions that pyproject.toml allows
 	$(BIN)/pip install --quiet uv
 	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \

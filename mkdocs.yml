@@ -77,6 +77,8 @@ nav:
       - reference/cli.md
       - reference/changes.md
       - reference/settings.md
+      - reference/health-codes.md
+      - reference/metrics.md
       - reference/python-api.md
       - reference/http.md
       - reference/shell.md

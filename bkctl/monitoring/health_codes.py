@@ -24,8 +24,9 @@ _ALL = (
     Explanation(
         "METADATA_UNREACHABLE",
         Severity.ERROR,
-        "The metadata store does not respond. Adds to open ledgers continue, but no client can create, "
-        "open or close a ledger. All other information shown is out of date.",
+        "The metadata store does not respond. Adds to open ledgers continue, but no client can create, open "
+        "or close a ledger. All other information shown is out of date. Check the store's servers, and the "
+        "network between them and this machine. Bookies and clients reconnect without a restart.",
         "bkctl cluster info",
     ),
     Explanation(
@@ -85,7 +86,8 @@ _ALL = (
     Explanation(
         "NO_WRITABLE_BOOKIE",
         Severity.ERROR,
-        "No writable bookie responds, so nothing can be written.",
+        "No writable bookie responds, so nothing can be written. Start the bookies that are down. For those "
+        "that are read-only, `bkctl bookie why-readonly` shows the reason.",
         "bkctl bookie list",
     ),
     Explanation(
@@ -93,15 +95,17 @@ _ALL = (
         Severity.ERROR,
         "There are fewer writable bookies than open ledgers have in their ensembles (warning) or write "
         "quorums (error). New ledgers of this kind cannot be created, and a failed bookie cannot be "
-        "replaced. Bookies with the same bkctl.host count as one for a write quorum.",
+        "replaced. Bookies with the same bkctl.host count as one for a write quorum. Start the bookies that "
+        "are down, resolve what makes others read-only, or add a bookie.",
         "bkctl bookie list",
     ),
     Explanation(
         "REPLICAS_SHARE_HOST",
         Severity.WARNING,
-        "Some ledgers have several replicas of an entry on one host, so losing that host costs more than "
-        "one replica. They were written by a Java client without a rack for each host, or while too few "
-        "hosts were writable. This is a warning if bookies set bkctl.host, and information otherwise.",
+        "Some ledgers have several replicas of an entry on one host, so losing that host costs more than one "
+        "replica. They were written by a Java client without a rack for each host, or while too few hosts "
+        "were writable. This is a warning if bookies set bkctl.host, and information otherwise. `bkctl rack "
+        "check` lists the ledgers, and the auditor's placement check can move their replicas.",
         "bkctl rack check",
     ),
     Explanation(
@@ -117,8 +121,9 @@ _ALL = (
         "BOOKIE_UNREACHABLE",
         Severity.ERROR,
         "The bookie is registered but does not respond on its port. It has just crashed, it hangs, or this "
-        "machine cannot reach it over the network. A probe that times out is sent twice; it has 3 s, or a "
-        "sixth of --timeout. During the bookie's maintenance this is only a warning.",
+        "machine cannot reach it over the network. Check its process and its log, and then the firewall. A "
+        "probe that times out is sent twice; it has 3 s, or a sixth of --timeout. During the bookie's "
+        "maintenance this is only a warning.",
         "bkctl bookie show {subject}",
     ),
     Explanation(
@@ -133,13 +138,16 @@ _ALL = (
     Explanation(
         "LEDGER_METADATA_DAMAGED",
         Severity.ERROR,
-        "The metadata of some ledgers is corrupt, so these ledgers cannot be opened.",
+        "The metadata of some ledgers is corrupt, so these ledgers cannot be opened. `bkctl metadata verify` "
+        "lists them. Their metadata may be intact in a backup.",
         "bkctl metadata verify",
     ),
     Explanation(
         "DIRECTORY_FAILED",
         Severity.ERROR,
-        "A directory of the bookie is gone, was replaced since its start, or cannot be read and written.",
+        "A directory of the bookie is gone, was replaced since the bookie started, or cannot be read and "
+        "written, and the bookie has not taken it offline. On the bookie's machine, check the directory's "
+        "mount and permissions, and the kernel's log for disk errors.",
         "bkctl bookie why-readonly {subject}",
     ),
     Explanation(
@@ -147,14 +155,15 @@ _ALL = (
         Severity.ERROR,
         "A ledger directory has failed, or an operator has taken it offline. The bookie continues with its "
         "other directories. This is a warning, unless ledgers are under-replicated and no autorecovery "
-        "restores them. Replace the disk, and run 'bkctl disk online'.",
+        "restores them. Replace the disk, and run `bkctl disk online`.",
         "bkctl disk list {subject}",
     ),
     Explanation(
         "DIRECTORY_RESTORING",
         Severity.INFO,
-        "A ledger directory has come online, and the bookie is copying its entries from other bookies. "
-        "Until that is done, an Apache BookKeeper bookie does not start on this bookie's directories.",
+        "A ledger directory has come online, and the bookie is copying its entries from other bookies. You "
+        "only need to wait. Until it has finished, an Apache BookKeeper bookie does not start on this "
+        "bookie's directories.",
         "bkctl disk list {subject}",
     ),
     Explanation(
@@ -168,59 +177,69 @@ _ALL = (
     Explanation(
         "DISK_NEARLY_FULL",
         Severity.ERROR,
-        "The bookie's ledger directories are 90 % (warning) or 95 % (error) full. At diskUsageThreshold, 95 "
-        "% by default, it becomes read-only.",
+        "The bookie's ledger directories are 90% (warning) or 95% (error) full. At diskUsageThreshold, 95% "
+        "by default, the bookie becomes read-only. Delete ledgers that you no longer need and run `bkctl gc "
+        "run`, or add a bookie and run `bkctl cluster rebalance`.",
         "bkctl gc status {subject}",
     ),
     Explanation(
         "DIRECTORY_FULL",
         Severity.WARNING,
         "One directory of the bookie is full and accepts no more entries. Its other directories may still "
-        "have free space.",
+        "have free space. Delete ledgers that you no longer need and run `bkctl gc run`, or free space on "
+        "its disk.",
         "bkctl bookie why-readonly {subject}",
     ),
     Explanation(
         "DIR_SKEW",
         Severity.WARNING,
         "The bookie's ledger directories fill up unevenly: the fullest one is at least 70 % full, and 30 "
-        "percentage points ahead of the emptiest one. Ledgers do not move between directories.",
+        "percentage points ahead of the emptiest one. Ledgers do not move between directories. Check whether "
+        "another program or a few large ledgers fill that disk; `bkctl bookie du` on the bookie's machine "
+        "lists the largest ledgers.",
         "bkctl bookie show {subject}",
     ),
     Explanation(
         "BOOKIE_READONLY",
         Severity.WARNING,
         "The bookie serves reads but does not accept adds, because a disk is full, stuck or failed, or "
-        "because an operator made it read-only.",
+        "because an operator made it read-only. `bkctl bookie why-readonly` shows which. A bookie with a "
+        "full disk becomes writable again when there is space, and `bkctl bookie readonly off` ends an "
+        "operator's request.",
         "bkctl bookie why-readonly {subject}",
     ),
     Explanation(
         "BOOKIE_WITHOUT_COOKIE",
         Severity.WARNING,
-        "The bookie is registered but has no cookie, so nothing prevents it from starting with the wrong "
-        "disks.",
+        "The bookie is registered, but the metadata store lacks its cookie, the record that binds it to its "
+        "directories. Nothing then prevents it from starting with the wrong disks. Restore the cookie from a "
+        "backup with `bkctl metadata restore FILE --only cookie`, or store it with `bkctl cookie create`.",
         "bkctl cookie list",
     ),
     Explanation(
         "LEDGERS_UNDERREPLICATED",
         Severity.WARNING,
-        "Some ledgers have an under-replication marker, or name an unregistered bookie that is not in "
-        "maintenance. If autorecovery is running and enabled, it re-replicates them after the lost-bookie "
-        "delay, which `bkctl autorecovery audit` skips. If a ledger stays marked, `bkctl ledger diagnose` "
-        "explains why, and `bkctl ledger accept-loss` gives up its corrupt entries.",
+        "Some ledgers have fewer replicas than they should: they have an under-replication marker, or name "
+        "an unregistered bookie that is not in maintenance. If autorecovery is running and enabled, it "
+        "re-replicates them after the lost-bookie delay, which `bkctl autorecovery audit` skips. If a ledger "
+        "stays marked, `bkctl ledger diagnose` explains why, and `bkctl ledger accept-loss` gives up its "
+        "corrupt entries.",
         "bkctl top --screen replication",
     ),
     Explanation(
         "REPLICATION_UNKNOWN",
         Severity.WARNING,
-        "The metadata store lists the bookies, but the under-replication markers could not be read, so "
-        "some ledgers may be under-replicated.",
+        "The metadata store lists the bookies, but the under-replication markers could not be read, so some "
+        "ledgers may be under-replicated. If this persists, check the load of the store, and whether this "
+        "client has access to those nodes.",
         "bkctl autorecovery status",
     ),
     Explanation(
         "METADATA_STATE_UNKNOWN",
         Severity.WARNING,
         "The metadata store lists the bookies, but the nodes that reveal a migrated or an older store could "
-        "not be read.",
+        "not be read. If this persists, check the load of the store, and whether this client has access to "
+        "those nodes.",
         "bkctl cluster info",
     ),
     Explanation(
@@ -241,8 +260,9 @@ _ALL = (
     Explanation(
         "AUDITOR_MISSING",
         Severity.WARNING,
-        "No autorecovery process is running, or none has a session. Lost bookies are not detected, and "
-        "their ledgers stay under-replicated. If the cluster never had an auditor, this is only "
+        "No autorecovery process is running, or none has a session. Lost bookies are not detected, and their "
+        "ledgers stay under-replicated. Set autoRecoveryDaemonEnabled=true on the bookies, or run "
+        "autorecovery as a process of its own. If the cluster never had an auditor, this is only "
         "informational.",
         "bkctl autorecovery start",
     ),
@@ -258,7 +278,8 @@ _ALL = (
     Explanation(
         "MARKS_NOT_MOVING",
         Severity.WARNING,
-        "A ledger was marked as under-replicated more than an hour ago, and no replication worker is active.",
+        "A ledger was marked as under-replicated more than an hour ago, and no replication worker is active. "
+        "Check that autorecovery is running, and read its log for the reason.",
         "bkctl autorecovery workers",
     ),
     Explanation(
@@ -281,7 +302,8 @@ _ALL = (
         Severity.ERROR,
         "A journal of the bookie has synced nothing for bkctl.journalTimeoutSeconds although records are "
         "waiting, so its disk probably hangs. The bookie serves reads, but is read-only and cannot fence "
-        "that journal's ledgers. It becomes writable when the journal has caught up.",
+        "that journal's ledgers. It becomes writable when the journal has caught up. Check the kernel's log "
+        "on its machine for disk errors.",
         "bkctl bookie why-readonly {subject}",
     ),
     Explanation(
@@ -289,7 +311,8 @@ _ALL = (
         Severity.ERROR,
         "A ledger directory or its index has made no progress for bkctl.directoryTimeoutSeconds, and it "
         "cannot go offline, usually because it is the bookie's only one. The bookie is read-only, and reads "
-        "from that disk may fail. It becomes writable when the directory has flushed its write caches.",
+        "from that disk may fail. It becomes writable when the directory has flushed its write caches. Check "
+        "the kernel's log on its machine for disk errors.",
         "bkctl bookie why-readonly {subject}",
     ),
     Explanation(
@@ -320,7 +343,9 @@ _ALL = (
     Explanation(
         "GC_FAILED",
         Severity.WARNING,
-        "The bookie's last garbage collection ended with an error, so it frees no space.",
+        "The bookie's last garbage collection ended with an error, so it frees no space. `bkctl gc status` "
+        "and the bookie's log show the error. When you have removed its cause, `bkctl gc run` starts another "
+        "collection.",
         "bkctl gc status {subject}",
     ),
     Explanation(
@@ -436,7 +461,8 @@ _ALL = (
         Severity.INFO,
         "Some ledgers have all replicas of an entry in one rack, although the cluster has several racks. "
         "They cannot be read while that rack is down. They were written before their bookies were assigned "
-        "to racks, or while the other racks were unavailable.",
+        "to racks, or while the other racks were unavailable. `bkctl rack check` lists the ledgers, and the "
+        "auditor's placement check can move their replicas.",
         "bkctl rack check",
     ),
     Explanation(
@@ -460,7 +486,8 @@ _ALL = (
     Explanation(
         "VERSION_MIXED",
         Severity.INFO,
-        "The bookies run different versions or builds. That is normal during an upgrade.",
+        "The bookies run different versions or builds. That is normal during an upgrade. Otherwise, restart "
+        "the bookies that still run the old one.",
         "bkctl cluster status -o wide",
     ),
 )

@@ -43,11 +43,20 @@ _REMOVE_DISK = "umount --lazy /data/2; mv /disks/2 /disks/removed; touch /disks/
 _RETURN_DISK = "rm /disks/2; mv /disks/removed /disks/2; systemctl start data-2.mount"
 
 
+def scripts_in(text):
+    """Yield the commands of each block, without the output that a console block shows."""
+    for language, body in re.findall(r"(?ms)^```(\w+)\n(.*?)^```$", text):
+        if language == "bash":
+            yield body
+        elif language == "console":
+            yield "".join(re.findall(r"(?m)^\$ (.*\n)", body))
+
+
 def read_guide():
     """Return the scripts of each section that sets up the cluster."""
     text = (CHECKOUT / "docs/admin/deployment.md").read_text().partition("\n## The systemd unit\n")[0]
-    _, *parts = re.split(r"(?m)^##+ (.*)\n", re.sub(r"(?m)^\$ ", "", text))
-    blocks = [re.findall(r"(?ms)^```\w+\n(.*?)^```$", part) for part in parts[1::2]]
+    _, *parts = re.split(r"(?m)^##+ (.*)\n", text)
+    blocks = [list(scripts_in(part)) for part in parts[1::2]]
     return {title: scripts for title, scripts in zip(parts[::2], blocks, strict=True) if scripts}
 
 

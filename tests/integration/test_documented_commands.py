@@ -35,7 +35,6 @@ from bkctl.__main__ import main
 from bkctl.cli.exit_codes import BOOKIE_START_MEANINGS, MEANINGS
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.metadata.store import MetadataStore
-from bkctl.monitoring.health_codes import EXPLANATIONS
 from tests.support.bookie_process import BookieProcess
 from tests.support.command_line import COMMAND_TIMEOUT_S
 from tests.support.command_syntax import commands_in, parse
@@ -55,7 +54,7 @@ pytestmark = pytest.mark.slow
 
 README = ROOT / "README.md"
 SAMPLE = ROOT / "examples/bk_server.conf"
-MONITORING = DOCS / "admin/monitoring.md"
+METRICS = DOCS / "reference/metrics.md"
 # These pages depend on each other's effects: the first creates ledger 0, and the last removes b1.
 _GUIDES = (
     "deployment",
@@ -90,12 +89,9 @@ CODES = {  # the exit codes of commands that need not return 0
     "bkctl metadata restore metadata.gz --dry-run": {4},  # the bookies are running
     "bkctl undo apply 20260131T120000.000-4711 --dry-run": {3},  # there is no such record
     "bkctl undo apply 20260131T120000.000-4711": {3},
-    "sudo -u bookkeeper bkctl doctor -c /etc/bookkeeper/bk_server.conf": _OF_THE_MACHINE,
 }
 
 _INSTALLS = "changes the machine: packages, users, directories of the system"
-_NEEDS_KEYS = "needs keys; tests/unit/cli/test_encrypted_cluster.py has some"
-_SECURE = "takes seconds; tests/integration/test_secure_cluster.py"
 _NEEDS_A_FOURTH = "needs a fourth bookie; tests/integration/test_bookie_removal.py has one"
 _NEEDS_DISKS = "needs a bookie with several disks; tests/interop/test_failed_directory.py has one"
 NOT_RUN = {  # commands that are not run, with the reason
@@ -110,17 +106,6 @@ NOT_RUN = {  # commands that are not run, with the reason
     " tests/integration/test_autorecovery.py starts it",
     "bkctl bookie start": "runs until SIGTERM; tests/integration/test_standalone.py starts it",
     "sudo -u bookkeeper -s": "opens a shell",
-    "bkctl context add prod zk://h1:2181/ledgers --client-conf /etc/bookkeeper/client.conf": _NEEDS_KEYS,
-    "bkctl -C prod ledger read 4": _NEEDS_KEYS,
-    "bkctl doctor tls -C prod": _NEEDS_KEYS,
-    "bkctl doctor tls -c bk_server.conf": _NEEDS_KEYS,
-    "bkctl bookie ping --all -C prod": _NEEDS_KEYS,
-    "bkctl context set prod bkctl.adminToken=~/.bookkeeper-token": _NEEDS_KEYS,
-    'curl -H "Authorization: Bearer $(cat ~/.bookkeeper-token)" https://b1:8080/api/v1/bookie/state': (
-        "needs a token; tests/unit/admin/test_protection.py has some"
-    ),
-    "bkctl cluster up --secure -d --dir /tmp/secure": _SECURE,
-    "bkctl cluster down --dir /tmp/secure": _SECURE,
     "bkctl bookie decommission b1:3181 --rate 50M": _NEEDS_A_FOURTH,
     "bkctl bookie decommission b1:3181 --yes -o json"
     " | jq -r '.items[].ledgers[].lost[]' > lost": _NEEDS_A_FOURTH,
@@ -371,8 +356,8 @@ def test_the_headline_figures_are_those_of_the_performance_page() -> None:
         assert figures.items() <= measured[label].items(), label
 
 
-def test_the_metrics_and_codes_to_alert_on_are_there(machines: Machines) -> None:
-    table = MONITORING.read_text().partition("| Metric | Alert when |")[2].partition("\n\n")[0]
+def test_the_metrics_to_alert_on_are_served(machines: Machines) -> None:
+    table = METRICS.read_text().partition("| Metric | Alert when |")[2].partition("\n\n")[0]
     named = set(re.findall(r"`((?:bookie|bookkeeper|bkctl)_\w+)", table))
     if machines.b1.process is None:
         machines.b1.start()
@@ -381,7 +366,3 @@ def test_the_metrics_and_codes_to_alert_on_are_there(machines: Machines) -> None
         served = set(re.findall(r"(?m)^\w+", answer.read().decode()))
     assert len(named) > 5
     assert named - served == set()
-    alerts = MONITORING.read_text().partition("| Alert | Codes |")[2].partition("\n\n")[0]
-    codes = set(re.findall(r"`(\w+)`", alerts))
-    assert len(codes) > 10
-    assert codes - EXPLANATIONS.keys() == set()

@@ -4,7 +4,7 @@ import re
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-MANUAL = Path(__file__).parents[2] / "docs/admin/monitoring.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/metrics.md"
 
 
 def listed_under(heading: str) -> set[str]:

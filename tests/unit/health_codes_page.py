@@ -1,0 +1,140 @@
+"""Generates docs/reference/health-codes.md from the explanations in the code (`make health-codes`)."""
+
+import re
+import sys
+from textwrap import fill
+
+from bkctl.monitoring.health_codes import EXPLANATIONS, Explanation
+
+_WIDTH = 120
+
+_INTRODUCTION = """\
+<!-- Generated from bkctl/monitoring/health_codes.py by `make health-codes`. Do not edit. -->
+
+# Health codes
+
+`bkctl health`, `bkctl top` and the exporter report each problem with one of these codes. A code never
+changes, so scripts and alerts can rely on it. `bkctl health --explain CODE` prints the same explanation,
+and [Monitoring](../admin/monitoring.md#health-checks) shows how to read a report.
+
+| Severity | When to act | Exit code of `health` |
+|---|---|---:|
+| error | Immediately | 10 |
+| warning | The same day | 11 |
+| info | When it suits you; many of these end by themselves | 0 |
+
+Each entry gives the highest severity of its code, and the usual next command, in which `BOOKIE` stands for
+the bookie's id. `health` may suggest another command if it knows the cause.
+"""
+
+# The sections of the page. Each maps its runbooks, as links from docs/admin, to the codes that they handle.
+SECTIONS = {
+    "Bookies": {
+        "[Replace a lost bookie](maintenance.md#replace-a-lost-bookie)": ["BOOKIE_LOST"],
+        "[Troubleshooting](troubleshooting.md)": [
+            "BOOKIE_UNREACHABLE",
+            "BOOKIE_READONLY",
+            "NO_WRITABLE_BOOKIE",
+        ],
+        "[Add a bookie](maintenance.md#add-a-bookie)": ["TOO_FEW_WRITABLE"],
+        "[A bookie's address leads to another bookie]"
+        "(troubleshooting.md#a-bookies-address-leads-to-another-bookie)": ["BOOKIE_IDENTITY_MISMATCH"],
+        "[Restore metadata](backup.md#restore-metadata)": ["BOOKIE_WITHOUT_COOKIE"],
+        "[Open the admin services](monitoring.md#open-the-admin-services)": ["BOOKIE_UNCHECKED"],
+        "[Maintenance mode](maintenance.md#maintenance-mode)": [
+            "BOOKIE_IN_MAINTENANCE",
+            "MAINTENANCE_EXPIRED",
+        ],
+        "[Restart and upgrade](maintenance.md#restart-and-upgrade)": ["VERSION_MIXED"],
+        "[The C extension](../install.md#the-c-extension)": ["BOOKIE_NOT_COMPILED"],
+    },
+    "Disk space": {
+        "[A disk is full](troubleshooting.md#a-disk-is-full)": [
+            "DISK_NEARLY_FULL",
+            "DIRECTORY_FULL",
+            "DIR_SKEW",
+            "GC_PAUSED",
+        ],
+        "[Garbage collection](sizing.md#garbage-collection)": ["GC_FAILED", "ENTRY_LOGS_KEPT"],
+    },
+    "Failed and slow disks": {
+        "[Failed directories](disks.md#failed-directories)": ["DIRECTORY_FAILED", "JOURNAL_FILES_RETAINED"],
+        "[Replace a disk](disks.md#replace-a-disk)": ["DIRECTORY_OFFLINE", "DIRECTORY_RESTORING"],
+        "[Hung directories](disks.md#hung-directories)": ["DIRECTORY_STUCK"],
+        "[Stuck journals](disks.md#stuck-journals)": ["JOURNAL_STUCK"],
+        "[Slow disks](disks.md#slow-disks)": ["JOURNAL_SLOW", "DISK_SLOW"],
+        "[Disks that keep needing repairs](disks.md#disks-that-keep-needing-repairs)": ["DISK_UNRELIABLE"],
+    },
+    "Corrupt and missing data": {
+        "[Entries that cannot be repaired](disks.md#entries-that-cannot-be-repaired)": ["ENTRIES_UNREPAIRED"],
+        "[Repair](disks.md#repair)": ["ENTRY_LOG_DAMAGED"],
+        "[A disk is lost](troubleshooting.md#a-disk-is-lost)": ["DATA_INCOMPLETE"],
+        "[Scrubbing](disks.md#scrubbing)": ["SCRUB_FAILED", "SCRUB_OVERDUE", "SCRUB_PAUSED"],
+    },
+    "Replication": {
+        "[Follow and control re-replication](autorecovery.md#follow-and-control-re-replication)": [
+            "LEDGERS_UNDERREPLICATED",
+            "REPLICATION_DISABLED",
+            "MARKS_NOT_MOVING",
+            "WORKER_STUCK",
+        ],
+        "[Lost entries](troubleshooting.md#lost-entries)": ["REPLICATION_BLOCKED"],
+        "[Run autorecovery](autorecovery.md#run-autorecovery)": ["AUDITOR_MISSING"],
+        "[Hosts](placement.md#hosts)": ["REPLICAS_SHARE_HOST"],
+        "[Racks](placement.md#racks)": ["COPIES_IN_ONE_RACK"],
+    },
+    "Metadata": {
+        "[The metadata store is unavailable](troubleshooting.md#the-metadata-store-is-unavailable)": [
+            "METADATA_UNREACHABLE",
+            "METADATA_STATE_UNKNOWN",
+            "REPLICATION_UNKNOWN",
+        ],
+        "[Older metadata](backup.md#older-metadata)": ["METADATA_STORE_OLDER", "LEDGERS_RETAINED"],
+        "[Restore metadata](backup.md#restore-metadata)": ["LEDGER_METADATA_DAMAGED"],
+        "[Undo a command](backup.md#undo-a-command)": ["STREAM_LEDGER_MISSING"],
+        "[Limits of the health checks](monitoring.md#limits-of-the-health-checks)": [
+            "LEDGERS_PARTIALLY_SEEN"
+        ],
+    },
+    "Oxia": {
+        "[Oxia](oxia.md)": ["METADATA_PARENT_MISSING"],
+        "[Migration to Oxia](oxia-migration.md#procedure)": ["METADATA_URI_OUTDATED"],
+        "[If the migration fails](oxia-migration.md#if-the-migration-fails)": ["METADATA_MIGRATING"],
+        "[A process that cannot follow](oxia-migration.md#a-process-that-cannot-follow)": [
+            "METADATA_MIGRATED",
+            "PULSAR_MIGRATION_BLOCKED",
+        ],
+    },
+    "Certificates": {
+        "[Renew certificates](security.md#renew-certificates)": [
+            "CERTIFICATE_ENDS",
+            "CERTIFICATE_UNUSABLE",
+            "INTERNAL_CLIENT_REJECTED",
+        ],
+    },
+}
+
+
+def _entry(explanation: Explanation, runbook: str) -> str:
+    # An asterisk in a file name would start an emphasis.
+    meaning = re.sub(r"[\w-]+\*", r"`\g<0>`", explanation.meaning)
+    link = runbook.replace("](", "](../admin/").replace("../admin/../", "../")
+    facts = [f"- Severity: {explanation.severity.value}"]
+    if "--explain" not in explanation.next_command:  # that command would only repeat this entry
+        facts.append(f"- Next command: `{explanation.next_for('')}`")
+    facts.append(f"- Runbook: {link}")
+    text = fill(meaning, _WIDTH, break_long_words=False, break_on_hyphens=False)
+    return "\n".join([f"### {explanation.code}", "", text, "", *facts, ""])
+
+
+def page() -> str:
+    """Return the text of the page."""
+    parts = [_INTRODUCTION]
+    for title, runbooks in SECTIONS.items():
+        parts.append(f"## {title}\n")
+        parts += [_entry(EXPLANATIONS[code], link) for link, codes in runbooks.items() for code in codes]
+    return "\n".join(parts)
+
+
+if __name__ == "__main__":
+    sys.stdout.write(page())
