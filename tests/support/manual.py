@@ -65,10 +65,20 @@ def shape_of(text: str) -> str:
     return " ".join(_QUANTITY.sub("#", text).split())
 
 
+def _in_singular(shape: str) -> str:
+    """Put each noun that follows a number into the singular."""
+    return re.sub(r"(# [a-z]+)s\b", r"\1", shape.replace("# entries", "# entry"))
+
+
 def missing_lines(shown: Sequence[str], printed: str) -> list[str]:
     """Return the shown lines that do not occur in the output, in any order and with any line breaks."""
     output = shape_of(printed)
-    return [line for line in shown if any(shape_of(part) not in output for part in line.split(OMITTED))]
+    singular = _in_singular(output)
+
+    def occurs(part: str) -> bool:
+        return shape_of(part) in output or _in_singular(shape_of(part)) in singular
+
+    return [line for line in shown if not all(map(occurs, line.split(OMITTED)))]
 
 
 def unknown_phrases(shown: Sequence[str]) -> list[str]:
