@@ -81,23 +81,11 @@ CODES = {  # the exit codes of commands that need not return 0
     "bkctl repl -e 'ledger show 999' -e health": {3},  # there is no such ledger
     "bkctl health": _OF_THE_MACHINE,
     "bkctl doctor limits -c bk_server.conf": _OF_THE_MACHINE,
-    "bkctl bookie config lint -c bk_server.conf": _OF_THE_MACHINE,
     "bkctl bookie config diff -c bk_server.conf --against b1:3181": {0, 10},  # the test uses other ports
-    "bkctl bookie decommission b1:3181 --dry-run": {4},  # there is no fourth bookie
-    "bkctl autorecovery audit": {4},  # there is no auditor
-    "bkctl autorecovery replicate 42": {3},  # there is no such ledger
-    "bkctl metadata restore metadata.gz --dry-run": {4},  # the bookies are running
-    "bkctl undo apply 20260131T120000.000-4711 --dry-run": {3},  # there is no such record
-    "bkctl undo apply 20260131T120000.000-4711": {3},
 }
 
 _INSTALLS = "changes the machine: packages, users, directories of the system"
-_NEEDS_A_FOURTH = "needs a fourth bookie; tests/integration/test_bookie_removal.py has one"
-_NEEDS_DISKS = "needs a bookie with several disks; tests/interop/test_failed_directory.py has one"
 NOT_RUN = {  # commands that are not run, with the reason
-    'bkctl disk offline b1:3181 /data/3/ledgers --reason "SMART errors"': _NEEDS_DISKS,
-    "sudo umount /data/3": _NEEDS_DISKS,
-    "bkctl disk online b1:3181 /data/3/ledgers": _NEEDS_DISKS,
     "source .venv/bin/activate": "changes the shell in which it is typed",
     "sudo apt install gcc libkrb5-dev python3-dev": _INSTALLS,
     "pip install '.[kerberos]'": _INSTALLS,
@@ -106,10 +94,6 @@ NOT_RUN = {  # commands that are not run, with the reason
     " tests/integration/test_autorecovery.py starts it",
     "bkctl bookie start": "runs until SIGTERM; tests/integration/test_standalone.py starts it",
     "sudo -u bookkeeper -s": "opens a shell",
-    "bkctl bookie decommission b1:3181 --rate 50M": _NEEDS_A_FOURTH,
-    "bkctl bookie decommission b1:3181 --yes -o json"
-    " | jq -r '.items[].ledgers[].lost[]' > lost": _NEEDS_A_FOURTH,
-    "bkctl bookie decommission b1:3181 --accept-loss lost": _NEEDS_A_FOURTH,
     "bkctl pulsar orphans --also zk:zk9:2181/pulsar -o name > orphans": "needs a second store;"
     " tests/unit/cli/test_pulsar_commands.py has one",
     "bkctl debug bundle -c bk_server.conf --to bundle.tar.gz": "runs twenty others;"
@@ -282,6 +266,7 @@ def test_stale_output_is_detected() -> None:
     printed = "ledger 7: wrote 30 entries, 1.5 KiB; closed\nrepair starts in 4m 20s\n"
     current = ["ledger 0: wrote 3 entries, 11 B; closed", "...", "repair ... in 5s"]
     assert missing_lines([*current, "ledger 0: sealed"], printed) == ["ledger 0: sealed"]
+    assert missing_lines(["2 ledgers, 9 entries", "2 streams"], "1 ledger, 1 entry") == ["2 streams"]
     stale = "purple bookies rarely enjoy their journals"
     assert unknown_phrases(["no row matches the filter", f"b1:3181: {stale}"]) == [stale]
 
