@@ -15,304 +15,378 @@ from pathlib import Path
 TESTS = Path(__file__).parents[1]
 
 SECTIONS = {
-    "Processes and connections": {
+    "A bookie fails": {
         "F01": (
             "A bookie is killed during adds",
-            "Adds continue. The entries that it acknowledged are present after its restart.",
+            "The writer continues with the other bookies. After its restart, the bookie has every entry"
+            " that it acknowledged.",
         ),
-        "F02": (
-            "So many bookies are killed that no ack quorum remains",
-            "Adds wait or fail. No add is acknowledged falsely, and no acknowledged entry is lost.",
-        ),
-        "F03": (
-            "A writer is killed",
-            "Its ledger closes at or after the last acknowledged entry. All readers see the same end.",
-        ),
-        "F04": ("A recovery is killed at any step", "The next recovery closes the ledger by the same rules."),
-        "F08": ("A bookie stalls and then resumes", "The writer replaces it and ignores its late responses."),
-        "F09": (
-            "A writer stalls and resumes after a recovery",
-            "All its later adds fail. No entry after the end of the ledger is acknowledged.",
-        ),
-        "F10": (
-            "A writer is partitioned from one bookie",
-            "The writer replaces the bookie and ignores its late responses.",
-        ),
-        "F11": ("Packets are lost, delayed or reordered", "Adds slow down, or the writer replaces a bookie."),
-        "F66": (
-            "Bookies restart one after another, and none is spare",
-            "A writer continues while an ack quorum is running, unless it uses deferred sync. A stream keeps"
-            " its log segment until a new ledger can be created.",
+        "F08": (
+            "A bookie stalls and then resumes",
+            "The writer replaces the bookie, and ignores its late responses.",
         ),
         "F67": (
             "One bookie is much slower than its peers, or all are overloaded",
-            "A writer replaces a bookie that keeps delaying it if a spare one keeps the placement. A client"
-            " replaces at most one slow bookie in two minutes, and that period doubles while others follow.",
+            "A writer replaces a bookie that keeps delaying it, if a spare bookie satisfies the placement"
+            " policy equally well. So that an overload does not cause constant replacements, a client"
+            " replaces at most one slow bookie in two minutes. That period doubles while further slow"
+            " bookies follow.",
         ),
-        "F29": (
-            "A ledger is re-replicated while it is being read",
-            "The reader switches to the new bookies.",
+        "F66": (
+            "Bookies restart one after another, and there is no spare bookie",
+            "A writer continues for as long as an ack quorum of its bookies is running, unless it uses"
+            " deferred sync. A stream stays in its current ledger until a new one can be created.",
+        ),
+        "F02": (
+            "So many bookies are killed that no ack quorum remains",
+            "Adds wait or fail. No add is acknowledged without its ack quorum, and no acknowledged entry"
+            " is lost.",
+        ),
+        "F78": (
+            "A bookie misses some entries, and their writer is gone",
+            "Autorecovery copies the missing entries once the ledger is closed or idle. It does not wait"
+            " for a periodic check.",
+        ),
+    },
+    "A writer fails": {
+        "F03": (
+            "A writer is killed",
+            "A recovery closes its ledger at or after the last acknowledged entry. All readers see the"
+            " same end.",
+        ),
+        "F09": (
+            "A writer stalls, and resumes after its ledger was recovered",
+            "All its further adds fail. No entry beyond the end of the ledger is acknowledged.",
+        ),
+        "F04": (
+            "A recovery is killed at any step",
+            "The next recovery closes the ledger, with the same guarantees.",
         ),
         "F30": (
             "Two clients recover a ledger whose writer is still active",
-            "The ledger has one end. The second recovery adopts the result of the first.",
+            "The ledger gets exactly one end, because the second recovery adopts the result of the first.",
         ),
-        "F75": (
-            "A ledger or a stream has entries of very different sizes",
-            "The memory of every reader stays within its limit in bytes.",
+        "F33": (
+            "A bookie is formatted after a writer was fenced",
+            "The writer stays fenced, although the bookie has lost its record of the fence.",
         ),
-        "F76": (
-            "Bookies or the metadata store are unavailable under a follower",
-            "The follower returns the entries that are known to be confirmed, and waits for the rest.",
-        ),
-        "F77": (
-            "A program exits, or closes its client, while its handles are in use",
-            "Calls work in `atexit` handlers and other threads, or fail with `ClientClosedError`. The program"
-            " exits.",
-        ),
-        "F78": (
-            "A bookie misses entries, and their writer is gone",
-            "Autorecovery restores the replicas once the ledger is closed or idle, without a periodic check.",
-        ),
-    },
-    "Addresses, names and clocks": {
-        "F70": (
-            "A bookie's address leads to another bookie",
-            "A bkctl client counts none of its responses, and `health` reports it. The client cannot notice"
-            " if neither bookie can prove its identity.",
-        ),
-        "F71": (
-            "A Java client recovers a ledger at such an address",
-            'A bkctl bookie that the ledger does not name responds "unknown", so the recovery fails'
-            " instead of truncating the ledger.",
-        ),
-        "F72": (
-            "A machine fails without closing its connections",
-            "By default, a client closes a silent connection after about 10 s, or 15 s if it is idle, and"
-            " looks up the bookie again. A bookie closes its side after 60 s.",
-        ),
-        "F73": (
-            "A name server fails or does not respond",
-            "Timeouts still apply, and no failed lookup is remembered. A starting bookie waits for its name.",
-        ),
-        "F74": (
-            "One machine's clock is wrong",
-            "No young data is deleted, and no retention stops permanently.",
-        ),
-    },
-    "Metadata": {
-        "F79": (
-            "The store cannot write during an ensemble change that the adds do not need",
-            "Acknowledgements pause for at most 0.25 s. Each entry has an ack quorum whatever the outcome of"
-            " the change.",
-        ),
-        "F12": (
-            "A writer is partitioned from the metadata store",
-            "Adds continue until an ensemble change is needed, and then wait for the store.",
-        ),
-        "F27": (
-            "The store applies a request, but the response is lost",
-            "The change is applied once. The client reports success or an unknown outcome.",
-        ),
-        "F28": (
-            "A bookie's session expires",
-            "The bookie keeps serving and registers again under the same id.",
-        ),
-        "F60": (
-            "A ZooKeeper server hangs, or the ensemble loses its quorum",
-            "Every process moves to another server, or continues when the quorum is back.",
-        ),
-        "F61": (
-            "ZooKeeper is restored from a snapshot under running processes",
-            "All reconnect. Bookies with newer data exit, and no client repeats one of its ledger ids.",
-        ),
-        "F62": (
-            "Oxia elects new leaders",
-            "Sessions survive an election within their timeout. After a longer one, bookies register again.",
-        ),
-        "F80": (
-            "A shard of Oxia loses its data or goes back in time",
-            "Bookies with newer data exit and delete nothing, commands that rely on a missing key refuse,"
-            " and `health` reports it. A split raises no alarm.",
-        ),
-        "F84": (
-            "An Oxia server dies, freezes or is partitioned",
-            "Processes that know another server keep their sessions.",
-        ),
-        "F85": (
-            "Oxia's coordinator restarts, a leader moves or a shard splits",
-            "Requests wait, and a rejected write is applied once.",
-        ),
-        "F33": ("A bookie is formatted after a writer was fenced", "The writer stays fenced."),
         "F34": (
             "A fenced ledger is deleted, and its old writer continues",
             "The writer stays fenced, even after the bookie restarts.",
         ),
-        "F42": (
-            "A ledger's metadata is malformed",
-            "The error names the node and never reports a missing ledger. Other ledgers are unaffected.",
+    },
+    "Readers and programs": {
+        "F29": (
+            "A ledger is re-replicated while a client reads it",
+            "The reader switches to the new bookies.",
+        ),
+        "F76": (
+            "Bookies or the metadata store become unavailable while a reader follows an open ledger",
+            "The reader returns the entries that it knows to be acknowledged, and waits for the rest.",
+        ),
+        "F75": (
+            "A ledger or a stream has entries of very different sizes",
+            "Every reader stays within its memory limit, which is measured in bytes.",
+        ),
+        "F77": (
+            "A program exits, or closes its client, while it still uses readers or writers",
+            "Calls from `atexit` handlers and from other threads either work or fail with"
+            " `ClientClosedError`. They do not keep the program from exiting.",
         ),
     },
-    "Power and disks": {
+    "The network fails": {
+        "F11": (
+            "Packets are lost, delayed or reordered",
+            "Adds slow down, or the writer replaces a bookie.",
+        ),
+        "F10": (
+            "A writer cannot reach one of its bookies",
+            "The writer replaces the bookie, and ignores its late responses.",
+        ),
+        "F72": (
+            "A machine fails without closing its connections",
+            "By default, a client closes such a connection after about 10 s, or after 15 s if it was idle,"
+            " and looks up the bookie's address again. A bookie closes its connection to a failed client"
+            " after 60 s.",
+        ),
+        "F73": (
+            "A name server fails or does not respond",
+            "Requests still time out, and a failed lookup is not cached. A starting bookie waits until its"
+            " own name resolves.",
+        ),
+        "F70": (
+            "A bookie's address [leads to another bookie](#reused-addresses)",
+            "A bkctl client counts none of the wrong bookie's responses, and `health` reports the problem."
+            " The client cannot notice it if neither bookie can prove its identity.",
+        ),
+        "F71": (
+            "A Java client recovers a ledger through such an address",
+            'If the wrong bookie is bkctl\'s and the ledger does not name it, it responds "unknown". The'
+            " recovery then fails instead of truncating the ledger.",
+        ),
+    },
+    "The metadata store fails": {
+        "F12": (
+            "A writer cannot reach the metadata store",
+            "Adds continue. If the writer needs an ensemble change, they wait for the store.",
+        ),
+        "F79": (
+            "The store cannot record an ensemble change, but the remaining bookies are an ack quorum",
+            "Acknowledgements pause for at most 0.25 s. Each acknowledged entry has an ack quorum, whether"
+            " the change succeeds in the end or not.",
+        ),
+        "F27": (
+            "The store applies a request, but its response is lost",
+            "The change is applied only once. The client reports either success or that the outcome is"
+            " unknown.",
+        ),
+        "F28": (
+            "A bookie's session with the store expires",
+            "The bookie keeps serving, and registers again under the same id.",
+        ),
+        "F42": (
+            "A ledger's metadata is malformed",
+            "The error names the node in the store, and never claims that the ledger does not exist. Other"
+            " ledgers are unaffected.",
+        ),
+        "F60": (
+            "A ZooKeeper server hangs, or ZooKeeper loses its quorum",
+            "Every process moves to another server, or continues when the quorum is back.",
+        ),
+        "F61": (
+            "ZooKeeper is restored from a snapshot while processes are running",
+            "All processes reconnect. A bookie whose data is newer than the store exits. No client uses a"
+            " ledger id that it has used before.",
+        ),
+        "F84": (
+            "An Oxia server dies, freezes or is cut off",
+            "Processes that know another server keep their sessions.",
+        ),
+        "F62": (
+            "Oxia elects new leaders",
+            "A session survives if the election ends within its timeout. After a longer election, bookies"
+            " register again.",
+        ),
+        "F85": (
+            "Oxia's coordinator restarts, a leader moves, or a shard splits",
+            "Requests wait. A write that Oxia rejects meanwhile is sent again, and is applied only once.",
+        ),
+        "F80": (
+            "A shard of Oxia loses its data, or goes back in time",
+            "A bookie whose data is newer than the shard exits and deletes nothing. Commands that would"
+            " act on the absence of a key fail, and `health` reports the problem. A shard that merely"
+            " splits raises no alarm.",
+        ),
+    },
+    "The power fails": {
         "F05": (
-            "Power fails, and unsynced data is lost",
-            "No acknowledged entry, fence or explicit LAC is lost.",
+            "Power fails, and all data that was not synced is lost",
+            "No acknowledged entry, fence or explicit last add confirmed is lost.",
+        ),
+        "F07": (
+            "Power fails right after a bookie has confirmed a fence",
+            "The ledger is still fenced after the restart.",
         ),
         "F06": (
-            "Power fails around a checkpoint of several directories",
-            "The journal replay restores all acknowledged entries.",
+            "Power fails during a checkpoint of several directories",
+            "The bookie restores all acknowledged entries from its journal.",
         ),
-        "F07": ("Power fails right after the response to a fence", "The fence persists."),
+        "F13": (
+            "A journal file is cut off at any byte of its last records",
+            "The bookie replays every group commit before the last one.",
+        ),
+        "F17": (
+            "Some sectors of the last group commit do not reach the disk",
+            "The partly written records are not replayed, and do not replace any entry, whatever the"
+            " ledger's digest type. If a sector of that last group turns into zeros after its sync, the"
+            " bookie cannot distinguish that from a partial write.",
+        ),
         "F22": (
             "A compaction is interrupted at any step",
             "No entry is lost, and the next garbage collection continues the work.",
         ),
+    },
+    "A disk fails, fills up or hangs": {
+        "F25": (
+            "A disk or a quota fills up, and space is freed later",
+            "The bookie becomes read-only, and still serves all entries. It becomes writable again by"
+            " itself.",
+        ),
+        "F26": (
+            "Syncs take seconds",
+            "Writers are slowed down, so that the waiting adds stay bounded. No add is rejected.",
+        ),
         "F23": (
             "A sync fails once",
-            "The affected adds are not acknowledged. The bookie exits with code 5 and replays the"
-            " journal at its next start.",
+            "The affected adds are not acknowledged. The bookie exits with code 5, and replays its journal"
+            " at the next start.",
         ),
         "F24": (
             "A write fails or is incomplete",
-            "Acknowledged entries remain, and the files stay readable.",
-        ),
-        "F25": (
-            "A disk or a quota fills up and is freed later",
-            "The bookie becomes read-only, serves all entries, and becomes writable again automatically.",
-        ),
-        "F26": ("Syncs take seconds", "Writers wait, within bounds. No add is rejected."),
-        "F32": (
-            "A bookie's disk is replaced with an empty one",
-            "The bookie does not start. With `--accept-empty`, it copies its entries back.",
+            "The acknowledged entries remain, and the files stay readable.",
         ),
         "F50": (
             "A ledger directory fails or hangs",
-            "It goes offline, and denies no entry. The others stay writable, and its replicas are restored."
-            " Garbage collection, a shutdown and the requests of other directories do not wait for it. If it"
-            " is the last one, the bookie is read-only until it has caught up, and stop checks count it as"
-            " down.",
+            "The bookie takes the directory offline, and its replicas are restored from other bookies. The"
+            ' bookie responds "unknown" for its entries, so no recovery truncates a ledger. The other'
+            " directories stay writable, and neither their requests, garbage collection nor a shutdown wait"
+            " for it to respond. If it is the last directory, the bookie is instead read-only until the"
+            " directory has caught up, and stop checks count the bookie as down.",
         ),
-        "F68": (
-            "A journal hangs, or one disk is much slower than its peers",
-            "A bookie with a stuck journal is read-only until that catches up, and stop checks do not count"
-            " it. `health` names the disk. Neither overload nor a paused process makes a bookie read-only.",
-        ),
-        "F69": (
-            "A disk corrupts entries repeatedly",
-            "`health` names it after three incidents in 30 days, also across restarts. A rollback does not"
-            " count, and an empty replacement starts at zero.",
-        ),
-        "F51": (
-            "A failed or replaced disk comes back with old data",
-            "It stays offline, and neither bkctl nor Apache BookKeeper serves it. If it cannot go offline,"
-            " the bookie does not start.",
+        "F56": (
+            "A directory goes offline with entries that it has not flushed, even on all bookies of those"
+            " entries",
+            "The bookie keeps the journal files that hold these entries. It writes them to the old disk or"
+            " to its replacement, whichever comes online.",
         ),
         "F52": (
             "A bookie is killed while a directory goes offline or online",
-            "No entry is denied, and no fence is forgotten.",
+            "After its restart, the bookie denies none of the directory's entries, and has forgotten no"
+            " fence.",
+        ),
+        "F68": (
+            "A journal hangs, or one disk is much slower than its peers",
+            "`health` names the disk. If the journal hangs, the bookie is read-only until the journal has"
+            " caught up, and stop checks count the bookie as down. Neither overload nor a paused process"
+            " makes a bookie read-only.",
+        ),
+    },
+    "A disk is replaced, swapped or restored": {
+        "F32": (
+            "A bookie's disk is replaced with an empty one",
+            "The bookie does not start. With `--accept-empty`, it starts and copies its entries back from"
+            " other bookies.",
         ),
         "F53": (
             "Two volumes of a bookie change places",
-            "The bookie does not start, names the paths, and changes nothing.",
+            "The bookie does not start. It names the paths, and changes nothing.",
         ),
         "F54": (
             "Some or all volumes of a bookie are restored from a snapshot",
-            "The bookie denies no entry of their ledgers, and copies the missing ones from other bookies.",
+            "The bookie copies the missing entries from other bookies. Until it has them, it responds"
+            ' "unknown" instead of denying them.',
+        ),
+        "F51": (
+            "A disk that has failed or was replaced comes back with its old data",
+            "Its directory stays offline, and neither bkctl nor Apache BookKeeper serves the old data. If"
+            " the directory cannot go offline, the bookie does not start.",
         ),
         "F55": (
             "A bookie is killed while it updates its directory labels",
-            "A current directory is still trusted, and a stale one is still recognized.",
+            "At the next start, the bookie still trusts each current directory, and still recognizes a"
+            " stale one.",
         ),
-        "F56": (
-            "A directory goes offline with unflushed entries, even on all their bookies",
-            "Their journal files are retained, and the old disk or its replacement receives the entries.",
-        ),
-        "F41": ("The clock jumps", "Timeouts are unaffected, and journal files keep their order."),
     },
-    "Corrupt files": {
-        "F13": (
-            "A journal is truncated at any byte of its last records",
-            "Every group commit before the last one is replayed.",
-        ),
-        "F14": (
-            "A bit or a sector of a journal is corrupt after its sync",
-            "The bookie does not start and reports the position, or one entry is corrupt and fails"
-            " its digest check. No entry is denied, except as in F17.",
-        ),
-        "F15": (
-            "An index file is missing, truncated or empty",
-            "The bookie does not start, or no data is missing. `bkctl index rebuild` recreates the index.",
-        ),
-        "F58": (
-            "A garbage collection runs with an index that lacks ledgers or entries",
-            "Their entry logs are kept, and `health` reports that.",
-        ),
-        "F57": (
-            "A block of an index is corrupt",
-            "The affected ledgers are marked as under-replicated and moved. An index that cannot be opened"
-            " takes only its directory offline, if the bookie has another one.",
-        ),
-        "F16": (
-            "The log mark is missing, zeroed or ahead of the journal, or its journal file is missing",
-            "Without a mark, the bookie replays everything. With an invalid mark, it does not start.",
-        ),
-        "F17": (
-            "Any sectors of the last group commit do not reach the disk",
-            "Torn records are not replayed and replace no entry, with any digest type. A sector of that"
-            " group that turns into zeros after its sync is indistinguishable from a torn one.",
-        ),
+    "A file is corrupt": {
         "F18": (
             "Bits flip in an entry log",
-            "The entry is read from another replica. Other entries are unaffected.",
+            "The client reads the entry from another replica. Other entries are unaffected.",
+        ),
+        "F20": (
+            "Two of an entry's three replicas are corrupt",
+            "The reader finds the third. If no replica is intact, reads fail, and a recovery does not cut"
+            " the entry off the ledger.",
+        ),
+        "F69": (
+            "A disk corrupts entries repeatedly",
+            "`health` names the disk after three incidents in 30 days, even if the bookie has restarted in"
+            " between. A restore from a snapshot is not an incident, and an empty replacement disk starts"
+            " at zero.",
+        ),
+        "F21": (
+            "Garbage collection meets an entry log whose header or list of ledgers is corrupt",
+            "No live entry is deleted.",
         ),
         "F19": (
             "The index points to the wrong location",
-            'The read fails with an error, never with "no such entry".',
+            "The read fails with an error. The bookie never denies the entry.",
         ),
-        "F20": (
-            "Two of three replicas are corrupt",
-            "The reader finds the third. Without an intact replica, reads fail and recovery does not"
-            " truncate the entry.",
+        "F57": (
+            "A block of an index is corrupt",
+            "The affected ledgers are marked as under-replicated, and are moved to other bookies. If an"
+            " index cannot be opened at all, only its directory goes offline, provided that the bookie has"
+            " another one.",
         ),
-        "F21": (
-            "Garbage collection meets an entry log with a corrupt header or ledgers map",
-            "No live entry is deleted.",
+        "F15": (
+            "An index file is missing, truncated or empty",
+            "Either no data is missing, or the bookie does not start. `bkctl index rebuild` recreates the"
+            " index.",
+        ),
+        "F58": (
+            "Garbage collection runs with an index that lacks some ledgers or entries",
+            "The entry logs that hold them are kept, and `health` reports that.",
+        ),
+        "F14": (
+            "A bit or a sector of a journal becomes corrupt after its sync",
+            "Either the bookie does not start and reports the position, or a single entry is corrupt and"
+            " fails its digest check. The bookie denies no entry, except in the last group commit, as in"
+            " case F17.",
+        ),
+        "F16": (
+            "The log mark is missing, zeroed or ahead of the journal, or its journal file is missing",
+            "Without a log mark, the bookie replays the whole journal. With an invalid one, it does not"
+            " start.",
         ),
     },
-    "Maintenance": {
+    "A clock is wrong": {
+        "F41": (
+            "The clock jumps",
+            "Timeouts are unaffected, and journal files keep their order.",
+        ),
+        "F74": (
+            "One machine's clock is wrong",
+            "Nothing is deleted because it appears older than it is, and the deletion of old data does not"
+            " stop permanently.",
+        ),
+    },
+    "Faults during maintenance": {
         "F63": (
-            "Operators take replicas out of service at the same time, or a command is killed",
-            "Only a safe set of operations is granted. A command with an unknown outcome keeps its"
-            " reservation until it has ended, expires or is released.",
+            "Several operators take bookies or disks out of service at the same time, or such a command is"
+            " killed",
+            "Operations are allowed only if they are safe together. If the outcome of a command is"
+            " unknown, its bookie stays reserved until the command has ended, the reservation expires, or"
+            " an operator releases it.",
         ),
         "F64": (
             "A bookie misses entries during its maintenance",
-            "The stop check does not count them as replicas, and autorecovery copies them afterwards.",
+            "Stop checks do not count this bookie as a replica of those entries, and autorecovery copies"
+            " them to it afterwards.",
         ),
         "F65": (
-            "A bookie reports a loss during its maintenance, or keeps rejecting its missing entries",
+            "A bookie reports lost data during its maintenance, or keeps rejecting the entries that it has"
+            " missed",
             "Its ledgers are re-replicated.",
         ),
     },
-    "Requests": {
+    "A client misbehaves": {
+        "F39": (
+            "An add has the wrong master key, which is derived from the ledger's password",
+            "The add is rejected, and the ledger is unchanged.",
+        ),
+        "F38": (
+            "The ids in an add are negative, or differ from those in its entry",
+            "The add is rejected.",
+        ),
         "F35": (
-            "A frame has an invalid length",
-            "Its connection is closed immediately. Other clients are unaffected.",
+            "A request has an invalid length",
+            "The bookie closes the connection immediately. Other clients are unaffected.",
         ),
-        "F36": ("A frame is truncated at any byte", "No part of it is stored."),
+        "F36": (
+            "A request is cut off at any byte",
+            "No part of it is stored.",
+        ),
         "F37": (
-            "Messages are random or mutated",
-            "They are rejected, or their connection is closed. Other clients are unaffected.",
+            "A client sends random or mutated messages",
+            "The bookie rejects them, or closes the connection. Other clients are unaffected.",
         ),
-        "F38": ("The ids of a request are negative or differ from its entry's", "The add is rejected."),
-        "F39": ("The master key is wrong", "The add is rejected, and the ledger is unchanged."),
         "F40": (
             "A client sends nothing, or never reads its responses",
-            "It holds a bounded amount of memory, and is disconnected if other clients need the resources.",
+            "It occupies a bounded amount of the bookie's memory, and is disconnected if other clients"
+            " need the resources.",
         ),
     },
 }
-"""Maps each section to its cases, and each case to its fault and guarantee."""
+"""Maps each section to its cases, and each case to its fault and guarantee. Common faults come first."""
 
 CASES = sorted(case for cases in SECTIONS.values() for case in cases)
 
@@ -370,81 +444,119 @@ def _cases_of(expressions: Iterable[ast.expr], name: str) -> set[str]:
 _HEAD = """\
 # Guarantees
 
-- An add is acknowledged only after an ack quorum of bookies has synced the entry. With deferred sync, this
-  holds when the ledger is forced.
-- An acknowledged entry stays readable until its ledger is deleted. If too many of its bookies are
-  unavailable, reads and recoveries fail; they do not truncate the ledger.
-- All readers see the same entries and, once the ledger is closed, the same end.
-- After a recovery, the old writer cannot add entries.
+bkctl makes four promises:
 
-The tables show the behaviour under each fault, and the [design](../DESIGN.md#invariants) lists the underlying
-invariants.
+1. **An acknowledged entry is on disk.** An add is acknowledged only after an ack quorum of bookies has synced
+   the entry. If the ledger uses [deferred sync](concepts.md#deferred-sync), this holds only once the writer
+   has forced it.
+2. **An acknowledged entry stays readable** until its ledger is deleted. If too many of its bookies are
+   unavailable, reads and recoveries fail. They never truncate the ledger.
+3. **All readers agree.** They see the same entries and, once the ledger is closed, the same end.
+4. **A recovery stops the old writer.** After a ledger has been recovered, its writer cannot add entries.
+
+The tables below show what happens under each kind of fault. The last column is the number by which you can
+[find its tests](#how-the-guarantees-are-tested). The sections after the tables describe where the protection
+ends, and the [design](../DESIGN.md#invariants) lists the underlying invariants.
+
+[Concepts](concepts.md) explains the terms. These are the ones that the tables rely on most:
+
+| Term | Meaning |
+|---|---|
+| Ack quorum | The number of bookies that must sync an entry before its add is acknowledged |
+| Ensemble change | A writer replaces one of its bookies, and records that in the metadata store. |
+| Recovery | A client *fences* a ledger, so that the bookies reject its writer, finds its end, and closes \
+it. |
+| Deny | A bookie responds "no such entry". A recovery takes enough denials as the end of the ledger, so a \
+bookie that may have lost the entry responds "unknown" instead. |
+| Group commit | The journal records that one sync makes durable together |
+| Checkpoint | A bookie flushes its entries to the entry logs. It then records the journal position from \
+which a restart must *replay* the journal, the *log mark*. |
+| Stop check | The check of whether a bookie can be stopped without making an entry unreadable or blocking \
+a writer |
 """
 _TAIL = """
 ## Reused addresses
 
 An address can pass from one bookie to another, for example while DNS still returns the record of a deleted
-pod. A bkctl client therefore asks for the bookie id and the cluster on each new connection. Apache BookKeeper
-and bkctl 0.4 or earlier cannot give this proof, so the protection depends on both bookies:
+pod. A client that means to reach bookie A then reaches bookie B. B has never stored A's entries and would
+deny them, which could make a recovery truncate the ledger.
 
-| The intended bookie | The bookie at its address | Its responses count |
+**A bkctl client** therefore asks for the bookie id and the cluster on each new connection. Apache BookKeeper
+and bkctl 0.4 or earlier cannot give this proof of identity. A bookie's registration shows whether it can, so
+the protection depends on both bookies:
+
+| Bookie A, which the client wants | Bookie B, which responds | Does the client count B's responses? |
 |---|---|---|
-| Any | Gives the proof | Never |
-| Is registered as giving the proof | Gives no proof | Never |
-| Is not registered | Gives no proof | Not in a recovery, nor if the last known registration required it |
-| Is registered without the proof | Gives no proof | Yes |
+| Any | Proves that it is B | No |
+| Is registered as able to give the proof | Gives no proof | No |
+| Is not registered | Gives no proof | Not in a recovery, and not if A's last known registration promised \
+a proof |
+| Is registered as unable to give the proof | Gives no proof | Yes, because the client cannot distinguish \
+B from A |
 
-Java clients and bkctl 0.4 never ask, and no client asks a bookie of Apache BookKeeper before 4.11. On such a
-connection, a bkctl bookie refuses to deny an entry to a fencing read unless the ledger names it for that
-entry. The recovery then fails instead of truncating the ledger. If the metadata store does not respond within
-4 s, the bookie also refuses, and the recovery must be repeated. These cases remain unprotected:
+**Java clients and bkctl 0.4** never ask for the proof, and no client asks a bookie of Apache BookKeeper
+before 4.11. If a client has not asked, a bkctl bookie takes a precaution of its own. Before it denies an
+entry to the read of a recovery, it checks that the ledger's metadata names it as a bookie of that entry. If
+not, it responds "unknown", and the recovery fails instead of truncating the ledger. It does the same if the
+metadata store does not respond within 4 s, and the recovery must then be repeated.
 
-- The bookie at the address is Apache BookKeeper's, or bkctl 0.4 or earlier.
-- The two bookies are in the same write set, so that one of them is counted twice, for a denial or an add.
-- A recovery's own adds are stored by the wrong bookie. Autorecovery restores the missing replicas.
-- A bookie of another cluster fences its own ledger with the same id and password.
-- The Java client is so old that its recovery reads do not fence, or `bkctl.checkFirstAdds` is `false`.
+For those clients, these cases remain unprotected:
+
+- B is an Apache bookie, or runs bkctl 0.4 or earlier.
+- A and B both store the entry, so that B's denial or acknowledgement is counted twice.
+- B stores entries that a recovery writes for A. Autorecovery later restores A's missing replicas.
+- B belongs to another cluster, and has a ledger with the same id and password. That ledger is then fenced.
+- The Java client is so old that the reads of its recovery do not fence, or `bkctl.checkFirstAdds` is `false`.
 
 TLS with host name verification protects every client, if each bookie has a certificate for its own name.
 
 ## Storage fault model
 
-A bookie responds "no such entry" only if its directories have proved that they hold everything that it has
-acknowledged. Any journal, ledger or index volume may:
+A bookie denies an entry only if its directories have proved that they hold everything that it has
+acknowledged. The guarantees hold even though any journal, ledger or index volume may:
 
 - fail, fill up, disappear, or return corrupt data;
-- keep any subset of its unsynced sectors in a power cut;
-- be mounted in the place of another one, or come back after it was replaced;
-- go back to an earlier state, alone or together with the others.
+- keep any subset of the sectors that were not synced when the power failed;
+- be mounted in the place of another volume, or come back after it was replaced;
+- go back to an earlier state, alone or together with the other volumes.
 
-bkctl assumes that a completed sync is durable, that a 512-byte sector is written atomically, and that a
-snapshot shows one instant of its volume. [Directory labels](admin/disks.md#swapped-and-stale-disks) reveal a
-rollback, except in these cases:
+bkctl does assume that a completed sync is durable, that a sector of 512 bytes is written atomically, and that
+a snapshot shows one instant of its volume.
 
-| Rollback | Writes that can be missing unnoticed |
+A volume that has gone back to an earlier state has been *rolled back*. The bookie detects that from its
+[directory labels](admin/disks.md#swapped-and-stale-disks), except in these cases:
+
+| The rollback | Writes that can be missing without notice |
 |---|---|
-| After a crash, to a snapshot that is younger than the last label update | At most the last 10 s |
-| The same, while a disk in service is full | Those since the last checkpoint before it filled |
-| Of all volumes, after the bookie stopped during a metadata outage | Those since the outage began |
-| Of all volumes, with a metadata store that is at least as old | All since the snapshot |
-| Within a run of Apache BookKeeper, a release without labels or an offline repair | Those of that run |
+| The bookie crashed, and the snapshot was taken after its last update of the labels | At most those of \
+the last 10 s |
+| The same, while one of the bookie's disks was full | Those since the last checkpoint before the disk \
+filled up |
+| All volumes go back, and the bookie had stopped during an outage of the metadata store | Those since the \
+outage began |
+| All volumes go back, and the metadata store goes back at least as far | All since the snapshot |
+| The snapshot was taken while Apache BookKeeper, a release without labels or an offline repair was using \
+the volumes | Those of that run |
 
-After such a rollback, delete `current/bkctl-label` in the journal directories, so that the next start puts
-all ledgers in limbo. If there are no labels, start the bookie on empty directories instead.
+If you know of such a rollback, delete `current/bkctl-label` in the journal directories before you start the
+bookie. It then puts all ledgers in [limbo](admin/troubleshooting.md#limbo), and copies what it lacks from
+other bookies. If the directories have no labels, start the bookie on empty directories instead.
 
-Journals of Apache BookKeeper and of older releases have no commit records. In these, a torn entry without a
-digest is stored, and a corrupt id can hide an entry. Stop such a bookie cleanly before you replace it.
+A bookie recognizes a partly written group commit by the journal's *commit records*. The journals of Apache
+BookKeeper and of older releases of bkctl have none. When a bookie replays such a journal, it stores a partly
+written entry if that entry has no digest, and a corrupt id can hide an entry. Stop such a bookie cleanly
+before you replace its software.
 
 ## How the guarantees are tested
 
-Each case has tests that inject the fault. `python -m tests.faults.cases F18` lists them, `pytest -k F18` runs
-those that carry the marker, and `make torture` runs those with real processes. Two exhaustive tests add to
-these:
+Each case has tests that inject its fault. For the case F18, `python -m tests.faults.cases F18` lists the
+tests, and `pytest -k F18` runs those that carry its marker. `make torture` runs the tests that use real
+processes. Two exhaustive tests add to these:
 
-- `python -m tests.measurements.crash_points` cuts the power at every disk operation in turn, and restarts the
-  bookie from each of five states in which the disk could be left (4,200 restarts).
-- `BKCTL_FULL_DISK_CYCLES=10 pytest -s tests/integration/test_full_disk.py` fills and frees a 64 MiB disk ten
-  times under one bookie, which becomes writable again after 1 to 7 s.
+- `python -m tests.measurements.crash_points` cuts the power at every disk operation in turn. It restarts the
+  bookie from each of five states in which the disk could be left, which makes 4,200 restarts.
+- `BKCTL_FULL_DISK_CYCLES=10 pytest -s tests/integration/test_full_disk.py` fills and frees a disk of 64 MiB
+  ten times under one bookie, which becomes writable again after 1 to 7 s.
 
 <!-- Generated by `make faults-page` from tests/faults/cases.py. -->
 """
@@ -454,8 +566,8 @@ def page() -> str:
     """Return the text of docs/guarantees.md."""
     parts = [_HEAD]
     for title, cases in SECTIONS.items():
-        parts.append(f"\n## {title}\n\n| Case | Fault | Guarantee |\n|---|---|---|\n")
-        parts += [f"| {case} | {happens} | {holds} |\n" for case, (happens, holds) in cases.items()]
+        parts.append(f"\n## {title}\n\n| Fault | Guarantee | Case |\n|---|---|---|\n")
+        parts += [f"| {happens} | {holds} | {case} |\n" for case, (happens, holds) in cases.items()]
     return "".join([*parts, _TAIL])
 
 
