@@ -15,7 +15,7 @@ REST := $(CORE:%=--deselect=%)
 unexport PYTHONDONTWRITEBYTECODE # so that modules are compiled once, not in every worker and subprocess
 unexport OXIA # so that only the targets that pass it on start a real Oxia
 
-.PHONY: demo test test-long test-selection test-all core iproute2 native tmux shells kerberos man completions settings chromium validators interop interop-table upstream-tests pulsar sim sim-operator sim-disks sim-mutants torture faults-page changes-page measure-storage bench bench-same-client bench-table bench-curves check lint setup zookeeper lock docs docs-lock clean
+.PHONY: demo test test-long test-selection test-all core iproute2 native tmux shells kerberos man completions settings chromium validators interop interop-table upstream-tests pulsar sim sim-operator sim-disks sim-mutants torture faults-page changes-page measure-storage bench bench-table bench-curves check lint setup zookeeper lock docs docs-lock clean
 .PHONY: test-changed coverage coverage-missing sim-all
 .DELETE_ON_ERROR:
 
@@ -154,16 +154,11 @@ measure-storage: $(READY) ## measure restarts, open ledgers and churn: MINUTES=6
 	$(BIN)/python -m tests.measurements.crash_points
 	$(BIN)/python -m tests.measurements.churn --minutes $(or $(MINUTES),60)
 
-bench: $(READY) ## compare with the released Apache BookKeeper; takes hours on an idle machine: DIR=.cache/bench RUNS=5 BENCH="--cells write-*"
-	$(BIN)/python -m tests.bench run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),5) $(BENCH)
-	$(BIN)/python -m tests.bench report $(or $(DIR),.cache/bench)
-	$(if $(BENCH),,$(MAKE) bench-same-client)
+bench: $(READY) native ## compare with Apache BookKeeper; resumable, about 75 minutes on an idle machine: BEFORE=CHECKOUT RUNS=3 BENCH="--parts pulsar"
+	$(BIN)/python -m tests.bench run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE)) $(BENCH)
 
-bench-same-client: $(READY) native ## the part of `bench` with the same Java client on both kinds of bookie; resumable, about an hour: BEFORE=CHECKOUT RUNS=3
-	$(BIN)/python -m tests.bench.same_client run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE))
-
-bench-table: $(READY) ## update docs/performance.md from what `make bench-same-client` measured
-	$(BIN)/python -m tests.bench.same_client page $(or $(DIR),.cache/bench)
+bench-table: $(READY) ## update docs/performance.md from what `make bench` has measured
+	$(BIN)/python -m tests.bench page $(or $(DIR),.cache/bench)
 
 bench-curves: $(READY) ## plot the add rate as the work grows; half an hour on an idle machine, 60 GB of disk: DIR=.cache/bench
 	$(BIN)/python -m tests.bench curves $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3)

@@ -1,13 +1,14 @@
 """Benchmarks bkctl and a released Apache BookKeeper on one machine, in alternating runs.
 
-    python -m tests.bench plan                 # the cells, and how long a campaign takes
-    python -m tests.bench run DIR --runs 5     # raw results into DIR, as JSON lines
-    python -m tests.bench report DIR           # all tables, as Markdown
-    python -m tests.bench curves DIR           # how bkctl's add rate scales with the workload
-    python -m tests.bench draw DIR             # DIR/performance-*.svg from the curves
+    python -m tests.bench plan          # the workloads, and the duration
+    python -m tests.bench run DIR       # measures what DIR lacks, then reports
+    python -m tests.bench report DIR    # the tables, as Markdown
+    python -m tests.bench page DIR      # updates docs/performance.md
+    python -m tests.bench curves DIR    # how bkctl's add rate scales with the workload
+    python -m tests.bench draw DIR      # DIR/performance-*.svg from the curves
 
-Each run uses ZooKeeper, three bookies of one implementation, and that implementation's client. Every result
-is validated: the acknowledged entries must be in the closed ledger, and readable.
-
-`python -m tests.bench.same_client` compares only the bookies, under the same Java client.
+A campaign has five parts. `bookies` runs the same Java client on both kinds of bookie. With `--before`, it
+also runs the bookies of an earlier checkout, which needs its compiled loops and uses its own `.venv` if it
+has one. The other parts compare the `clients`, the `commands`, `rereplication` and a `pulsar` broker. After
+an interruption or a failure, the same command resumes the campaign.
 """

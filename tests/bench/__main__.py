@@ -1,91 +1,136 @@
-"""`python -m tests.bench plan | run DIR | report DIR | curves DIR | draw DIR`."""
+"""`python -m tests.bench plan | run | report | page | curves | draw`."""
 
 import argparse
-import dataclasses
-import fnmatch
 import signal
 import sys
+from dataclasses import asdict, replace
+from fnmatch import fnmatch
 from pathlib import Path
 
 import tests.bench
-from tests.bench.cells import CELLS, CONTENDERS, QUICK, Cell, Contender, Scale, expected_s
+from tests.bench import curves, results
+from tests.bench.campaign import measure, pending
+from tests.bench.checkouts import Checkout
+from tests.bench.clients import Row
+from tests.bench.page import insert
+from tests.bench.plan import AFTER, BEFORE, QUICK, SETUPS, Durations, Setup, expected_s
+from tests.bench.pulsar import PULSAR
+from tests.bench.report import bookie_rows, report
+from tests.bench.rereplication import REREPLICATION
+from tests.bench.tools import CLIENTS, COMMANDS
+from tests.interop.apache import resolve
+
+_ROOT = Path(__file__).parents[2]
+_COMPARISONS = (CLIENTS, COMMANDS, REREPLICATION, PULSAR)
+_PARTS = ["bookies", *(each.name for each in _COMPARISONS)]
 
 
-def main() -> int:
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench",
         description=tests.bench.__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("work", choices=["plan", "run", "report", "curves", "draw"])
-    parser.add_argument(
-        "directory", type=Path, nargs="?", default=Path(".cache/bench"), help="of the results"
-    )
-    parser.add_argument(
-        "--cells", nargs="+", default=["*"], metavar="NAME", help="names or patterns, as write-*"
-    )
-    parser.add_argument("--contenders", nargs="+", default=["*"], metavar="NAME", help="names or patterns")
-    parser.add_argument("--runs", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=Scale().seconds, help="of each load")
-    parser.add_argument(
-        "--entries", type=int, help="of each load, in place of a time; half as many before it"
-    )
-    parser.add_argument("--quick", action="store_true", help="a few entries each: whether all of it works")
-    names = ["outstanding", "size", "ledgers", "connections", "stored"]
-    parser.add_argument("--curves", nargs="+", choices=names, default=names)
-    options = parser.parse_args()
-    cells = [cell for cell in CELLS if any(fnmatch.fnmatch(cell.name, wish) for wish in options.cells)]
-    contenders = [
-        each for each in CONTENDERS if any(fnmatch.fnmatch(each.name, w) for w in options.contenders)
-    ]
-    if not cells or not contenders or options.runs < 1:
-        parser.error("nothing to do; `plan` shows the names of cells and contenders")
-    scale = QUICK if options.quick else dataclasses.replace(Scale(), seconds=options.seconds)
-    if options.entries:
-        scale = dataclasses.replace(
-            scale, entries=options.entries, warmup_entries=max(1, options.entries // 2)
-        )
-    if options.work == "report":
-        from tests.bench.report import report
-
-        print(report(options.directory))
-        return 0
-    if options.work == "curves":
-        from tests.bench.curves import measure
-        from tests.interop.apache import resolve
-
-        measure(options.directory, resolve(), options.runs, options.curves)
-        return 0
-    if options.work == "draw":
-        from tests.bench.curves import draw
-
-        print(*draw(options.directory), sep="\n")
-        return 0
-    _plan(cells, contenders, scale, options.runs)
-    return 0 if options.work == "plan" else _run(options.directory, cells, contenders, scale, options.runs)
+    add = parser.add_argument
+    add("work", choices=["plan", "run", "report", "page", "curves", "draw"])
+    add("directory", type=Path, nargs="?", default=Path(".cache/bench"), help="of the results")
+    add("--parts", nargs="+", choices=_PARTS, default=_PARTS)
+    add("--before", type=Path, metavar="CHECKOUT", help="an earlier checkout of bkctl")
+    add("--cells", nargs="+", default=["*"], metavar="NAME", help="of the bookies; patterns such as v2-*")
+    add("--setups", nargs="+", default=["*"], metavar="NAME", help="of the bookies; names or patterns")
+    add("--runs", type=int, default=3)
+    add("--warm-up-rounds", type=int, metavar="N", help="the limit, if the JVMs stay busy")
+    add("--quick", action="store_true", help="tiny workloads, to check that everything works")
+    names = [curve.name for curve in curves.CURVES]
+    add("--curves", nargs="+", choices=names, default=names)
+    return parser
 
 
-def _plan(cells: list[Cell], contenders: list[Contender], scale: Scale, runs: int) -> None:
-    for cell in cells:
-        takes = ", ".join(contender.name for contender in contenders if cell.takes(contender))
-        print(f"{cell.name:28} {cell.kind:9} {cell.title:55} {takes}")
-    minutes = expected_s(cells, contenders, scale) * runs / 60
-    print(f"{len(cells)} cells, {len(contenders)} contenders, {runs} runs: about {minutes:,.0f} minutes")
-
-
-def _run(directory: Path, cells: list[Cell], contenders: list[Contender], scale: Scale, runs: int) -> int:
-    from tests.bench.campaign import Campaign
-    from tests.interop.apache import resolve
-
+def main() -> int:
+    options = _parser().parse_args()
+    home = options.directory.absolute()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # clean up the bookies and their files
-    campaign = Campaign(directory, cells, contenders, scale)
     try:
-        campaign.run(resolve(), runs)
+        if options.work == "curves":
+            curves.measure(home, resolve(), options.runs, options.curves)
+        elif options.work == "draw":
+            print(*curves.draw(home), sep="\n")
+        elif options.work == "page":
+            insert(_results(home), _COMPARISONS, _ROOT / "docs" / "performance.md")
+        elif options.work == "report":
+            _report(home)
+        else:
+            _campaign(home, options)
     except AssertionError as error:
         print(error, file=sys.stderr)
         return 1
-    print(f"{directory / 'results.jsonl'}; runs that failed: {campaign.failures}")
-    return 1 if campaign.failures else 0
+    return 0
+
+
+def _campaign(home: Path, options: argparse.Namespace) -> None:
+    """Print the plan, and run it unless only that is wanted. Raises AssertionError."""
+    durations, runs, setups = QUICK if options.quick else Durations(), options.runs, _setups(options)
+    if options.warm_up_rounds is not None:
+        durations = replace(durations, rounds_max=options.warm_up_rounds)
+    comparisons = [each for each in _COMPARISONS if each.name in options.parts]
+    assert setups or comparisons, "nothing to do; `plan` shows the names of setups and cells"
+    assert min(runs, durations.rounds_max) > 0, "the numbers of runs and rounds start at 1"
+    for setup in setups:
+        print(f"{setup.name:19} {' '.join(cell.name for cell in setup.cells)}", file=sys.stderr)
+    seconds = expected_s(pending(home, setups, runs), durations)
+    seconds += sum(each.turn_s * len(each.pending(home, runs)) for each in comparisons)
+    print(
+        f"the pending measurements take about {seconds / 60:.0f} minutes on two idle cores", file=sys.stderr
+    )
+    if options.work == "plan":
+        return
+    apache, checkouts = resolve(), _checkouts(options.before)
+    identity = {"apache": apache.version, "java": apache.java_version(), **asdict(durations)}
+    identity |= {f"{side} sources": checkout.digest for side, checkout in checkouts.items()}
+    home.mkdir(parents=True, exist_ok=True)
+    results.require_same(home, identity)
+    if pending(home, setups, runs):
+        measure(home, apache, checkouts, setups, durations, runs, identity)
+    for each in comparisons:
+        each.run(home, runs, identity, quick=options.quick)
+    _report(home)
+    assert not pending(home, setups, runs), "some measurements failed; the same command repeats only those"
+
+
+def _setups(options: argparse.Namespace) -> list[Setup]:
+    return [
+        replace(setup, cells=cells)
+        for setup in (SETUPS if "bookies" in options.parts else ())
+        if _matches(setup.name, options.setups) and (setup.side != BEFORE or options.before)
+        if (cells := tuple(cell for cell in setup.cells if _matches(cell.name, options.cells)))
+    ]
+
+
+def _matches(name: str, patterns: list[str]) -> bool:
+    return any(fnmatch(name, pattern) for pattern in patterns)
+
+
+def _checkouts(before: Path | None) -> dict[str, Checkout]:
+    roots = {BEFORE: before, AFTER: _ROOT}
+    checkouts = {side: Checkout.at(root) for side, root in roots.items() if root is not None}
+    for side, checkout in checkouts.items():
+        assert checkout.compiled, f"{roots[side]} has no current compiled loops; run `make native` there"
+    return checkouts
+
+
+def _results(home: Path) -> list[Row]:
+    rows = results.load(home)
+    assert rows, f"no results in {home}"
+    return rows
+
+
+def _report(home: Path) -> None:
+    rows = _results(home)
+    for each in _COMPARISONS:
+        if table := each.table(rows):
+            print(f"## {each.name.capitalize()}\n\n{table}")
+    if of_bookies := bookie_rows(rows):
+        print(report(of_bookies))
 
 
 if __name__ == "__main__":

@@ -1,278 +1,208 @@
-"""Runs the contenders in turn, and appends each validated result to `DIR/results.jsonl`."""
+"""Runs the same Java client on each kind of bookie, for the measurements that a directory lacks.
+
+The clusters of a phase stay up, and take turns at each workload. The speed of a virtual machine changes
+within minutes, so only measurements that are close in time can be compared. One JVM runs the clients of all
+clusters, because two JVMs compile the same code differently, and their speed can then differ by a fifth.
+"""
 
 import asyncio
-import json
-import platform
-import shutil
-import signal
+import contextlib
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from itertools import groupby
 from pathlib import Path
-from typing import Any
 
-from bkctl.bench.processes import Processes, describe_machine, file_system_of
+from bkctl.bench.processes import describe_machine, file_system_of
 from bkctl.errors import BkctlError
-from tests.bench.cells import KIB, Cell, Contender, Scale
+from tests.bench import results
+from tests.bench.cells import KIB, Cell
+from tests.bench.checkouts import Checkout
 from tests.bench.checks import checked, delete
-from tests.bench.clients import BkctlClient, Client, JavaClient, LoadProcess, Row
+from tests.bench.clients import JavaClient, LoadProcess, Row
+from tests.bench.cold import read_cold, write_cold_ledgers
 from tests.bench.cpu_speed import ProcessorWatch
-from tests.bench.worlds import (
-    TOOL_MEMORY,
-    disk_mb_per_s,
-    java,
-    timed,
-    until_it_answers,
-    world,
-)
+from tests.bench.jit import SETTLED_CORES, JitWatch
+from tests.bench.plan import QUICK, Durations, Measurement, Setup, in_order, timed_load
+from tests.bench.worlds import World, disk_mb_per_s, require_space, world
 from tests.interop.apache import Apache
 from tests.support.zookeeper_server import ZooKeeperServer
 
-_ROOM_BYTES = 40 << 30
-_JOURNALLED = 20_000  # entries of 1 KiB that a killed bookie has to replay
-
-# The order within a run: cells that need fresh bookies, then loads, and finally cells that restart bookies.
-_ORDER = ("shell", "write", "tail", "read", "catch-up", "cold", "restart")
+_FAILURES = (AssertionError, BkctlError, OSError)
+_COLLECTED_BYTES_MIN = 100 << 20  # less garbage than this does not affect the next workload
+_WARM_UP_LEDGERS_MAX = 50  # creating more would take time and run no other code
 
 
-def require_space(home: Path) -> None:
-    """Raise AssertionError if the disk of `home` is too small for one contender's run."""
-    free = shutil.disk_usage(home).free
-    assert free >= _ROOM_BYTES, f"{home}: {free >> 30} GiB are free, a run takes up to {_ROOM_BYTES >> 30}"
+def pending(home: Path, setups: Sequence[Setup], runs: int) -> list[Measurement]:
+    """Return the measurements that have no valid result, in their order."""
+    done = {(row["run"], row["contender"], row["cell"]) for row in results.load(home) if "error" not in row}
+    return [
+        each for each in in_order(setups, runs) if (each.run, each.setup.name, each.cell.name) not in done
+    ]
 
 
-class Campaign:
-    """A series of runs. `home` holds the results and, temporarily, the bookies' files."""
-
-    def __init__(
-        self, home: Path, cells: Sequence[Cell], contenders: Sequence[Contender], scale: Scale
-    ) -> None:
-        self._home = home
-        self._cells = cells
-        self._contenders = contenders
-        self._scale = scale
-        self.failures = 0
-
-    def run(self, apache: Apache, runs: int) -> None:
-        """Run the campaign, and rotate the order of the contenders between runs."""
-        self._home.mkdir(parents=True, exist_ok=True)
-        facts = {
-            "apache": apache.version,
-            "java": apache.java_version(),
-            "platform": platform.machine(),
-        }
-        server = ZooKeeperServer(apache.class_path)
-        try:
-            server.start()
-            began_ms = time.time_ns() // 1_000_000
-            for run in range(1, runs + 1):
-                shift = (run - 1) % len(self._contenders)
-                for contender in [*self._contenders[shift:], *self._contenders[:shift]]:
-                    cells = [cell for cell in self._cells if cell.takes(contender)]
-                    uri = f"zk+hierarchical://{server.hosts}/bench-{contender.name}-{run}"
-                    if cells:
-                        if self._scale.entries is None:
-                            require_space(self._home)
-                        one = ContenderRun(self, contender, began_ms, run, self._scale, facts)
-                        one.run(apache, uri, cells)
-        finally:
-            server.close()
-
-    @property
-    def home(self) -> Path:
-        return self._home
-
-    def record(self, row: Row) -> None:
-        self.failures += "error" in row
-        with (self._home / "results.jsonl").open("a") as results:
-            results.write(json.dumps(row) + "\n")
-        shown = row.get("error") or next((f"{row[key]:,.1f} {key}" for key in _SHOWN if key in row), "")
-        print(f"{row['run']} {row['contender']:22} {row['cell']:28} {shown}", file=sys.stderr, flush=True)
-
-
-_SHOWN = ("adds_per_s", "reads_per_s", "deliveries_per_s", "seconds")
+def measure(
+    home: Path,
+    apache: Apache,
+    checkouts: Mapping[str, Checkout],
+    setups: Sequence[Setup],
+    durations: Durations,
+    runs: int,
+    identity: Row,
+) -> None:
+    """Append the pending results to `home`."""
+    commits = {side: checkout.commit for side, checkout in checkouts.items()}
+    server = ZooKeeperServer(apache.class_path)
+    try:
+        server.start()
+        for (cold, _), group in groupby(pending(home, setups, runs), key=lambda each: each.phase):
+            measurements = list(group)
+            machine = describe_machine(file_system_of(home))
+            machine |= {key: identity[key] for key in ("apache", "java")}
+            machine["commit"] = ", ".join(f"{commit} ({side})" for side, commit in commits.items())
+            if durations != QUICK:
+                require_space(home)
+                machine["disk_mb_per_s"] = round(disk_mb_per_s(home))
+            with contextlib.ExitStack() as stack:
+                jvm = stack.enter_context(contextlib.closing(LoadProcess(apache, home / "client.log")))
+                clusters: dict[str, _Loads] = {}
+                for setup in {each.setup.name: each.setup for each in measurements}.values():
+                    contender = replace(setup.contender, name=f"{setup.name}-cold" if cold else setup.name)
+                    uri = f"zk+hierarchical://{server.hosts}/{contender.name}"
+                    program = checkouts[setup.side].program if setup.side in checkouts else ()
+                    cluster = stack.enter_context(world(contender, apache, uri, home, program))
+                    cluster.start(*cluster.bookies)
+                    clusters[setup.name] = _Loads(cluster, JavaClient(jvm, cluster, "v2"), durations)
+                    cells = [cell for cell in setup.cells if (cell.kind == "cold") == cold]
+                    if cold:
+                        clusters[setup.name].prepare_cold(
+                            cells, sum(each.setup is setup for each in measurements)
+                        )
+                    else:
+                        clusters[setup.name].warm_up(cells)
+                for run, setup, cell in measurements:
+                    row = _row(clusters[setup.name], cell)
+                    common = {"run": run, "contender": setup.name, "identity": identity, "machine": machine}
+                    results.append(home, common | row)
+                    outcome = row.get("error") or f"{row['per_s']:,.0f}/s, p99 {row['p99_ms']} ms"
+                    print(f"{run} {setup.name:19} {cell.name:20} {outcome}", file=sys.stderr, flush=True)
+    finally:
+        server.close()
 
 
-class ContenderRun:
-    """One run of all cells of one contender, on a new cluster."""
+def _row(loads: "_Loads", cell: Cell) -> Row:
+    """Return the result of one measurement, or its error."""
+    try:
+        return {"cell": cell.name, **loads.warmed, **loads.measure(cell)}
+    except _FAILURES as error:
+        return {"cell": cell.name, "error": " ".join(f"{type(error).__name__}: {error}".split())[:500]}
 
-    def __init__(
-        self, campaign: Campaign, contender: Contender, began_ms: int, run: int, scale: Scale, facts: Row
-    ) -> None:
-        self._campaign = campaign
-        self._contender = contender
-        self._scale = scale
-        self._told = {"contender": contender.name, "run": run, "campaign": began_ms}
-        self._facts = facts
-        self._ledger: int | None = None  # the ledger for the read loads
 
-    def run(self, apache: Apache, uri: str, cells: Sequence[Cell]) -> None:
-        self._apache = apache
-        self._facts = {**self._facts, "disk_mb_per_s": round(disk_mb_per_s(self._campaign.home))}
-        with world(self._contender, apache, uri, self._campaign.home) as self._world:
-            for cell in [cell for cell in cells if cell.kind == "start"] or [Cell("start", "start", "")]:
-                if not self._attempt(cell, lambda _: self._start(), recorded=cell in cells):
-                    return
-            self._client = self._new_client()
-            try:
-                loads = any(cell.kind not in ("start", "shell") for cell in cells)
-                if loads and not self._attempt(Cell("warm-up", "write", ""), self._warm_up, recorded=False):
-                    return
-                for kind in _ORDER:
-                    for cell in cells:
-                        if cell.kind == kind:
-                            self._attempt(cell, self._work_of(kind))
-            finally:
-                self._client.close()
+class _Loads:
+    """Runs and validates the workloads on one cluster."""
 
-    def _attempt(self, cell: Cell, work: Callable[[Cell], list[Row]], *, recorded: bool = True) -> bool:
-        told = {"cell": cell.name, **self._told}
-        began = time.monotonic()
-        try:
-            facts = describe_machine(file_system_of(self._world.home)) | self._facts
-            with ProcessorWatch() as processor:
-                rows = work(cell)
-        except (AssertionError, BkctlError, OSError, TimeoutError) as error:
-            self._campaign.record({**told, "error": f"{type(error).__name__}: {error}".splitlines()[0][:500]})
-            return False
-        took_s = round(time.monotonic() - began, 1)
-        if not recorded:
-            print(f"{self._told['run']} {self._contender.name:22} {cell.name}: {took_s} s", file=sys.stderr)
-        found = {"cell_s": took_s, "processor_us": processor.work_us, "machine": facts}
-        for row in rows if recorded else []:
-            self._campaign.record(told | row | found)
-        return True
+    def __init__(self, cluster: World, client: JavaClient, durations: Durations) -> None:
+        self._cluster = cluster
+        self._client = client
+        self._durations = durations
+        self._ledger_id: int | None = None
+        self._cold_ledger_ids: list[int] = []
+        self._read_cells: list[Cell] = []
+        self._seed = 0
+        self.warmed: Row = {}  # describes the warm-up
 
-    def _work_of(self, kind: str) -> Callable[[Cell], list[Row]]:
-        return {
-            "shell": self._shell,
-            "write": self._write,
-            "tail": self._tail,
-            "read": self._read,
-            "catch-up": self._catch_up,
-            "cold": self._cold,
-            "restart": self._restart,
-        }[kind]
+    def warm_up(self, cells: Sequence[Cell]) -> None:
+        """Warm up for workloads other than cold reads, and delete what that has written."""
+        cells = [cell for cell in cells if cell.kind != "catch-up"] or cells  # it combines two others
+        self._read_cells = [cell for cell in cells if cell.kind != "write"]
+        ledger_id = self._fill(self._durations.read_entries // 10)
+        written = self._run_until_warm(cells, ledger_id)
+        asyncio.run(delete(self._cluster.uri, [ledger_id, *written]))
+        self._cluster.collect_garbage()
 
-    def _new_client(self) -> Client:
-        if self._contender.bookies == "bkctl":
-            return BkctlClient(self._world)
-        jvm = LoadProcess(self._apache, self._campaign.home / "client.log")
-        return JavaClient(jvm, self._world, self._contender.proto)
+    def _prepare_reads(self) -> int:
+        """Write the ledger to read, warm up the caches and the JIT compilers on it, and return its id."""
+        entries = self._durations.read_entries
+        ledger_id = self._fill(entries)
+        # Random reads alone need minutes to fill an Apache bookie's cache, because each miss reads ahead.
+        self._client.read(ledger_id, {"outstanding": 300, "batch": 1, "entries": entries})
+        if self._read_cells:
+            self._run_until_warm(self._read_cells, ledger_id)
+        return ledger_id
 
-    # -- bookies and tools -----------------------------------------------------------------------
-
-    def _start(self) -> list[Row]:
-        first, *others = self._world.bookies
-        seconds = self._world.start(first)
-        self._world.start(*others)
-        time.sleep(self._scale.idle_s)
-        processes = Processes(self._world.processes())
-        processes.begin()
-        time.sleep(self._scale.idle_s)
-        return [{"seconds": round(seconds, 3), "idle_s": self._scale.idle_s, **processes.result(0)}]
-
-    def _shell(self, cell: Cell) -> list[Row]:
-        listing = cell.load["command"] == "list"
-        if self._contender.bookies == "bkctl":
-            words = ["-u", self._world.uri, "bookie", "list", "--rw"] if listing else ["--help"]
-            return [timed([sys.executable, "-m", "bkctl", *words])]
-        conf = getattr(self._world.bookies[0], "conf")  # noqa: B009
-        words = ["listbookies", "-rw"] if listing else ["help"]
-        main = "org.apache.bookkeeper.bookie.BookieShell"
-        command = java(TOOL_MEMORY, self._apache.class_path, main, "-conf", str(conf), *words)
-        return [timed(command)]
-
-    def _restart(self, cell: Cell) -> list[Row]:
-        entries = self._scale.entries or _JOURNALLED
-        asyncio.run(delete(self._world.uri, self._client.write(_filling(entries))["ledger_ids"]))
-        bookie = self._world.bookies[0]
-        began = time.monotonic()
-        if cell.load["signal"] == signal.SIGKILL.name.removeprefix("SIG"):
-            bookie.kill()
-        else:
-            bookie.stop()
-        stopped = time.monotonic()
-        bookie.start(wait=False)
-        until_it_answers(bookie)
-        seconds = time.monotonic() - stopped
-        self._world.start()  # wait until it is registered
-        return [{"seconds": round(seconds, 3), "stop_s": round(stopped - began, 3), "journalled": entries}]
-
-    # -- loads -----------------------------------------------------------------------------------
-
-    def _warm_up(self, _cell: Cell) -> list[Row]:
-        lasts = (
-            {"entries": self._scale.entries}
-            if self._scale.entries
-            else {"seconds": self._scale.first_seconds}
+    def prepare_cold(self, cells: Sequence[Cell], count: int) -> None:
+        """Write the ledgers for `count` measurements of cold reads, and warm up on another one."""
+        ledger_id, *self._cold_ledger_ids = write_cold_ledgers(
+            self._cluster, self._client, count + 1, self._durations.read_entries
         )
-        row = self._client.write({"size": KIB, "outstanding": 1000, **lasts})
-        asyncio.run(delete(self._world.uri, row["ledger_ids"]))
-        self._world.collect_garbage()
-        return []
+        # Random reads come first, so that they run the code for cache misses before the ledger is cached.
+        self._run_until_warm(sorted(cells, key=lambda cell: "random" not in cell.load), ledger_id)
 
-    def _write(self, cell: Cell) -> list[Row]:
-        row = self._checked(self._client.write({**cell.load, **self._scale.of(cell.load)}))
-        self._world.collect_garbage()
-        return [row]
+    def _run_until_warm(self, cells: Sequence[Cell], ledger_id: int) -> list[int]:
+        """Run rounds of the workloads until all JIT compilers are idle, and return the new ledgers."""
+        began, durations = time.monotonic(), self._durations
+        seconds = durations.round_s / len(cells)
+        written = []
+        for _ in range(durations.rounds_max):
+            jit = self._watch_jit()
+            for cell in cells:
+                load = timed_load(cell, durations) | {"warmup_seconds": None, "entries": None}
+                load["seconds"] = min(seconds, load["seconds"])
+                if cell.kind == "write":
+                    load["ledgers"] = min(load["ledgers"], _WARM_UP_LEDGERS_MAX)
+                    written += self._client.write(load)["ledger_ids"]
+                elif cell.kind == "tail":
+                    self._client.tail(load)
+                else:
+                    self._client.read(ledger_id, load)
+            if (cores := jit.cores()) < SETTLED_CORES:
+                break
+        self.warmed = {"warm_up_s": round(time.monotonic() - began, 1), "warm_up_jit_cores": cores}
+        return written
 
-    def _checked(self, row: Row) -> Row:
-        entries = row["entries"] + row["warmup_entries"]
-        wanted = self._scale.entries
-        assert wanted is None or row["entries"] == wanted, f"{row['entries']} of {wanted} entries"
-        ids = row.pop("ledger_ids")
-        found = asyncio.run(checked(self._world.uri, ids, entries, row["entry_bytes"]))
-        asyncio.run(delete(self._world.uri, ids))
-        return row | {"checked_entries": found}
-
-    def _tail(self, cell: Cell) -> list[Row]:
-        lasts = self._scale.of(cell.load)
-        if "entries" in lasts:  # fewer entries, because the rates are low
-            lasts["entries"], lasts["warmup_entries"] = 50, 5
-        row = self._client.tail({**cell.load, **lasts})
-        wanted = lasts.get("entries") or round(lasts["seconds"] * cell.load["rate"])
-        assert row["entries"] + row["missed"] == wanted, f"{row['entries']} of {wanted} entries delivered"
-        return [row]
-
-    def _ledger_to_read(self) -> int:
-        if self._ledger is None:
-            row = self._client.write(_filling(self._scale.read_entries))
-            asyncio.run(checked(self._world.uri, row["ledger_ids"], self._scale.read_entries, KIB))
-            [self._ledger] = row["ledger_ids"]
-        return self._ledger
-
-    def _read(self, cell: Cell) -> list[Row]:
-        wanted = self._scale.random_reads if cell.load.get("random") else self._scale.read_entries
-        if cell.load["outstanding"] == 1:
-            wanted = max(1, wanted // 10)
-        load = {**cell.load, "entries": wanted}
-        if cell.kind == "read":
-            load["warmup_entries"] = max(1, wanted // 5)
-        row = self._client.read(self._ledger_to_read(), load)
-        assert row["entries"] == wanted, f"{row['entries']} of {wanted} entries"
-        assert row["entry_bytes"] == KIB, f"entries of {row['entry_bytes']} bytes"
-        return [row]
-
-    def _cold(self, cell: Cell) -> list[Row]:
-        self._ledger_to_read()
-        self._world.restart()
-        self._world.evict_files()
-        return self._read(cell)
-
-    def _catch_up(self, cell: Cell) -> list[Row]:
-        load = {
-            **cell.load,
-            "size": KIB,
-            **self._scale.of(cell.load),
-            "read_entries": self._scale.read_entries,
+    def measure(self, cell: Cell) -> Row:
+        """Return the validated result of one workload. `per_s` is its adds or reads per second."""
+        self._seed += 1  # the same random reads again would find their entries cached
+        load = timed_load(cell, self._durations) | {"seed": self._seed}
+        if cell.kind == "cold":
+            self._cluster.evict_files()
+        elif cell.kind in ("read", "catch-up") and self._ledger_id is None:
+            self._ledger_id = self._prepare_reads()
+        adds, jit = None, self._watch_jit()
+        with ProcessorWatch() as processor:
+            if cell.kind == "cold":
+                row = read_cold(self._cluster, self._client, self._cold_ledger_ids.pop(), load)
+            elif cell.kind == "tail":
+                row = self._client.tail(load)
+            elif self._ledger_id is None or cell.kind == "write":
+                row = adds = self._client.write(load)
+            elif cell.kind == "read":
+                row = self._client.read(self._ledger_id, load)
+            else:
+                row, adds = self._client.catch_up(self._ledger_id, load)
+                row |= {f"meanwhile_{key}": adds[key] for key in ("p99_ms", "entries")} | {
+                    "missed": adds["missed"]
+                }
+        row |= {
+            "jit_cores": jit.cores(),
+            "processor_us": processor.work_us,
+            "stolen_cores": processor.stolen_cores,
         }
-        reads, adds = self._client.catch_up(self._ledger_to_read(), load)
-        assert reads["entries"] == self._scale.read_entries, f"{reads['entries']} entries read"
-        adds = self._checked(adds)
-        named = {f"meanwhile_{key}": adds[key] for key in ("adds_per_s", "p50_ms", "p99_ms", "missed")}
-        return [reads | named]
+        assert row["entries"], "no entry completed"
+        assert row["entry_bytes"] == load["size"], f"entries of {row['entry_bytes']} bytes"
+        if adds is not None:
+            ids, entries = adds.pop("ledger_ids"), adds["entries"] + adds["warmup_entries"]
+            asyncio.run(checked(self._cluster.uri, ids, entries, load["size"]))
+            asyncio.run(delete(self._cluster.uri, ids))
+            if cell.kind == "write" and entries * load["size"] >= _COLLECTED_BYTES_MIN:
+                self._cluster.collect_garbage()
+        return row | {"per_s": row["entries"] / row["seconds"]}
 
+    def _fill(self, entries: int) -> int:
+        [ledger_id] = self._client.write({"size": KIB, "outstanding": 1000, "entries": entries})["ledger_ids"]
+        return int(ledger_id)
 
-def _filling(entries: int) -> dict[str, Any]:
-    return {"size": KIB, "outstanding": 1000, "entries": entries}
+    def _watch_jit(self) -> JitWatch:
+        bookies = [process.pid for _, process in self._cluster.processes() if process]
+        return JitWatch([self._client.pid, *bookies])

@@ -1,4 +1,7 @@
-"""One interface to both clients, which runs a load and returns a row like `bkctl bench -o json`."""
+"""Runs a load with either client, and returns a row like that of `bkctl bench -o json`.
+
+A write load keeps its ledgers, which the row lists in `ledger_ids`. A failure raises AssertionError.
+"""
 
 import contextlib
 import hashlib
@@ -10,7 +13,7 @@ import sys
 import time
 from collections.abc import Mapping
 from pathlib import Path
-from typing import IO, Any, Protocol
+from typing import IO, Any
 
 import psutil
 
@@ -23,22 +26,6 @@ _JAVA = Path(__file__).parent / "java"
 _CACHE = Path(__file__).parents[2] / ".cache" / "interop"
 _PATIENCE_S = 180.0
 _REPLICATION = {"ensemble": 3, "write": 3, "ack": 2}
-
-
-class Client(Protocol):
-    """Runs the loads of `cells`. A failure raises AssertionError."""
-
-    def write(self, load: Mapping[str, Any]) -> Row:
-        """Run a write load, and keep its ledgers, which the row lists in `ledger_ids`."""
-
-    def tail(self, load: Mapping[str, Any]) -> Row: ...
-
-    def read(self, ledger_id: int, load: Mapping[str, Any]) -> Row: ...
-
-    def catch_up(self, ledger_id: int, load: Mapping[str, Any]) -> tuple[Row, Row]:
-        """Read a ledger while writing to another, and return the rows of the reads and of the adds."""
-
-    def close(self) -> None: ...
 
 
 class BkctlClient:
@@ -55,18 +42,9 @@ class BkctlClient:
         """Run the same load in several clients concurrently."""
         return [_row(process) for process in [self._start(*self._write(load)) for _ in range(clients)]]
 
-    def tail(self, load: Mapping[str, Any]) -> Row:
-        return self._run("tail", *_flags(load, ("size", "rate", "entries", "seconds")))
-
     def read(self, ledger_id: int, load: Mapping[str, Any]) -> Row:
         flags = _flags(load, ("outstanding", "entries"))
         return self._run("read", str(ledger_id), *flags, *(["--random"] if load.get("random") else []))
-
-    def catch_up(self, ledger_id: int, load: Mapping[str, Any]) -> tuple[Row, Row]:
-        adding = self._start(*self._write({**load, "outstanding": 4000}))
-        time.sleep(load.get("warmup_seconds", 0) + 0.5)  # wait until the writer has warmed up
-        reads = self.read(ledger_id, {"outstanding": load["outstanding"], "entries": load["read_entries"]})
-        return reads, _row(adding)
 
     def _write(self, load: Mapping[str, Any]) -> list[str]:
         keys = ("size", "outstanding", "ledgers", "rate", "batch", "entries", "seconds")
@@ -86,9 +64,6 @@ class BkctlClient:
 
     def _run(self, *arguments: str) -> Row:
         return _row(self._start(*arguments))
-
-    def close(self) -> None:
-        pass
 
 
 def _flags(load: Mapping[str, Any], keys: tuple[str, ...]) -> list[str]:
@@ -223,9 +198,6 @@ class JavaClient:
         return self._jvm.call(
             request | {"batch_reads": version2, "client": {**settings, **self._world.client}}
         )
-
-    def close(self) -> None:
-        self._jvm.close()
 
 
 def _pipe(pipe: IO[bytes] | None) -> IO[bytes]:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.bench.cells import CONTENDERS, KIB
+from tests.bench.cells import BKCTL, KIB
 from tests.bench.checks import delete
 from tests.bench.clients import BkctlClient, Row
 from tests.bench.picture import Line, chart
@@ -92,7 +92,7 @@ def measure(home: Path, apache: Apache, runs: int, names: Sequence[str]) -> None
         for curve in CURVES:
             if curve.name in names:
                 uri = f"zk+hierarchical://{server.hosts}/curve-{curve.name}"
-                with world(CONTENDERS[0], apache, uri, home) as cluster:
+                with world(BKCTL, apache, uri, home) as cluster:
                     cluster.start(*cluster.bookies)
                     for row in _measured(curve, cluster, runs):
                         with (home / RESULTS).open("a") as results:

@@ -1,232 +1,192 @@
-"""Builds tables of medians and spreads from raw results."""
+"""Builds the tables that compare both checkouts with the best Apache configuration of each row."""
 
-import json
 import statistics
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 
-from tests.bench.cells import CELLS, CONTENDERS, JAVA_SETTINGS, Cell, Contender
-from tests.bench.targets import beside
-from tests.bench.worlds import BOOKIE_MEMORY, BOOKIES, CLIENT_MEMORY, TOOL_MEMORY
+from tests.bench.cells import Cell
+from tests.bench.clients import Row
+from tests.bench.conditions import calibration, conditions, failures, java_settings, rounded, valid_results
+from tests.bench.jit import SETTLED_CORES
+from tests.bench.plan import AFTER, APACHE, BEFORE, CELLS, SETUPS, Setup
+from tests.bench.worlds import BOOKIES
 
-Row = dict[str, Any]
-Figure = Callable[[Row], float | None]
+Results = Mapping[tuple[str, str], Sequence[Row]]
 
-_MIB = 1 << 20
-_NOT_MEASURED = "not measured"
+_MISSED_RATIO_MAX = 0.01
+_STOLEN_CORES_MAX = 0.1
 _HEAD = """\
-## Conditions
+## The same Java client on both kinds of bookie
 
-Three bookies of one implementation, its client and ZooKeeper run on one machine, with E=3, Qw=3, Qa=2 and
-CRC32C. The implementations run in rotating order on empty disks, and the bookies run a garbage collection
-after each write workload. Each result is validated: the closed ledgers must contain exactly the acknowledged
-entries, and some entries are read back.
+One Java client and three bookies run on one machine, with E=3, Qw=3, Qa=2 and entries of 1 KiB unless stated.
+The figures are medians, followed by the range of the runs. A ratio is bold if it misses the project's target.
 
-v3 is the Java client's default protocol, and v2 is its faster one. bkctl's client appends batches of a tenth
-of the outstanding limit; the Java client has no such call. Write workloads last longer than 10 s, because
-Java syncs its entry logs at that interval.
+The targets are a throughput above Apache BookKeeper's, no p99 above it, and a lower median for the
+long-polling reader. At the steady load, an add should take a quarter less CPU time than before, if that
+checkout is bba3dd9c. These workloads have higher targets for their throughput:
+
+{targets}
+
+Each row shows the Apache configuration with the best median for that figure. The defaults and the recommended
+settings run all plaintext workloads, "no group wait" runs the steady and long-polling ones, and TLS uses the
+recommended settings. Sequential v2 reads are batched.
+
+Reads fetch recently written entries, unless they are cold. Cold reads start on a ledger that is neither in a
+bookie's caches nor in the page cache, and fetch it once, or a twentieth of it at random. Read-ahead during a
+measurement counts, and a disk or a hypervisor may have its own cache. A long-polling reader sees an entry
+only after a later add has carried its confirmation, so its latency includes that add.
 """
-_TABLES_HEAD = """\
-Behind each median: the smallest and the largest run. "-": cannot take part. "not measured": no valid run.
-"""
+_THROUGHPUT_TARGETS = {
+    "v2-one-ledger": 2.1,
+    "v2-100-ledgers": 1.5,
+    "v2-100-outstanding": 1.35,
+    "v2-sequential": 2.0,
+    "v2-random": 1.15,
+    "v2-catch-up": 1.75,
+}
 
 
 @dataclass(frozen=True, slots=True)
-class Subject:
-    """One table, which shows `figure` for the results of `cells`."""
+class Figure:
+    """One table. `targets` bounds the ratio to the side `baseline`, by the name of the cell."""
 
     title: str
+    key: str
     cells: Sequence[Cell]
-    figure: Figure
-    note: str = ""
+    targets: Mapping[str, float] = field(default_factory=dict)
+    baseline: str = APACHE
+    sign: int = -1  # 1 if more is better
+    unit: int = 1
+
+    def values(self, good: Results, cell: Cell, side: str) -> tuple[Setup | None, list[float]]:
+        """Return the side's setup with the best median, and its results. Without results, it is None."""
+        measured = [
+            (setup, [row[self.key] / self.unit for row in good[cell.name, setup.name]])
+            for setup in _setups(side, cell)
+            if (cell.name, setup.name) in good
+        ]
+        return max(measured, key=lambda each: self.sign * statistics.median(each[1]), default=(None, []))
+
+    def ratio_to(self, side: str, cell: Cell, ours: Sequence[float], theirs: Sequence[float]) -> str:
+        """Return the ratio of our median to that of `side`, in bold if it misses the target."""
+        ratio = _ratio(ours, theirs)
+        if ratio is None:
+            return ""
+        target = self.targets.get(cell.name) if side == self.baseline else None
+        misses = target is not None and self.sign * (ratio - target) < 0
+        return f"**{ratio:.2f}**" if misses else f"{ratio:.2f}"
 
 
-def _key(key: str, unit: float = 1.0) -> Figure:
-    return lambda row: None if row.get(key) is None else row[key] / unit
+_STEADY = [cell for cell in CELLS if cell.kind == "write" and "rate" in cell.load]
+_CATCH_UP = [cell for cell in CELLS if cell.kind == "catch-up"]
+_LEVEL = {cell.name: 1.0 for cell in CELLS}
+FIGURES = (
+    Figure(
+        "Entries per second",
+        "per_s",
+        [cell for cell in CELLS if cell not in _STEADY and cell.kind != "tail"],
+        _LEVEL | _THROUGHPUT_TARGETS,
+        sign=1,
+    ),
+    Figure("99th percentile, ms", "p99_ms", CELLS, _LEVEL),
+    Figure("Median latency, ms", "p50_ms", CELLS, {"v3-tail": 1.0}),
+    Figure("99th percentile of the adds beside catch-up reads, ms", "meanwhile_p99_ms", _CATCH_UP),
+    Figure(
+        "CPU of the three bookies together, µs per entry",
+        "bookies_cpu_us_per_entry",
+        [cell for cell in CELLS if cell not in _CATCH_UP],  # their adds and reads cannot be told apart
+        {cell.name: 0.75 for cell in _STEADY},
+        baseline=BEFORE,
+    ),
+    Figure("Memory of a bookie, MiB", "bookies_rss_bytes", CELLS, unit=BOOKIES << 20),
+)
 
 
-def _per_bookie(key: str, unit: float) -> Figure:
-    return lambda row: None if row.get(key) is None else row[key] / unit / BOOKIES
+def bookie_rows(rows: Sequence[Row]) -> list[Row]:
+    """Return the results of the part that compares the bookies."""
+    names = {cell.name for cell in CELLS}
+    return [row for row in rows if row["cell"] in names]
 
 
-def _kind(*kinds: str) -> list[Cell]:
-    return [cell for cell in CELLS if cell.kind in kinds]
-
-
-def _subjects() -> list[Subject]:
-    writes = [cell for cell in _kind("write") if "rate" not in cell.load]
-    rates = [cell for cell in _kind("write") if "rate" in cell.load]
-    reads, tails, starts = _kind("read", "catch-up", "cold"), _kind("tail"), _kind("start")
-    loaded = [cell for cell in writes if cell.load["outstanding"] == 1000]
-    batches = (
-        "bkctl hands a tenth of what may be outstanding to the client at once, unless it says one by one; "
-        "The Java client has no such call."
-    )
-    in_order = "In order: batches of 100 entries, by the Java v2 client and by bkctl as batch reads."
-    due = "Times count from when an entry was due, sent or not."
-    return [
-        Subject("Adds per second", writes, _key("adds_per_s"), batches),
-        Subject("Time of an add, median, ms", writes, _key("p50_ms")),
-        Subject("Time of an add, 99th percentile, ms", writes, _key("p99_ms")),
-        Subject("CPU of the client, µs per add", writes, _key("cpu_us_per_add")),
-        Subject("CPU of a bookie, µs per add", writes, _per_bookie("bookies_cpu_us_per_entry", 1)),
-        Subject("Adds at a rate: median, ms", rates, _key("p50_ms"), due),
-        Subject("Adds at a rate: 99th percentile, ms", rates, _key("p99_ms")),
-        Subject("Adds at a rate: 99.9th percentile, ms", rates, _key("p999_ms")),
-        Subject(
-            "Adds at a rate: missed entries", rates, _key("missed"), "Due before the end, and not even sent."
-        ),
-        Subject("From append to the reader that follows: median, ms", tails, _key("p50_ms"), due),
-        Subject("From append to the reader that follows: 99th percentile, ms", tails, _key("p99_ms")),
-        Subject("Reads per second, 1 KiB", reads, _key("reads_per_s"), in_order),
-        Subject("Time of a read, 99th percentile, ms", reads, _key("p99_ms")),
-        Subject("CPU of the client, µs per read", reads, _key("cpu_us_per_read")),
-        Subject(
-            "Adds during catch-up reads: 99th percentile, ms",
-            _kind("catch-up"),
-            _key("meanwhile_p99_ms"),
-            due,
-        ),
-        Subject("Memory of an idle bookie, MiB", starts, _per_bookie("bookies_rss_bytes", _MIB)),
-        Subject("Memory of a bookie under load, MiB", loaded, _per_bookie("bookies_rss_bytes", _MIB)),
-        Subject("Memory of the client under load, MiB", loaded, _key("client_rss_bytes", _MIB)),
-        Subject("Bytes written to disks per byte added, by a bookie", loaded, _written),
-        Subject("Start of a bookie until it answers, s", [*starts, *_kind("restart")], _key("seconds")),
-        Subject("A command, s", _kind("shell"), _key("seconds")),
-        Subject("Memory of a command, MiB", _kind("shell"), _key("rss_max_bytes", _MIB)),
-    ]
-
-
-def _written(row: Row) -> float | None:
-    """Return the bytes written per payload byte on one bookie. Delayed writeback makes this approximate."""
-    if not row.get("bookies_write_bytes"):
-        return None
-    return float(row["bookies_write_bytes"] / BOOKIES / (row["entries"] * row["entry_bytes"]))
-
-
-def _rows(directory: Path) -> list[Row]:
-    """Load the results. Raises FileNotFoundError if there are none."""
-    rows = [
-        json.loads(line)
-        for path in sorted(directory.glob("results*.jsonl"))
-        for line in path.read_text().splitlines()
-    ]
-    if not rows:
-        raise FileNotFoundError(f"no results in {directory}")
-    return rows
-
-
-def valid_results(rows: Iterable[Row]) -> dict[tuple[str, str], list[Row]]:
-    good: dict[tuple[str, str], list[Row]] = {}
-    for row in rows:
-        if "error" not in row:
-            good.setdefault((row["cell"], row["contender"]), []).append(row)
-    return good
-
-
-def report(directory: Path) -> str:
-    """Return all tables as Markdown. Raises FileNotFoundError if there are no results."""
-    rows = _rows(directory)
+def report(rows: Sequence[Row]) -> str:
+    """Return the tables, the conditions and the failures as Markdown."""
     good = valid_results(rows)
-    parts = [beside(good), _HEAD, conditions(rows) + calibration(rows), java_settings(), _TABLES_HEAD]
-    parts += [_table(subject, good) for subject in _subjects()]
-    parts.append(failures([row for row in rows if "error" in row]))
-    return "\n".join(parts)
+    valid = [row for row in rows if "error" not in row]
+    runs = max(row["run"] for row in rows)
+    tables = [_table(figure, good, runs) for figure in FIGURES]
+    notes = calibration(valid) + "\n".join(_notes(good))
+    failed = failures([row for row in rows if "error" in row])
+    titles = {cell.name: cell.title for cell in CELLS}
+    targets = "\n".join(f"- {titles[name]}: {ratio}" for name, ratio in _THROUGHPUT_TARGETS.items())
+    head = _HEAD.format(targets=targets)
+    return "\n".join(
+        [head, *tables, "## Conditions\n", conditions(valid) + notes, "", java_settings(), failed]
+    )
 
 
-def conditions(rows: Sequence[Row]) -> str:
-    """Describe the machine and the versions, with a warning if the results come from several."""
-    machines = [row["machine"] for row in rows if "machine" in row]
-    told = []
-    for key, words in (
-        ("cpu_model", "CPU"), ("cpus", "cores"), ("memory_bytes", "memory"), ("kernel", "kernel"),
-        ("file_system", "file system"), ("apache", "Apache BookKeeper"), ("java", "Java"),
-        ("python", "Python"), ("bkctl", "bkctl"), ("commit", "commit"),
-    ):  # fmt: skip
-        values = list(dict.fromkeys(machine.get(key) for machine in machines))
-        shown = (f"{value / 2**30:.1f} GiB" if key == "memory_bytes" else str(value) for value in values)
-        warning = " (**results of several: not comparable**)" if len(values) > 1 else ""
-        told.append(f"- {words}: {' | '.join(shown)}{warning}")
-    told.append(f"- runs: {len({row['run'] for row in rows})}")
-    lasted = sorted({round(row["seconds"]) for row in rows if {"adds_per_s", "seconds"} <= row.keys()})
-    if lasted:
-        told.append(f"- duration of a write workload, in seconds: {', '.join(map(str, lasted))}")
-    if machines:
-        told.append(f"- load average at the start: {machines[0]['load_1m']}")
-    speeds = sorted(machine["disk_mb_per_s"] for machine in machines if "disk_mb_per_s" in machine)
-    if speeds:
-        told.append(
-            f"- disk, three writers that sync every MiB, before each run: "
-            f"{statistics.median(speeds):,.0f} MB/s together ({speeds[0]:,}–{speeds[-1]:,})"
+def _table(figure: Figure, good: Results, runs: int) -> str:
+    lines = [
+        f"### {figure.title}",
+        "",
+        "| Workload | Best configuration | Apache | before | after | after : before | after : Apache |",
+        f"| --- | --- |{' ---: |' * 5}",
+    ]
+    for cell in figure.cells:
+        (best, apache), (_, before), (_, after) = (
+            figure.values(good, cell, side) for side in (APACHE, BEFORE, AFTER)
         )
-    told.append(
-        f"- JVMs: bookies `{' '.join(BOOKIE_MEMORY)}`, clients `{' '.join(CLIENT_MEMORY)}`, commands "
-        f"`{' '.join(TOOL_MEMORY)}`, G1 as `bin/common.sh` sets it; the Java client has `throttle=0`"
-    )
-    told.append(
-        "- bookies use their defaults, except for `journalMaxBackups=0` (disk space) and the Java HTTP server"
-    )
-    return "\n".join([*told, ""])
-
-
-def calibration(rows: Iterable[Row]) -> str:
-    """Report the CPU calibration times during each contender's runs."""
-    times: defaultdict[str, list[int]] = defaultdict(list)
-    for row in rows:
-        if "processor_us" in row:
-            times[row["contender"]].append(row["processor_us"])
-    shown = (
-        f"{name} {statistics.median(found):,.0f} ({min(found):,}–{max(found):,})"
-        for name, found in times.items()
-    )
-    return f"- CPU calibration, µs for a fixed task during the runs: {', '.join(shown)}\n" if times else ""
-
-
-def java_settings() -> str:
-    lines = ["Settings of the Java bookies beside the defaults:", ""]
-    for name, settings in JAVA_SETTINGS.items():
-        if settings:
-            lines.append(f"- {name}: {', '.join(f'`{key}={value}`' for key, value in settings.items())}")
+        if not (apache or before or after):
+            continue
+        name = best.contender.what if best else ""
+        lacking = [
+            setup.contender.what for setup in _setups(APACHE, cell) if (cell.name, setup.name) not in good
+        ]
+        if best and lacking:
+            name += f" (not measured: {', '.join(lacking)})"
+        shown = [_spread(each, runs) for each in (apache, before, after)]
+        shown += [figure.ratio_to(BEFORE, cell, after, before), figure.ratio_to(APACHE, cell, after, apache)]
+        lines.append(f"| {cell.title} | {name} | {' | '.join(shown)} |")
     return "\n".join([*lines, ""])
 
 
-def _table(subject: Subject, good: dict[tuple[str, str], list[Row]]) -> str:
-    lines = [f"## {subject.title}", ""]
-    if subject.note:
-        lines += [subject.note, ""]
-    lines.append(f"| | {' | '.join(contender.what for contender in CONTENDERS)} |")
-    lines.append(f"| --- |{' ---: |' * len(CONTENDERS)}")
-    for cell in subject.cells:
-        values = [_value(cell, contender, subject.figure, good) for contender in CONTENDERS]
-        lines.append(f"| {cell.title} | {' | '.join(values)} |")
-    return "\n".join([*lines, ""])
+def _setups(side: str, cell: Cell) -> list[Setup]:
+    return [setup for setup in SETUPS if setup.side == side and cell in setup.cells]
 
 
-def _value(cell: Cell, contender: Contender, figure: Figure, good: dict[tuple[str, str], list[Row]]) -> str:
-    if not cell.takes(contender):
-        return "-"
-    values = [figure(row) for row in good.get((cell.name, contender.name), [])]
-    known = [value for value in values if value is not None]
-    if not known:
-        return _NOT_MEASURED
-    median = f"**{rounded(statistics.median(known))}**"
-    if len(known) == 1:
-        return f"{median} (one run)"
-    return f"{median} ({rounded(min(known))}–{rounded(max(known))}; {len(known)})"
+def _ratio(values: Sequence[float], others: Sequence[float]) -> float | None:
+    if not values or not others or not statistics.median(others):
+        return None
+    return statistics.median(values) / statistics.median(others)
 
 
-def rounded(value: float) -> str:
-    """Round to three significant digits, which already exceeds the precision of the measurements."""
-    if value >= 1000:
-        digits = len(str(int(value))) - 3
-        return f"{round(value, -digits):,.0f}"
-    return f"{value:.3g}"
+def _spread(values: Sequence[float], runs: int) -> str:
+    if not values:
+        return "not measured"
+    details = [f"{rounded(min(values))}–{rounded(max(values))}"] if len(values) > 1 else []
+    if len(values) < runs:
+        details.append(f"{len(values)} of {runs} runs")
+    return rounded(statistics.median(values)) + (f" ({'; '.join(details)})" if details else "")
 
 
-def failures(failed: Sequence[Row]) -> str:
-    lines = ["## Runs that failed", ""]
-    lines += [f"- run {row['run']}, {row['contender']}, {row['cell']}: {row['error']}" for row in failed]
-    return "\n".join([*(lines if failed else [*lines, "None."]), ""])
+def _notes(good: Results) -> Iterator[str]:
+    """Describe the warm-up of each setup, and name the results that need caution."""
+    for setup in SETUPS:
+        if rows := [row for cell in setup.cells for row in good.get((cell.name, setup.name), ())]:
+            seconds = statistics.median(row["warm_up_s"] for row in rows)
+            last = max(row["warm_up_jit_cores"] for row in rows)
+            yield (
+                f"- warm-up of {setup.name}: {seconds:.0f} s, and the JIT compilers used at most {last:.0%}"
+                " of a core in its last round"
+            )
+    rows = [row for found in good.values() for row in found]
+    if stolen := sum(row.get("stolen_cores", 0) > _STOLEN_CORES_MAX for row in rows):
+        yield f"- steal time was over {_STOLEN_CORES_MAX:.0%} of a core in {stolen} of {len(rows)} results"
+    for (cell_name, name), found in good.items():
+        if (cores := statistics.median(row["jit_cores"] for row in found)) >= SETTLED_CORES:
+            yield f"- **{name} was not fully warm** in {cell_name}: the compilers used {cores:.0%} of a core"
+        if behind := sum(row.get("missed", 0) > _MISSED_RATIO_MAX * _due(row) for row in found):
+            yield f"- **{name} fell behind the rate** of {cell_name} in {behind} of {len(found)} runs"
+
+
+def _due(row: Row) -> int:
+    return int(row.get("meanwhile_entries", row["entries"]) + row.get("missed", 0))

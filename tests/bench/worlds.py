@@ -1,4 +1,4 @@
-"""Starts, stops and restarts three bookies of either implementation with their default settings.
+"""Starts, stops and restarts bookies of either implementation with their default settings.
 
 There are two exceptions. Old journals are deleted (journalMaxBackups=0), because they would fill the disk.
 Apache bookies enable their HTTP server, because only that can trigger a garbage collection.
@@ -35,6 +35,7 @@ from tests.support.ports import free_port
 
 BOOKIES = 3
 _START_S = 120.0
+_SPACE_BYTES = 40 << 30
 
 # The JVM options of bin/common.sh for bookies and tools. Clients get the tools' maximum memory.
 _OPEN = [
@@ -228,7 +229,12 @@ def until_it_answers(bookie: Bookie) -> None:
 
 @contextlib.contextmanager
 def world(
-    contender: Contender, apache: Apache, uri: str, below: Path, program: Sequence[str] = ()
+    contender: Contender,
+    apache: Apache,
+    uri: str,
+    below: Path,
+    program: Sequence[str] = (),
+    count: int = BOOKIES,
 ) -> Iterator[World]:
     """Yield a new cluster at `uri` with stopped bookies. Afterwards only its logs remain in `below`.
 
@@ -237,7 +243,7 @@ def world(
     made = bkctl("cluster", "init", "-u", uri)
     assert made.returncode == 0, made.stderr
     home = Path(tempfile.mkdtemp(prefix="bkctl-bench-", dir=below))
-    names = [f"bookie-{n}" for n in range(1, BOOKIES + 1)]
+    names = [f"bookie-{n}" for n in range(1, count + 1)]
     bookies: tuple[Bookie, ...]
     keys = Authority().write_pem(home / "keys") if contender.tls else {}
     if contender.bookies == "bkctl":
@@ -260,6 +266,12 @@ def world(
         shutil.rmtree(home, ignore_errors=True)
 
 
+def require_space(home: Path) -> None:
+    """Raise AssertionError if the disk of `home` is too small for one phase of a campaign."""
+    free = shutil.disk_usage(home).free
+    assert free >= _SPACE_BYTES, f"{home}: {free >> 30} GiB are free, a run takes up to {_SPACE_BYTES >> 30}"
+
+
 def disk_mb_per_s(home: Path) -> float:
     """Return the total rate of three writers that sync every MiB, which is an upper bound for bookies."""
     paths = [home / f"disk-{number}" for number in range(BOOKIES)]
@@ -268,7 +280,7 @@ def disk_mb_per_s(home: Path) -> float:
 
 
 def timed(command: list[str]) -> dict[str, Any]:
-    """Run a command to completion, and return its elapsed time, CPU time and peak memory."""
+    """Run a command to completion, and return its elapsed time and CPU time."""
     began = time.monotonic()
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         _, status, usage = os.wait4(process.pid, 0)
@@ -278,5 +290,4 @@ def timed(command: list[str]) -> dict[str, Any]:
     return {
         "seconds": round(seconds, 3),
         "cpu_s": round(usage.ru_utime + usage.ru_stime, 3),
-        "rss_max_bytes": usage.ru_maxrss * 1024,
     }

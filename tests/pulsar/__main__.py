@@ -1,7 +1,7 @@
 """Runs an Apache Pulsar broker on bkctl bookies: `python -m tests.pulsar [--releases 5.0] [--worlds mixed]`.
 
 It kills bookies and the broker, and accounts for every acknowledged message. The exit code is 0 if all steps
-pass. `python -m tests.pulsar bench` instead compares producers on bkctl and Java bookies.
+pass.
 """
 
 import argparse
@@ -14,14 +14,11 @@ from itertools import product
 from pathlib import Path
 
 from tests.interop.apache import BROKERS, resolve_broker
-from tests.pulsar import bench
 from tests.pulsar.worlds import WORLDS, Outcome, run, table
 
 
 def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    if sys.argv[1:2] == ["bench"]:
-        return bench.main(sys.argv[2:])
     parser = argparse.ArgumentParser(
         prog="python -m tests.pulsar", description=(__doc__ or "").splitlines()[0]
     )

@@ -1,6 +1,5 @@
-"""What `make pulsar` and its bench print at the end, and how it compares cursors."""
+"""What `make pulsar` prints at the end, and how it compares cursors."""
 
-from tests.pulsar import bench
 from tests.pulsar.owners import as_recovered
 from tests.pulsar.worlds import Outcome, table
 
@@ -13,14 +12,6 @@ def test_a_failed_step_shows_and_those_that_did_not_run() -> None:
     rows = [line.rsplit(maxsplit=4)[-4:] for line in table(outcomes).splitlines()[1:3]]
     assert rows == [["30", "s", "31", "s"], ["batches", "2", "s", "FAILED"]]
     assert table(outcomes).splitlines()[3].split() == ["seek", "1", "s", "–"]
-
-
-def test_the_bench_compares_medians() -> None:
-    def runs(*per_s: float) -> list[dict[str, float]]:
-        return [dict.fromkeys(bench.ROWS, 1.0) | {"fastest_per_s": each} for each in per_s]
-
-    told = bench.table({"java": runs(900, 1000, 5000), "bkctl": runs(100, 1500, 2000)})
-    assert "| 1,000.0 | 1,500.0 | 1.50 |" in told
 
 
 def test_the_beginning_of_a_ledger_that_is_gone_is_that_of_the_next_one() -> None:

@@ -22,8 +22,8 @@ from pathlib import Path
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, LedgerId
+from tests.bench.rereplication import is_marked, naming
 from tests.interop.apache import forget
-from tests.measurements.rereplication import is_marked, naming
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.zookeeper_server import ZooKeeperServer
 

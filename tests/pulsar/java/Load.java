@@ -29,6 +29,7 @@ final class Load {
     private final PulsarClient client;
     private final int rate; // a second; 0: as fast as it goes
     private final int size;
+    private final long measuredFrom; // earlier latencies are left out, because a ledger's first add costs more
     private final List<String> topics = new ArrayList<>();
     private final List<Producer<byte[]>> producers = new ArrayList<>();
     private final Semaphore pending = new Semaphore(PENDING_MAX);
@@ -57,6 +58,7 @@ final class Load {
                     .sendTimeout(0, TimeUnit.SECONDS)
                     .create());
         }
+        measuredFrom = System.nanoTime() + request.path("lead_ms").asLong() * 1_000_000;
         thread.start();
     }
 
@@ -97,7 +99,9 @@ final class Load {
             } else {
                 synchronized (acknowledged) {
                     acknowledged.put(number, id);
-                    took.add(System.nanoTime() - due);
+                    if (due - measuredFrom >= 0) {
+                        took.add(System.nanoTime() - due);
+                    }
                 }
             }
             pending.release();
@@ -160,7 +164,7 @@ final class Load {
     private Map<String, Object> result(int lost, int again, int disorder, double longest) {
         long[] sorted = took.stream().mapToLong(Long::longValue).sorted().toArray();
         return Map.of(
-                "acknowledged", sorted.length,
+                "acknowledged", acknowledged.size(),
                 "failed", failed.get(),
                 "failure", String.valueOf(failure.get()),
                 "lost", lost,

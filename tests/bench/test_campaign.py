@@ -11,14 +11,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.bench.same_client import results
-from tests.bench.same_client.campaign import _Loads, pending
-from tests.bench.same_client.checkouts import Checkout
-from tests.bench.same_client.jit import JitWatch
-from tests.bench.same_client.page import BEGIN, END, insert
-from tests.bench.same_client.plan import CELLS, QUICK, SETUPS, Durations, expected_s, in_order
-from tests.bench.same_client.report import report
+from tests.bench import results
+from tests.bench.campaign import _Loads, pending
+from tests.bench.checkouts import Checkout
+from tests.bench.comparison import Column, Comparison
+from tests.bench.jit import JitWatch
+from tests.bench.page import insert
+from tests.bench.plan import CELLS, QUICK, SETUPS, Durations, expected_s, in_order
+from tests.bench.report import report
 
+BEGIN, END = "<!-- bookies: begin -->", "<!-- bookies: end -->"
 MACHINE = {"cpus": 2, "memory_bytes": 1 << 34, "load_1m": 0.1, "commit": "abc (before), def (after)"}
 
 
@@ -55,7 +57,7 @@ def test_a_campaign_resumes_with_what_is_missing_or_failed(tmp_path: Path) -> No
 
     results.append(tmp_path, result("apache-no-wait", 1, "v2-steady"))
     results.append(tmp_path, result("apache-no-wait", 1, "v3-steady", error="timed out"))
-    with (tmp_path / "same-client.jsonl").open("a") as file:
+    with (tmp_path / "campaign.jsonl").open("a") as file:
         file.write('{"contender": "apa')
     assert left() == [(1, "v3-steady"), (2, "v2-steady"), (2, "v3-steady")]
     results.append(tmp_path, result("apache-no-wait", 1, "v3-steady"))
@@ -167,7 +169,9 @@ def test_the_report_names_what_is_missing_cold_or_behind_its_rate() -> None:
 
 def test_the_page_gets_one_row_for_each_workload_between_its_markers(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
-    page.write_text(f"first\n{BEGIN}\noutdated\n{END}\nlast\n")
+    page.write_text(
+        f"first\n{BEGIN}\noutdated\n{END}\n<!-- conditions: begin --><!-- conditions: end -->\nlast\n"
+    )
     rows = [
         result("apache-defaults", 1, per_s=20, p99_ms=30, bookies_rss_bytes=1500 << 20),
         result("apache-recommended", 1, per_s=25, p99_ms=40, bookies_rss_bytes=2400 << 20),
@@ -175,15 +179,36 @@ def test_the_page_gets_one_row_for_each_workload_between_its_markers(tmp_path: P
         result("after", 1, per_s=40, p99_ms=12),
     ]
     for _ in range(2):
-        insert(rows, page)
+        insert(rows, [], page)
         text = page.read_text()
-        assert (text.split(BEGIN)[0], text.split(END)[1]) == ("first\n", "\nlast\n")
+        assert (text.split(BEGIN)[0], text.split("conditions: end -->")[1]) == ("first\n", "\nlast\n")
         assert "outdated" not in text
         assert "- commit: def\n" in text
         assert [line for line in text.splitlines() if line.startswith("| v")] == [
             "| v2: one ledger, 1,000 outstanding | 40 : 25 | 1.60 | 12 : 30 | 0.40 | 1 : 1 | 1 : 1 | 1.00"
             " | 100 : 500 |"
         ]
+
+
+def test_a_comparison_alternates_resumes_and_shows_the_medians(tmp_path: Path) -> None:
+    rates, seen = {"after": [100, 1500, 2000], "apache": [900, 1000, 5000]}, []
+
+    def measure(_home, turns, _quick):
+        for turn in turns:
+            seen.append(turn)
+            assert len(seen) != 3, "a message was lost"
+            yield turn, "a", {"per_s": rates[turn.side][turn.run - 1]}
+
+    columns = [Column("per_s", "Rate", True), Column("p99_ms", "p99")]
+    comparison = Comparison("part", "Workload", {"a": "first"}, columns, measure, 1)
+    assert comparison.table([]) == ""
+    with pytest.raises(AssertionError, match="was lost"):
+        comparison.run(tmp_path, 3, {}, quick=True)
+    comparison.run(tmp_path, 3, {}, quick=True)
+    assert [side for _, side in seen] == ["after", "apache", "apache", "apache", "after", "after", "apache"]
+    assert comparison.table(results.load(tmp_path)).splitlines()[2:] == [
+        "| first | 1,500 : 1,000 | 1.50 |  |"
+    ]
 
 
 def test_a_checkout_runs_its_own_code_or_is_rejected(tmp_path: Path) -> None:

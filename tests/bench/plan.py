@@ -85,7 +85,7 @@ class Setup:
 
 
 def _setup(side: str, name: str, bookies: str, what: str, cells: tuple[Cell, ...]) -> Setup:
-    return Setup(side, Contender(name, bookies, "v2", what, tls=cells is _TLS), cells)
+    return Setup(side, Contender(name, bookies, what, tls=cells is _TLS), cells)
 
 
 SETUPS = (

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from tests.bench.clients import Row
 
-_NAME = "same-client.jsonl"
+_NAME = "campaign.jsonl"
 
 
 def load(home: Path) -> list[Row]:

@@ -7,11 +7,10 @@ from pathlib import Path
 
 from tests.bench.cells import Cell
 from tests.bench.clients import Row
-from tests.bench.report import conditions, java_settings, rounded, valid_results
-from tests.bench.same_client.plan import AFTER, APACHE, BEFORE, CELLS
-from tests.bench.same_client.report import FIGURES, Results
-
-BEGIN, END = "<!-- campaign: begin -->", "<!-- campaign: end -->"
+from tests.bench.comparison import Comparison
+from tests.bench.conditions import conditions, java_settings, rounded, valid_results
+from tests.bench.plan import AFTER, APACHE, BEFORE, CELLS
+from tests.bench.report import FIGURES, Results, bookie_rows
 
 # The key of each figure, its heading, and whether a column with its ratio follows.
 _COLUMNS = (
@@ -23,14 +22,23 @@ _COLUMNS = (
 )
 
 
-def insert(rows: Sequence[Row], page: Path) -> None:
-    """Replace the text between the markers in `page`. Raises ValueError if they are missing."""
-    first, rest = page.read_text().split(BEGIN)
-    _, last = rest.split(END)
-    current = [row for row in rows if "error" not in row and not row["contender"].startswith(BEFORE)]
-    described = re.sub(rf"\S+ \({BEFORE}\), | \({AFTER}\)", "", conditions(current))  # one commit
-    parts = [_table(valid_results(current)), "### Conditions\n", described, java_settings()]
-    page.write_text(f"{first}{BEGIN}\n\n" + "\n".join(parts) + f"\n{END}{last}")
+def insert(rows: Sequence[Row], comparisons: Sequence[Comparison], page: Path) -> None:
+    """Replace the text between the markers of each part that has results. Raises ValueError without them."""
+    parts = {each.name: each.table(rows) for each in comparisons}
+    current = [
+        row for row in bookie_rows(rows) if "error" not in row and not row["contender"].startswith(BEFORE)
+    ]
+    if current:
+        described = re.sub(rf"\S+ \({BEFORE}\), | \({AFTER}\)", "", conditions(current))  # one commit
+        parts |= {"bookies": _table(valid_results(current)), "conditions": f"{described}\n{java_settings()}"}
+    text = page.read_text()
+    for name, part in parts.items():
+        if part:
+            begin, end = f"<!-- {name}: begin -->", f"<!-- {name}: end -->"
+            first, rest = text.split(begin)
+            _, last = rest.split(end)
+            text = f"{first}{begin}\n\n{part}\n{end}{last}"
+    page.write_text(text)
 
 
 def _table(good: Results) -> str:

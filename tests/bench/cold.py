@@ -6,13 +6,13 @@ its own. Each measurement then takes a ledger that has never been read.
 """
 
 from tests.bench.cells import KIB
-from tests.bench.clients import Client, Row
+from tests.bench.clients import JavaClient, Row
 from tests.bench.worlds import BOOKIES, World
 
 _FROM_DISK_MIN = 0.9  # of the payload; random reads repeat a few entries
 
 
-def write_cold_ledgers(cluster: World, client: Client, count: int, entries: int) -> list[int]:
+def write_cold_ledgers(cluster: World, client: JavaClient, count: int, entries: int) -> list[int]:
     """Write `count` ledgers one after the other, restart the bookies, and return the ids."""
     # With a smaller ack quorum, the slowest bookie could lack entries after the restart.
     load = {"size": KIB, "outstanding": 1000, "entries": entries, "ack": BOOKIES}
@@ -21,7 +21,7 @@ def write_cold_ledgers(cluster: World, client: Client, count: int, entries: int)
     return ledger_ids
 
 
-def read_cold(cluster: World, client: Client, ledger_id: int, load: Row) -> Row:
+def read_cold(cluster: World, client: JavaClient, ledger_id: int, load: Row) -> Row:
     """Run a read load on evicted files. Raises AssertionError if the entries did not come from the disk."""
     before = cluster.disk_read_bytes()
     row = client.read(ledger_id, load)
