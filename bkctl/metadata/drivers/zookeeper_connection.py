@@ -14,11 +14,12 @@ Source: kazoo's handlers/threading.py and protocol/connection.py; ConnectRespons
 
 import asyncio
 import logging
+import select
 import socket
 import ssl
 import struct
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from kazoo.exceptions import ConnectionDropped
@@ -119,6 +120,23 @@ def _peek(connection: socket.socket) -> bytes:
         return connection.recv(_GRANTED.size, socket.MSG_PEEK)
     except ConnectionResetError:  # the server closed the connection without reading the request
         return b""
+
+
+def _wait_for_sockets(
+    readers: Sequence[Any], writers: Sequence[Any], timeout_s: float | None
+) -> tuple[list[Any], list[Any], list[Any]]:
+    """Return the sockets that are ready or have failed, as `select.select` does.
+
+    kazoo waits five times for each request, and its own function creates an epoll instance each time.
+    """
+    poller = select.poll()
+    for each in readers:
+        poller.register(each, select.POLLIN)
+    for each in writers:
+        poller.register(each, select.POLLOUT)
+    ready = dict(poller.poll(None if timeout_s is None else timeout_s * 1000))
+    readable = [each for each in readers if each.fileno() in ready]
+    return readable, [each for each in writers if each.fileno() in ready], []
 
 
 class _LoopQueue:
@@ -269,7 +287,7 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         encrypted.on_start = self._granted
         return encrypted
 
-    def select(self, readers: Any, writers: Any, others: Any, timeout: float | None = None) -> Any:
+    def select(self, readers: Any, writers: Any, _others: Any, timeout: float | None = None) -> Any:
         """Wait for sockets, of which the first is the server's.
 
         Raises ConnectionDropped if a response is overdue, so that kazoo tries the next server.
@@ -283,7 +301,7 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         if due_s is not None:
             left_s = max(due_s - time.monotonic(), 0)
             timeout = left_s if timeout is None else min(timeout, left_s)
-        ready = self._select(readers, writers, others, timeout)
+        ready = self._select(readers, writers, timeout)
         if readers and readers[0] in ready[0]:
             self._received_s, self._response_due_s = time.monotonic(), None
         elif due_s is not None and time.monotonic() >= due_s:
@@ -291,23 +309,23 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
             raise ConnectionDropped(self.last_error)
         return ready
 
-    def _select(self, readers: Any, writers: Any, others: Any, timeout: float | None) -> Any:
+    def _select(self, readers: Any, writers: Any, timeout: float | None) -> Any:
         """Wait for sockets, with a shorter timeout while a session request or a partial response is pending.
 
         kazoo waits for a single socket only in these two situations.
         """
         decrypted = [each for each in readers if isinstance(each, ssl.SSLSocket) and each.pending()]
         if decrypted:  # buffered TLS data does not make the socket readable
-            ready, _, _ = super().select([each for each in readers if each not in decrypted], [], [], 0)
+            ready, _, _ = _wait_for_sockets([each for each in readers if each not in decrypted], [], 0)
             return [*decrypted, *ready], [], []
         if len(readers) != 1:
-            return super().select(readers, writers, others, timeout)
+            return _wait_for_sockets(readers, writers, timeout)
         limit_s = self._session_s * _PARTIAL_RESPONSE
         if self._attempt_end_s is not None:
             limit_s = max(self._attempt_end_s - time.monotonic(), 0)
         if timeout is not None:
             limit_s = min(timeout, limit_s)
-        ready = super().select(readers, writers, others, limit_s)
+        ready = _wait_for_sockets(readers, writers, limit_s)
         if ready[0] and self._attempt_end_s is not None and not isinstance(readers[0], ssl.SSLSocket):
             self._peek_session(readers[0])
         return ready

@@ -60,7 +60,7 @@ async def test_the_second_attempt_at_each_server_gets_the_rest_of_the_session_ti
     monkeypatch.setattr(zookeeper_connection, "time", SimpleNamespace(monotonic=lambda: 0.0))
     monkeypatch.setattr(SequentialThreadingHandler, "create_connection", lambda _, timeout: None)
     monkeypatch.setattr(
-        SequentialThreadingHandler, "select", lambda _, __, ___, ____, limit: limits.append(limit) or ([],)
+        zookeeper_connection, "_wait_for_sockets", lambda _, __, limit: limits.append(limit) or ([],)
     )
     handler = LoopHandler(asyncio.get_running_loop(), 16.0)
     handler.servers = Servers([("127.0.0.1", 1), ("127.0.0.1", 2)], 16.0)
