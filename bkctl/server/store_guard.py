@@ -264,7 +264,7 @@ class StoreGuard:
         An undo brings a ledger back, and so does a rollback to a state before its deletion.
         """
         identities: dict[LedgerId, bytes] = {}
-        for ledger_id in filter(self.store.ledgers.can_exist, self.history.retained.tolist()):
+        for ledger_id in filter(self.store.ledgers.can_exist, map(LedgerId, self.history.retained.tolist())):
             directory = self._storage.directory_for(ledger_id)
             descriptor = directory.retained.get(ledger_id) or directory.ledgers.get(ledger_id)
             if descriptor is not None and descriptor.identity:
