@@ -9,6 +9,19 @@
 #define Py_LIMITED_API 0x030B0000 /* one build for CPython 3.11 and newer */
 #include <Python.h>
 
+/* Before 3.13, only these variants accept the format "#". The headers of 3.13 no longer select them, but they
+ * remain in the stable ABI, so a library from newer headers must name them to run on 3.11 and 3.12. */
+#ifndef PyArg_ParseTuple
+PyAPI_FUNC(int) _PyArg_ParseTuple_SizeT(PyObject *, const char *, ...);
+PyAPI_FUNC(int) _PyArg_ParseTupleAndKeywords_SizeT(PyObject *, PyObject *, const char *, char **, ...);
+PyAPI_FUNC(PyObject *) _PyObject_CallMethod_SizeT(PyObject *, const char *, const char *, ...);
+PyAPI_FUNC(PyObject *) _Py_BuildValue_SizeT(const char *, ...);
+#define PyArg_ParseTuple _PyArg_ParseTuple_SizeT
+#define PyArg_ParseTupleAndKeywords _PyArg_ParseTupleAndKeywords_SizeT
+#define PyObject_CallMethod _PyObject_CallMethod_SizeT
+#define Py_BuildValue _Py_BuildValue_SizeT
+#endif
+
 #include <stdint.h>
 #include <string.h>
 

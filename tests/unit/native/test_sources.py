@@ -18,6 +18,10 @@ REVIEWED_MACROS = {
     "Py_CLEAR", "Py_DECREF", "Py_END_ALLOW_THREADS", "Py_EQ", "Py_False", "Py_LIMITED_API", "Py_NewRef",
     "Py_None", "Py_TYPE", "Py_VISIT", "Py_XNewRef",
 }  # fmt: skip
+SIZE_T_NAMES = {
+    "_PyArg_ParseTuple_SizeT", "_PyArg_ParseTupleAndKeywords_SizeT", "_PyObject_CallMethod_SizeT",
+    "_Py_BuildValue_SizeT",
+}  # fmt: skip
 STABLE_CONSTANTS = ("Py_tp_", "Py_am_", "Py_mp_", "Py_sq_", "Py_mod_", "Py_TPFLAGS_")
 
 
@@ -27,7 +31,14 @@ def used_names() -> set[str]:
 
 
 def test_no_source_returns_a_constant_through_a_macro() -> None:
-    assert [name for name in used_names() if name.startswith(("Py_RETURN_", "_Py"))] == []
+    assert [name for name in used_names() - SIZE_T_NAMES if name.startswith(("Py_RETURN_", "_Py"))] == []
+
+
+def test_every_function_with_a_format_is_redirected_for_the_headers_of_python_3_13() -> None:
+    with_format = re.compile(r"PyArg_\w*Parse\w*|Py_\w*BuildValue|PyObject_Call(Function|Method)")
+    assert {f"_{name}_SizeT" for name in used_names() if with_format.fullmatch(name)} == SIZE_T_NAMES
+    header = (DIRECTORY / "loops.h").read_text()
+    assert set(re.findall(r"(?m)^#define (\w+) (?=_\1_SizeT$)", header)) == {n[1:-6] for n in SIZE_T_NAMES}
 
 
 def test_every_macro_of_pythons_headers_that_is_used_was_reviewed() -> None:
