@@ -13,6 +13,8 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -59,16 +61,21 @@ def compile_native(root: Path, target: str = _TARGET) -> None:
     checksum = runpy.run_path(str(root / _FOLDER / "__init__.py"))["checksum"]()
     mac = ["-undefined", "dynamic_lookup"] if sys.platform == "darwin" else []
     new = root / f"{target}.{os.getpid()}"  # a running bookie may have the old file in memory
-    command = [
-        *compiler, "-std=c11", "-O2", "-fPIC", "-shared", "-fvisibility=hidden", *mac, f"-I{include}",
-        f'-DBKCTL_CHECKSUM="{checksum}"', *shlex.split(os.environ.get("CFLAGS", "")),
-        *map(str, sorted((root / _FOLDER).glob("*.c"))), "-o", str(new),
-    ]  # fmt: skip
-    try:
-        subprocess.run(command, check=True)
-        new.replace(root / target)
-    finally:
-        new.unlink(missing_ok=True)
+    command = [*compiler, "-std=c11", "-O2", "-fPIC", "-fvisibility=hidden"]
+    flags = [f"-I{include}", f'-DBKCTL_CHECKSUM="{checksum}"', *shlex.split(os.environ.get("CFLAGS", ""))]
+    with tempfile.TemporaryDirectory() as objects, ThreadPoolExecutor(os.cpu_count()) as pool:
+
+        def compiled(source: Path) -> str:
+            output = f"{objects}/{source.stem}.o"
+            subprocess.run([*command, *flags, "-c", str(source), "-o", output], check=True)
+            return output
+
+        outputs = list(pool.map(compiled, sorted((root / _FOLDER).glob("*.c"))))
+        try:
+            subprocess.run([*command, "-shared", *mac, *flags, *outputs, "-o", str(new)], check=True)
+            new.replace(root / target)
+        finally:
+            new.unlink(missing_ok=True)
 
 
 if __name__ == "__main__":
