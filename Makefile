@@ -5,6 +5,9 @@ BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 NATIVE := bkctl/native/_loops.abi3.so # absent if there is no compiler
 NATIVE_SOURCES := $(wildcard bkctl/native/*.[ch]) bkctl/native/__init__.py hatch_build.py
+INSTALL := tests/install-python.sh
+# A lock file is complete. Without --no-deps, pip would resolve extras to newer versions and then reject them.
+LOCKED := --no-deps --require-hashes -r
 SANITIZED := build/sanitizers/_loops.abi3.so
 
 WORKERS ?= 4 # twice the cores, because tests spend half of their time waiting for disks and processes
@@ -16,18 +19,21 @@ unexport PYTHONDONTWRITEBYTECODE # so that modules are compiled once, not in eve
 unexport OXIA # so that only the targets that pass it on start a real Oxia
 
 .PHONY: demo test test-long test-selection test-all core iproute2 native tmux shells kerberos man completions settings chromium validators interop interop-table upstream-tests pulsar sim sim-operator sim-disks sim-mutants torture faults-page changes-page measure-storage bench bench-table bench-curves check lint setup zookeeper lock docs docs-lock clean
-.PHONY: test-changed coverage coverage-missing sim-all
+.PHONY: help test-changed coverage coverage-missing sim-all
 .DELETE_ON_ERROR:
 
 demo: $(READY) ## start three local bookies, write a ledger, kill a bookie, then recover, re-replicate and verify
 	$(BIN)/bkctl demo
 
+help: ## list the targets and their variables
+	@awk -F ':.* ## ' '/^[a-z][a-z0-9-]*:.* ## / { target = $$1; sub(/.* ## /, ""); printf "%-17s %s\n", target, $$0 }' Makefile
+
 test: $(READY) native core zookeeper tmux shells ## the main test suite, fast tests first
 	$(PYTEST) $(WORKERS) $(REST) -m "not long"
 
-test-changed: $(READY) native zookeeper tmux shells ## the tests of the packages and test files that differ from a commit: BASE=main
+test-changed: $(READY) native zookeeper tmux shells ## the tests that import what has changed since a commit: BASE=main
 	@tests=$$($(BIN)/python -m tests.tools.changed_tests $(or $(BASE),main)) || exit; \
-	  test -n "$$tests" || { echo "no package or test has changed" >&2; exit 0; }; \
+	  test -n "$$tests" || { echo "no test concerns the changed files" >&2; exit 0; }; \
 	  $(PYTEST) $(WORKERS) -m "not long" $$tests
 
 coverage: $(READY) native zookeeper tmux shells ## branch coverage of the main suite and its subprocesses; fastest on Python 3.14: TESTS=tests/unit/wire APPEND=1
@@ -54,7 +60,6 @@ core: $(READY) native ## the tests of formats, wire protocol and quorum logic, i
 
 lowest: $(READY) ## the fast unit and golden tests, with the oldest dependencies that pyproject.toml allows
 	$(PYTHON) -m venv --clear $(VENV)-lowest
-	$(BIN)/pip install --quiet --disable-pip-version-check uv
 	$(BIN)/uv pip install --quiet --python $(VENV)-lowest/bin/python --resolution lowest-direct -e .
 	$(BIN)/uv pip install --quiet --python $(VENV)-lowest/bin/python --group dev
 	$(VENV)-lowest/bin/python -m pytest -q -n $(WORKERS) tests/unit tests/golden -m "not slow and not long and not zookeeper"
@@ -211,16 +216,17 @@ $(VENV)-dist/.ready: pyproject.toml | $(READY)
 	$(VENV)-dist/bin/pip install --quiet --disable-pip-version-check --group dist
 	@touch $@
 
-setup: $(READY)
+setup: $(READY) ## create .venv, and install the locked dependencies and bkctl
 
-$(READY): pyproject.toml requirements.lock
+$(READY): pyproject.toml requirements.lock requirements-uv.lock
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 	  || { echo "bkctl needs Python 3.11 or newer; name it with: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || tests/install-debian.sh python3-venv
 	$(PYTHON) -m venv $(VENV)
-	@# The lock file is complete. Without --no-deps, pip would resolve extras to newer versions and then reject them.
-	$(BIN)/pip install --quiet --disable-pip-version-check --no-deps --require-hashes -r requirements.lock
-	$(BIN)/pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
+	@$(BIN)/pip install --quiet --disable-pip-version-check $(LOCKED) requirements-uv.lock \
+	  || echo "uv is not available; installing with pip, which takes longer" >&2
+	$(INSTALL) $(VENV) $(LOCKED) requirements.lock
+	$(INSTALL) $(VENV) --no-deps --no-build-isolation -e .
 	$(BIN)/python -m compileall -q bkctl # commands start 25% faster, even if Python cannot write bytecode later
 	@touch $@
 
@@ -270,22 +276,22 @@ health-codes: $(READY) ## docs/reference/health-codes.md from the explanations i
 	$(BIN)/python -m tests.unit.health_codes_page > docs/reference/health-codes.md
 
 lock: $(READY) ## pin the newest versions that pyproject.toml allows
-	$(BIN)/pip install --quiet uv
 	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
 	  --no-emit-index-url --no-annotate --group dev pyproject.toml -o requirements.lock
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
+	  --no-emit-index-url --no-annotate --group installer -o requirements-uv.lock
 
 docs: $(VENV)-docs/.ready ## the manual as a searchable site in build/site; warnings and broken links are errors
 	$(VENV)-docs/bin/mkdocs build --strict
 
 $(VENV)-docs/.ready: requirements-docs.lock | $(READY)
-	$(PYTHON) -m venv $(VENV)-docs
-	$(VENV)-docs/bin/pip install --quiet --disable-pip-version-check --no-deps --require-hashes -r $<
+	$(PYTHON) -m venv --without-pip $(VENV)-docs
+	$(INSTALL) $(VENV)-docs $(LOCKED) $<
 	@touch $@
 
 docs-lock: $(READY) ## pin the newest versions of the tools that build the manual
-	$(BIN)/pip install --quiet uv
 	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
 	  --no-emit-index-url --no-annotate --group docs -o requirements-docs.lock
 
-clean:
+clean: ## delete the virtual environments, the caches of the tools, and all build results
 	rm -rf $(VENV) $(VENV)-dist $(VENV)-docs .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
