@@ -1,13 +1,23 @@
-"""Prints the tests of the packages and test files that differ from a commit, for `make test-changed`."""
+"""Prints the tests that a change since a commit can affect most directly, for `make test-changed`.
 
+A test is selected if it, or a helper that it imports, imports a changed module or a module that imports one.
+Following the imports further would select nearly every test, because most modules are part of the bookie or
+of the command line. Commands are loaded by name, so the unit tests of a changed package count too.
+"""
+
+import ast
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 # These have their own targets.
 _SEPARATE_SUITES = ("tests/interop", "tests/upstream", "tests/distribution", "tests/real_oxia")
+_NATIVE = Path("bkctl/native")
+_C_DEFINITION = re.compile(r"(?m)^(?!static)\w[\w \*]*?\b(\w+)(?:\(.*[^;]$| = \{)")
+_C_TYPE_NAME = re.compile(r'"[\w.]*_loops\.(\w+)"')
 
 
 def changed_files(root: Path, base: str) -> list[Path]:
@@ -20,36 +30,99 @@ def changed_files(root: Path, base: str) -> list[Path]:
     return [Path(name) for name in output.split("\0") if name]
 
 
-def select_tests(root: Path, changed: list[Path]) -> list[str]:
-    """Return the test files for the changed files. Changes of helpers select the tests that import them."""
-    sources = {path.relative_to(root): path.read_text() for path in (root / "tests").rglob("*.py")}
-    affected, pending = set(changed), list(changed)
-    while pending:
-        new = set(_dependents(pending.pop(), sources)) - affected
-        affected |= new
-        pending += new
-    tests = (str(path) for path in affected & sources.keys() if _is_test(path))
+def select_tests(root: Path, changed: Iterable[Path]) -> list[str]:
+    """Return the test files for the changed files."""
+    project = _Project(root)
+    affected = {module for path in changed for module in project.modules_of(path)}
+    for path in [each for each in affected if not _is_in_tests(each)]:
+        affected |= project.importers[path]
+    affected = _closure(affected, lambda path: filter(_is_in_tests, project.importers[path]))
+    tests = (str(path) for path in affected & project.sources.keys() if _is_test(path))
     return sorted(path for path in tests if not path.startswith(_SEPARATE_SUITES))
 
 
+def _is_in_tests(path: Path) -> bool:
+    return path.parts[0] == "tests"
+
+
 def _is_test(path: Path) -> bool:
-    return path.match("test_*.py")
+    return _is_in_tests(path) and path.match("test_*.py")
 
 
-def _dependents(path: Path, sources: dict[Path, str]) -> Iterator[Path]:
-    def tests_in(directory: Path) -> list[Path]:
-        return [each for each in sources if each.is_relative_to(directory) and _is_test(each)]
+def _closure(start: Iterable[Path], neighbours: Callable[[Path], Iterable[Path]]) -> set[Path]:
+    found = set(start)
+    pending = list(found)
+    while pending:
+        new = set(neighbours(pending.pop())) - found
+        found |= new
+        pending += new
+    return found
 
-    if path.parts[0] not in ("bkctl", "tests") or _is_test(path):
-        return
-    if path.parts[0] == "bkctl":  # a top-level module has no test directory, and concerns all packages
-        yield from tests_in(Path("tests/unit", path.parts[1])) or tests_in(Path("tests/unit"))
-    elif path.suffix != ".py" or path.name == "conftest.py":
-        yield from next(filter(None, map(tests_in, path.parents)), ())
-    else:
-        package, name = map(re.escape, (".".join(path.parent.parts), path.stem))
-        imports = re.compile(rf"{package}(\.| import (\([^)]*|.*)\b){name}\b")
-        yield from (each for each, text in sources.items() if imports.search(text))
+
+class _Project:
+    """The sources of a checkout. `importers` has the files that import each module, also lazily."""
+
+    def __init__(self, root: Path) -> None:
+        def texts(*patterns: str) -> dict[Path, str]:
+            return {path.relative_to(root): path.read_text() for each in patterns for path in root.glob(each)}
+
+        self.sources = texts("bkctl/**/*.py", "tests/**/*.py")
+        self._c_sources = texts(f"{_NATIVE}/*.[ch]")
+        self.importers = defaultdict[Path, set[Path]](set)
+        for path, text in self.sources.items():
+            for name in _imported_names(text):
+                module = Path(*name.split("."))
+                self.importers[module.with_suffix(".py")].add(path)
+                self.importers[module / "__init__.py"].add(path)
+
+    def modules_of(self, path: Path) -> Iterator[Path]:
+        """Yield the Python files that count as changed if `path` has changed."""
+        yield path
+        if path.parts[0] == "bkctl":
+            yield from self._tests_in(Path("tests/unit", path.parts[1]))
+        if path in self._c_sources:
+            yield from self._users_of_c(path)
+        elif path.name == "conftest.py" or (_is_in_tests(path) and path.suffix != ".py"):
+            yield from next(filter(None, map(self._tests_in, path.parents)), ())
+        elif path.suffix != ".py":  # a page or a template, which its readers name
+            name = "docs" if path.parts[0] == "docs" else path.name
+            yield from self._mentioning(rf"[\"/]{re.escape(name)}[\"/]")
+
+    def _tests_in(self, directory: Path) -> list[Path]:
+        return [each for each in self.sources if each.is_relative_to(directory) and _is_test(each)]
+
+    def _mentioning(self, pattern: str) -> list[Path]:
+        return [path for path, text in self.sources.items() if re.search(pattern, text)]
+
+    def _users_of_c(self, path: Path) -> list[Path]:
+        """Return the Python files that use a name of this C file, or of a C file that calls it."""
+        sources = {each: text for each, text in self._c_sources.items() if each.stem != "module"}
+
+        def callers(callee: Path) -> list[Path]:
+            names = _C_DEFINITION.findall(sources[callee])
+            calls = re.compile("|".join([f'"{callee.name}"', *(rf"\b{name}\b" for name in names)]))
+            found = (each for each, text in sources.items() if calls.search(text))
+            return [each for each in found if each.suffix == ".c" or callee.suffix == ".h"]
+
+        text = "\n".join(
+            sources[each] for each in (_closure([path], callers) if path in sources else sources)
+        )
+        exported = re.findall(r'\{"(\w+)",', self._c_sources.get(_NATIVE / "module.c", ""))
+        names = [*set(_C_DEFINITION.findall(text)).intersection(exported), *_C_TYPE_NAME.findall(text)]
+        users = self._mentioning(rf"\b({'|'.join(names)})\b") if names else []
+        return [each for each in users if each != _NATIVE / "extension.py"]  # it only passes all names on
+
+
+def _imported_names(text: str) -> Iterator[str]:
+    for statement in re.findall(r"(?m)^ *((?:from|import) (?:bkctl|tests)\b[^(\n]*(?:\([^)]*\))?)", text):
+        try:
+            (node,) = ast.parse(statement).body
+        except SyntaxError:  # prose or a program inside a string
+            continue
+        if isinstance(node, ast.ImportFrom):
+            yield from (str(node.module), *(f"{node.module}.{each.name}" for each in node.names))
+        elif isinstance(node, ast.Import):
+            yield from (each.name for each in node.names)
 
 
 if __name__ == "__main__":
