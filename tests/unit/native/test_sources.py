@@ -12,6 +12,7 @@ DIRECTORY = Path(native.__file__).parent
 # Each of these expands to the same behaviour in the headers of 3.11, 3.12 and 3.13 under Py_LIMITED_API.
 # Compare the definitions before you add one: Py_RETURN_NONE, for example, takes no reference in 3.12.
 REVIEWED_MACROS = {
+    "PyAPI_FUNC",
     "PyArg_ParseTuple", "PyArg_ParseTupleAndKeywords", "PyBUF_SIMPLE", "PyBytes_Check", "PyBytes_CheckExact",
     "PyCFunction_New", "PyList_Check", "PyLong_CheckExact", "PyMODINIT_FUNC", "PyModuleDef_HEAD_INIT",
     "PyObject_CallMethod", "PyObject_HEAD", "PyTuple_Check", "Py_BEGIN_ALLOW_THREADS", "Py_BuildValue",
