@@ -208,7 +208,8 @@ def _counts_text(reading: dict[str, Any]) -> str:
     if counts is None:
         return "-"
     more = "" if counts["complete"] else "+"
-    return f"{counts['ledgers']}{more} ledgers, {counts['open']} open, {counts['in_recovery']} in recovery"
+    noun = "ledger" if counts["ledgers"] == 1 and not more else "ledgers"
+    return f"{counts['ledgers']}{more} {noun}, {counts['open']} open, {counts['in_recovery']} in recovery"
 
 
 def _replication_text(snapshot: "Snapshot") -> str:
