@@ -154,6 +154,7 @@ class _Storage(LedgerStorage):
         self.directories = (_Directory(),)
         self.shared_pool = InlineExecutor()  # type: ignore[assignment]
         self._keyless = Counter()
+        self._only_journaled = set()
 
     def needs_integrity_check(self) -> bool:
         return any(ledger.limbo for ledger in self.directories[0].ledgers.values())

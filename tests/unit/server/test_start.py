@@ -147,7 +147,9 @@ def test_a_bookie_that_is_killed_repeatedly_replays_each_record_once(
     async def scenario() -> None:
         metadata = MemoryStore()
         assert "replayed 0 records" in await killed_after(metadata, 20)
-        assert "replayed 21 records" in await killed_after(metadata, 0)  # the entries and the ledger's key
+        assert "replayed 22 records" in await killed_after(
+            metadata, 0
+        )  # the entries, the key and the identity
         assert "replayed 0 records" in await killed_after(metadata, 0)
         async with running_bookie(home, metadata=metadata) as server:
             wire = await Wire.to(server)
