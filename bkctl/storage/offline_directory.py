@@ -56,7 +56,7 @@ class OfflineDirectory(DirectoryStorage):
         self.replayed_fences: set[int] = set()
         self.records_retained = False
 
-    def create_ledger(self, ledger_id: int, master_key: bytes) -> NoReturn:
+    def create_ledger(self, ledger_id: int, master_key: bytes, identity: bytes | None = None) -> NoReturn:
         raise OSError(errno.ENODEV, "the directory is offline", str(self.directory))
 
     def close(self) -> None:

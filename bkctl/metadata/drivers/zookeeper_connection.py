@@ -316,8 +316,8 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         """
         decrypted = [each for each in readers if isinstance(each, ssl.SSLSocket) and each.pending()]
         if decrypted:  # buffered TLS data does not make the socket readable
-            ready, _, _ = _wait_for_sockets([each for each in readers if each not in decrypted], [], 0)
-            return [*decrypted, *ready], [], []
+            others, _, _ = _wait_for_sockets([each for each in readers if each not in decrypted], [], 0)
+            return [*decrypted, *others], [], []
         if len(readers) != 1:
             return _wait_for_sockets(readers, writers, timeout)
         limit_s = self._session_s * _PARTIAL_RESPONSE
