@@ -13,7 +13,7 @@ Only an identity has a checksum of its own, which also covers the two ids.
     ledger key     -0x1000          keyLength i32 | master key           from version 3
     fence          -0x2000          nothing                              from version 4
     explicit LAC   -0x8000          length i32 | bytes of the client     from version 6
-    identity       -0x20000         see `ledger_identity` | CRC32        from version 6; only bkctl knows it
+    identity       -0x20000         see `ledger_identity` | CRC32        from version 5; only bkctl knows it
     padding        -256 i32 instead of a length | padLength i32 | zeros  from version 5
     filler         the fence of ledger -1, then zeros   padding in a file that also becomes an entry log
     commit         padding, or -0x10000 of ledger -1    ends a group commit; see `journal_commit`
@@ -42,7 +42,7 @@ MAGIC = b"BKLG"
 VERSION_DEFAULT = 6
 VERSIONS_WRITABLE = (4, 5, 6)
 VERSION_EXPLICIT_LAC = 6
-VERSION_IDENTITY = 6
+VERSION_IDENTITY = 5  # which Pulsar configures
 VERSION_PADDED = 5
 HEADER_BYTES = 512
 SECTOR_BYTES = 512  # alignments are multiples of it
@@ -243,7 +243,7 @@ def explicit_lac_record(ledger_id: int, explicit_lac: bytes) -> bytes:
 
 
 def identity_record(ledger_id: int, identity: bytes) -> bytes:
-    """Return the record for a ledger's identity. Readers that predate version 6 may not skip it."""
+    """Return the record for a ledger's identity, which other readers skip as unknown."""
     body = _with_crc(_IDS.pack(ledger_id, RecordKind.IDENTITY) + identity)
     return _LENGTH.pack(len(body)) + body
 

@@ -94,8 +94,8 @@ class Bookie:
         was_handed_off: Returns whether a ledger's replica was deleted here because other bookies hold it.
         on_new_ledger: Is called before a request creates a ledger, and returns its provisional identity.
         on_offline_ledger: Is called when an add or a fence is rejected because its directory is offline.
-        journal_version: The journal format. One before 6 holds no explicit LACs and no identities. The next
-            checkpoint then stores them.
+        journal_version: The journal format. One before 6 holds no explicit LACs, and one before 5 no
+            identities. The next checkpoint then stores them.
         fence_check: None if first adds are not checked against the metadata store.
     """
 

@@ -129,6 +129,20 @@ async def test_a_first_add_records_the_identity_without_another_read(site, monke
         await identified(server)
 
 
+@pytest.mark.parametrize("journal_format", ["5", "6"], ids=["as in Pulsar", "by default"])
+async def test_an_identity_survives_a_crash_before_the_first_flush(site, monkeypatch, journal_format):
+    monkeypatch.setattr(LedgerIdentifier, "run", AsyncMock())
+    settings = {"bkctl.checkFirstAdds": "true", "journalFormatVersionToWrite": journal_format}
+    async with site.bookie(**settings) as server:
+        server.fence_lookup._own_fences_suffice = lambda _: False  # however slow the machine is
+        await create(server, CLOSED, 1)
+        await store_entry(server)
+        identity = identity_of((await server.store.ledgers.read(7)).value)
+        server.failed.set_result(OSError("killed"))
+    async with site.bookie(**settings) as server:
+        assert server.storage.ledger(7).identity == identity
+
+
 async def test_the_ledgers_of_an_earlier_release_are_identified_after_the_start(site, monkeypatch):
     with monkeypatch.context() as patched:
         patched.setattr(LedgerIdentifier, "run", AsyncMock())
