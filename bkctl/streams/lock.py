@@ -48,6 +48,7 @@ class WriterLock:
         self._parent = store.paths(name).lock
         self._path: str | None = None  # this client's member node
         self._session_id = 0
+        self._is_released = False
 
     async def acquire(self, wait_ms: float, *, take_over: bool = False) -> None:
         """Wait up to `wait_ms` for the lock. With `take_over`, evict all earlier members instead.
@@ -63,7 +64,7 @@ class WriterLock:
             else:
                 await self._wait(wait_ms)
         except BaseException:
-            await self.release()
+            await self._leave()
             raise
 
     async def _join(self) -> None:
@@ -140,13 +141,16 @@ class WriterLock:
         try:
             await self._before()
         except StreamTakenError:
-            if self._session_id == self._store.tree.session_id:
+            if self._is_released or self._session_id == self._store.tree.session_id:
                 raise
             self._forget()
             try:
                 await self.acquire(0)
             except ConflictError:
                 raise stream_taken_error(self._name) from None
+            if self._is_released:  # meanwhile, so nothing else would ever delete the new node
+                await self._leave()
+                raise
 
     async def wait_evicted(self) -> None:
         """Wait until another writer deletes this client's node. An expired session is left to `check`."""
@@ -163,7 +167,12 @@ class WriterLock:
             await asyncio.sleep(_WATCH_RETRY_S)
 
     async def release(self) -> None:
-        """Release the lock, or leave the queue of waiting writers."""
+        """Release the lock for good. A `check` that is still running does not acquire it again."""
+        self._is_released = True
+        await self._leave()
+
+    async def _leave(self) -> None:
+        """Delete this client's node, whether it owns the lock or waits for it."""
         path = self._path
         self._forget()
         if path is not None and self._session_id == self._store.tree.session_id:
