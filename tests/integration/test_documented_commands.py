@@ -334,7 +334,7 @@ def labelled_rows(text: str, heading: str) -> dict[str, dict[str, str]]:
 
 
 def test_the_headline_figures_are_those_of_the_performance_page() -> None:
-    measured = labelled_rows((ROOT / "docs/performance.md").read_text(), "| Workload |")
+    measured = labelled_rows((ROOT / "docs/performance.md").read_text(), "| Workload | Entries/s |")
     headline = labelled_rows(README.read_text(), "| Workload |")
     assert len(headline) == 3
     for label, figures in headline.items():
