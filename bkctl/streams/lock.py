@@ -167,7 +167,7 @@ class WriterLock:
             await asyncio.sleep(_WATCH_RETRY_S)
 
     async def release(self) -> None:
-        """Release the lock for good. A `check` that is still running does not acquire it again."""
+        """Release the lock permanently. A `check` that is still running does not acquire it again."""
         self._is_released = True
         await self._leave()
 
