@@ -50,7 +50,7 @@ def test_a_running_bookie_is_inspected_and_left_alone(tmp_path: Path) -> None:
         rows, _ = items("entrylog", "dump", "0", *ledgers, "--payload", "text")
         assert [r["payload"] for r in rows] == [f"entry {i}" for i in range(500)]
         rows, _ = items("journal", "list", *journal, *ledgers, "--records")
-        assert (rows[0]["records"], rows[0]["mark"]) == (501, "at")
+        assert (rows[0]["records"], rows[0]["mark"]) == (502, "at")  # with the key and the identity
         extracted = bkctl("entrylog", "extract", "0", *ledgers, "--ledger", str(0), "--entry-per", "line")
         assert extracted.stdout == lines
 
@@ -63,7 +63,7 @@ def test_a_running_bookie_is_inspected_and_left_alone(tmp_path: Path) -> None:
         rows, said = items("journal", "verify", *journal)
         assert ({row["state"] for row in rows}, said) == (
             {"ok"},
-            "checked 1,002 records in the journal: no corruption\n",
+            "checked 1,004 records in the journal: no corruption\n",
         )
 
 
