@@ -250,9 +250,10 @@ class StoreGuard:
         await self.generations.clear_refusal(self.bookie_id)
 
     async def _still_retained(self, local: LedgerIdArray) -> LedgerIdArray:
-        """Return the retained ledgers, except those that have returned, or only their id if none is stored.
+        """Return the ledgers that must stay retained.
 
-        The index alone does not end a retention, because it may be stale, or be rebuilt later.
+        A retention ends if the store has the same ledger again, or if the index lacks the ledger and its id
+        is in use again. The index alone does not decide, because it may be stale, or be rebuilt later.
         """
         unindexed = np.setdiff1d(self.history.retained, local, assume_unique=True).tolist()
         reused = [ledger_id for ledger_id in unindexed if await self.store.ledgers.exists(ledger_id)]
