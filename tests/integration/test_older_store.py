@@ -84,7 +84,7 @@ def test_a_bookie_refuses_an_older_store_until_an_operator_accepts_it(tmp_path: 
         assert done(uri, "gc", "release", "--all", "--dry-run")["items"][0]["ledger_ids"] == lost
         assert b"warning" not in bkctl("gc", "release", "--all", "--dry-run", "-u", uri).stderr
         done(uri, "ledger", "create", "--id", "1", "-E", "1")
-        assert b"ledgers 1 exist" in bkctl("gc", "release", "--all", "--dry-run", "-u", uri).stderr
+        assert b"existing ledgers: 1\n" in bkctl("gc", "release", "--all", "--dry-run", "-u", uri).stderr
         assert b"ledgers 0-1," in bkctl("gc", "release", "--all", "--yes", "-u", uri).stderr
         assert done(uri, "gc", "release", "--all", "--confirm", "2")["items"][0]["released"]
         assert done(uri, "gc", "release", "--all")["items"][0]["retained"] == 0

@@ -95,11 +95,9 @@ def release(
     retaining = [row for row in answers.rows if row.get("retained")]
     retained = {row["bookie_id"]: row["ledger_ids"] for row in retaining}
     if retained and (in_use := run_on_store(uri, partial(gc.ids_in_use, retained=retained))):
-        note(
-            f"warning: ledgers {_ranges(in_use)} exist and name a bookie that retains their ids; a release"
-            " deletes its entries unless it can prove that they belong to the current ledger, so check"
-            " with 'bkctl ledger verify' that the other bookies have every entry"
-        )
+        note(f"warning: these retained ids belong to existing ledgers: {_ranges(in_use)}")
+        note("a release deletes their retained entries unless they provably belong to the existing ledger")
+        note("first check with 'bkctl ledger verify' that other bookies have every entry")
     if retaining and not is_dry_run():
         count = sum(row["retained"] for row in retaining)
         ledger_ids = sorted({ledger_id for row in retaining for ledger_id in row["ledger_ids"]})
