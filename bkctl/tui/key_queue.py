@@ -2,6 +2,7 @@
 
 Textual routes a key to the widget that has the focus when the key arrives. In a burst such as `/orders`, the
 letters would therefore run as commands, because the filter line gets the focus only some messages later.
+Likewise, a new screen gets its size only with the next frame, and the keys that sort or scroll depend on it.
 """
 
 import asyncio
@@ -28,6 +29,7 @@ class KeyQueue:
         self._app = app
         self._deliver = deliver
         self._keys: asyncio.Queue[events.Key] = asyncio.Queue(KEYS_MAX)
+        self._drawn_path: list[MessagePump] = []
 
     def put(self, event: events.Key) -> None:
         """Queue a key. A terminal sends Escape followed at once by a letter or digit as one key with Alt."""
@@ -47,6 +49,7 @@ class KeyQueue:
             while True:
                 key = await self._keys.get()
                 try:
+                    await self._wait_for_layout()
                     await self._deliver(key)
                     await self._settle()
                 finally:
@@ -56,12 +59,19 @@ class KeyQueue:
                 self._keys.get_nowait()
                 self._keys.task_done()
 
+    async def _wait_for_layout(self) -> None:
+        """Wait for the next frame if the focus has moved. Other keys are not limited by the frame rate."""
+        path = self._path()
+        if path and path != self._drawn_path:
+            await _called_back(self._app.screen.call_after_refresh)
+        self._drawn_path = path
+
     async def _settle(self) -> None:
         """Follow the path on which messages bubble, until the path has stopped changing."""
         path, quiet = self._path(), 0
         for _ in range(_PASSES_MAX):
             for pump in path:
-                await _drained(pump)
+                await _called_back(pump.call_later)  # after the messages that it has received so far
             before, path = path, self._path()
             quiet = quiet + 1 if path == before else 0
             if quiet == _QUIET_PASSES:
@@ -73,10 +83,10 @@ class KeyQueue:
         return list((self._app.focused or self._app.screen).ancestors_with_self)
 
 
-async def _drained(pump: MessagePump) -> None:
-    """Wait until a widget has handled the messages that it has received so far."""
+async def _called_back(schedule: Callable[[Callable[[], None]], bool]) -> None:
+    """Give a callback to a widget's `schedule` method, and wait until the widget calls it."""
     reached = asyncio.Event()
-    if pump.call_later(reached.set):
+    if schedule(reached.set):
         with suppress(TimeoutError):
             async with asyncio.timeout(_HANDLER_S):
                 await reached.wait()

@@ -269,3 +269,14 @@ def test_keys_that_arrive_together_are_handled_in_order(last, tmp_path, monkeypa
 
     play(app, story)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_key_waits_until_a_new_screen_has_its_size(last, monkeypatch):
+    monkeypatch.setattr("textual.screen.UPDATE_PERIOD", 0.3)  # the keys are faster than the next frame
+    app, _ = still(last)
+
+    async def story(stage):
+        await stage.burst(*"2ss")  # s selects the next of the columns that fit
+        assert "DISK▲" in stage.lines[3]
+
+    play(app, story)
