@@ -17,6 +17,7 @@ from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.cli.standard_input import InputFile
 from bkctl.errors import BadInputError, MetadataStoreError
 from bkctl.filters.quantities import parse_since
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
@@ -176,8 +177,9 @@ async def _follow(
             before = snapshot
             if not complete and snapshot.membership.value is not None and snapshot.counts.value is not None:
                 complete = True
-                bookies, count = snapshot.membership.value, snapshot.counts.value.ledgers
-                note(f"watching {bookies} bookies and {count:,} ledgers; Ctrl-C ends it")
+                bookies = count_of(snapshot.membership.value, "bookie")
+                known = count_of(snapshot.counts.value.ledgers, "ledger")
+                note(f"watching {bookies} and {known}; Ctrl-C ends it")
 
 
 def _write(writer: RowWriter, found: "Iterable[Event]", *, ledgers: bool) -> None:

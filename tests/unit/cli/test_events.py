@@ -94,7 +94,7 @@ def test_what_happens_is_reported_as_it_is_seen(bkctl: Bkctl, cluster: FakeMonit
     )
     assert [event["time"] for event in events] == sorted(event["time"] for event in events)
     assert set(events[0]) == {"time", "severity", "kind", "subject", "text", *DETAILS}
-    assert result.err == "watching 3 bookies and 1 ledgers; Ctrl-C ends it\n"
+    assert result.err == "watching 3 bookies and 1 ledger; Ctrl-C ends it\n"
     assert events[0]["time"] > iso_time(cluster.clock.now_ms - 60_000)
     assert cluster.source.closed
 
