@@ -23,6 +23,11 @@ from bkctl.storage.journal import tail
 
 log = logging.getLogger(__name__)
 
+_SKIP_REMEDY = (
+    "; to skip the rest of the file and copy its entries from the other bookies, run"
+    " 'bkctl journal replay --skip-damaged', or start once with skipReplayJournalInvalidRecord=true"
+)
+
 _READ_BYTES = 4 * 1024 * 1024  # read size during a replay
 
 
@@ -80,7 +85,7 @@ def replay(
                 yield [r for r in scan.records if r.kind is not RecordKind.UNKNOWN]
                 progress(read_bytes + max(0, scan.position - offset))
                 if scan.end is not None:
-                    _check_end(path, scan.end)
+                    _check_end(path, scan.end, remedy="" if skip_invalid else _SKIP_REMEDY)
         except (CorruptDataError, OSError) as error:
             if not skip_invalid:
                 raise
@@ -155,12 +160,9 @@ def _check_mark(fs: Fs, path: Path, offset: int) -> None:
             )
 
 
-def _check_end(path: Path, end: ScanEnd) -> None:
+def _check_end(path: Path, end: ScanEnd, *, remedy: str) -> None:
     if end.stop is Stop.BAD_RECORD:
-        raise CorruptDataError(
-            f"{path} is corrupt at byte {end.position}: {end.detail}; recover its ledgers from other"
-            " bookies, or set skipReplayJournalInvalidRecord=true to continue without the rest of the file"
-        )
+        raise CorruptDataError(f"{path} is corrupt at byte {end.position}: {end.detail}{remedy}")
     if end.stop in (Stop.TORN, Stop.UNFINISHED):
         log.info(
             "%s ends in an incomplete record, which was never acknowledged, at byte %d", path, end.position

@@ -509,7 +509,7 @@ async def test_skipping_invalid_journal_records_puts_the_ledgers_in_limbo(tmp_pa
     start = len(journal_format.entry_log_header(6))
     data[start : start + 4] = b"\xff\xff\xff\x00"  # the length of the first record
     path.write_bytes(data)
-    with pytest.raises(Exception, match="is corrupt at byte"):
+    with pytest.raises(Exception, match=r"is corrupt at byte .* 'bkctl journal replay --skip-damaged'"):
         async with running_bookie(home, metadata=metadata):
             pass
     async with running_bookie(home, metadata=metadata, skipReplayJournalInvalidRecord="true") as server:
