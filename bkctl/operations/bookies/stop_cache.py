@@ -50,6 +50,7 @@ class SettledLedgers:
         async for listed in store.ledgers.ranges(stray):
             settled = set(known[bisect_left(known, listed[0]) : bisect_right(known, listed[-1])])
             settled -= marked.intersection(listed)
+            settled.discard(listed[-1])  # the newest ledger shows how many bookies a new one needs
             async for group in store.ledgers.read_many([i for i in listed if i not in settled]):
                 settled.update(i for i, found in group if self._settles(i, found, running))
                 yield group

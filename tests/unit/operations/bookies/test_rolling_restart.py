@@ -124,6 +124,14 @@ async def test_a_ledger_that_changes_meanwhile_stops_the_run(change: str) -> Non
         assert (await cluster.reserved(), await cluster.delay_s()) == ([], 0)
 
 
+async def test_every_check_knows_the_ensemble_size_of_the_newest_ledger() -> None:
+    async with restartable_cluster(MemoryDriver(), 3) as cluster:
+        await cluster.ledger(ALL[:3], closed=True, at=10)
+        admin = await cluster.admin()
+        checks = await admin.preview_rolling_restart(await admin.plan_rolling_restart(cluster.restart))
+        assert [[each.reason for each in check.reasons] for check in checks.values()] == [["new_ledgers"]] * 3
+
+
 async def test_a_replica_that_moved_to_a_bookie_that_is_down_forces_a_full_scan() -> None:
     async with four_bookies() as cluster:
         ledger_id = await cluster.ledger(["b0", "b2"], (2, 2))
