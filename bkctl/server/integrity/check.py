@@ -103,6 +103,7 @@ class IntegrityStatus:
     ledgers_total: int = 0
     ledgers_done: int = 0
     ledgers_failed: int = 0
+    ledgers_deleted: int = 0
     entries_copied: int = 0
     bytes_copied: int = 0
     error: str = ""
@@ -113,9 +114,11 @@ class IntegrityStatus:
         if not self.running:
             return ""
         failed = f", {self.ledgers_failed} to be retried ({self.error})" if self.ledgers_failed else ""
+        deleted = count_of(self.ledgers_deleted, "deleted ledger")
+        waiting = f"; waiting for a garbage collection of {deleted}" if self.ledgers_deleted else ""
         return (
             f"{self.ledgers_done:,} of {count_of(self.ledgers_total, 'ledger')} checked,"
-            f" {count_of(self.entries_copied, 'entry')} ({self.bytes_copied >> 20} MiB) copied{failed}"
+            f" {count_of(self.entries_copied, 'entry')} ({self.bytes_copied >> 20} MiB) copied{failed}{waiting}"
         )
 
 
@@ -173,7 +176,7 @@ class IntegrityCheck:
     async def _pass(self) -> bool:
         """Check every ledger that is not yet repaired, and return whether all of them now are."""
         status = self.status
-        status.ledgers_done = status.ledgers_failed = status.ledgers_total = 0
+        status.ledgers_done = status.ledgers_failed = status.ledgers_deleted = status.ledgers_total = 0
         status.error, status.failed_ledger = "", None
         failed, self._failed = self._failed, array("q")
         todo = await run_in(
@@ -246,6 +249,7 @@ class IntegrityCheck:
         try:
             found = await self._ledgers.read(ledger_id)
         except NoSuchLedgerOnMetadataServerError:
+            self.status.ledgers_deleted += 1
             return  # it stays in limbo until the garbage collector has verified the deletion
         metadata = found.value
         descriptor = self._storage.ledger(ledger_id)

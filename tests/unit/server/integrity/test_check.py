@@ -336,7 +336,8 @@ async def test_a_deleted_ledger_is_left_to_the_garbage_collection(tmp_path: Path
     async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
         await eventually_async(lambda: check.status.ledgers_failed == 1)
         await server.store.ledgers.delete(LedgerId(1))
-        await eventually_async(lambda: check.status.ledgers_done == 1)
+        waiting = "copied; waiting for a garbage collection of 1 deleted ledger"
+        await eventually_async(lambda: check.status.ledgers_done == 1 and str(check.status).endswith(waiting))
         assert in_limbo(server) == [1]
         assert server.storage.needs_integrity_check()
         server.bookie.delete_ledger(1)
