@@ -23,7 +23,7 @@ int main(void)
     Part parts[] = {{.to = first, .size = 4, .offset = (1LL << 32) + 7, .fd = fd},
                     {.to = second, .size = 4, .offset = 7, .fd = fd}};
     assert(read_resident(parts) || errno == ENOSYS || errno == EOPNOTSUPP); /* qemu-user, tmpfs */
-    read_all(parts, 2);
+    read_at_once(parts, 2);
     assert(!memcmp(first, "far!", 4) && !memcmp(second, "near", 4));
     puts(use_instruction ? "instruction" : "table");
 }
