@@ -20,7 +20,9 @@ from hypothesis import HealthCheck, settings
 
 from bkctl import native
 from bkctl.metadata.drivers.sqlite import SqliteTree
+from bkctl.storage.rocksdb import process as index_process
 from tests.support.ci_selection import CiSelection
+from tests.support.index_process_pool import IndexProcessPool
 from tests.support.name_server import name_server  # noqa: F401 # a fixture
 from tests.support.virtual_time import InstantLoop
 from tests.support.zookeeper_server import ZooKeeperServer
@@ -106,6 +108,26 @@ def _default_log_levels() -> None:
     """Reset the log levels, because commands and admin calls of earlier tests change them in this process."""
     logging.getLogger().setLevel(logging.WARNING)
     logging.getLogger("bkctl").setLevel(logging.NOTSET)
+
+
+@pytest.fixture(scope="session")
+def _index_process_pool() -> Iterator[IndexProcessPool]:
+    pool = IndexProcessPool()
+    yield pool
+    pool.clear()
+
+
+@pytest.fixture(autouse=True)
+def _reused_index_processes(
+    request: pytest.FixtureRequest, _index_process_pool: IndexProcessPool
+) -> Iterator[None]:
+    """Reuse index processes in the main suite. Long tests check leaks and full disks, so they do not."""
+    with pytest.MonkeyPatch.context() as patch:
+        if any(map(request.node.get_closest_marker, ("own_index_processes", "long"))):
+            _index_process_pool.clear()
+        else:
+            patch.setattr(index_process, "_Process", _index_process_pool.lease)
+        yield
 
 
 @pytest.fixture

@@ -258,7 +258,8 @@ async def test_a_read_of_the_only_directory_fails_at_its_deadline(tmp_path, monk
         await tick_until(server, lambda: slot.stuck)
 
 
-async def test_entry_lists_of_a_hung_directory_do_not_block_their_connection(tmp_path):
+async def test_entry_lists_of_a_hung_directory_do_not_block_their_connection(tmp_path, monkeypatch):
+    monkeypatch.setattr(directory_reads, "_CHECK_S", 0.01)  # each check fails only the lists in flight
     async with bookie_with(tmp_path, 2) as (server, wire, gate):
         for ledger_id in (1, 2):
             assert (await wire.ask_v3(pb.ADD_ENTRY, **add_fields(ledger_id))).status == pb.EOK
