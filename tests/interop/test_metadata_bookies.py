@@ -111,7 +111,8 @@ def test_bookie_is_found_by_both_at_the_address_where_it_listens(mixed: Mixed, n
     assert row["endpoints"] == [endpoint]
 
 
-async def test_registrations_of_both_kinds_are_the_same_but_for_the_port(mixed: Mixed) -> None:
+async def test_registrations_of_both_kinds_differ_only_in_the_port_and_one_property(mixed: Mixed) -> None:
+    own_property = b"\x3a\x1c\x0a\x14bkctl.provesIdentity\x12\x04true"  # an entry of the map in field 7
     async with opened(mixed.uri) as store:
         nodes = await stored_tree(store, f"{store.root}/available")
     for mode in ("", "/readonly"):
@@ -123,8 +124,9 @@ async def test_registrations_of_both_kinds_are_the_same_but_for_the_port(mixed: 
             written = nodes[f"{mode}/{name}"]
             varint = bytes([port & 0x7F | 0x80, port >> 7 & 0x7F | 0x80, port >> 14])
             assert varint[: 3 if port >> 14 else 2] in written
-            published.append((len(written), written.replace(varint, b"PORT")))
-        assert published[0] == published[1]
+            published.append(written.replace(varint, b"PORT"))
+        ours, theirs = published
+        assert ours == theirs + own_property
 
 
 _ENDPOINTS: list[dict[str, Any]] = [
