@@ -118,7 +118,8 @@ class IntegrityStatus:
         waiting = f"; waiting for a garbage collection of {deleted}" if self.ledgers_deleted else ""
         return (
             f"{self.ledgers_done:,} of {count_of(self.ledgers_total, 'ledger')} checked,"
-            f" {count_of(self.entries_copied, 'entry')} ({self.bytes_copied >> 20} MiB) copied{failed}{waiting}"
+            f" {count_of(self.entries_copied, 'entry')} ({self.bytes_copied >> 20} MiB) copied"
+            f"{failed}{waiting}"
         )
 
 
