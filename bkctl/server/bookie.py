@@ -37,6 +37,7 @@ from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode
 from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
 from bkctl.server.lac_waiters import LacWaiters
+from bkctl.server.recent_deletions import RecentDeletions
 from bkctl.server.statistics import BookieStatistics
 from bkctl.server.unknown_ledgers import UnknownLedgerLimiter
 from bkctl.storage.directory_storage import LedgerDescriptor
@@ -117,6 +118,7 @@ class Bookie:
         self._now_ns = self.statistics.now_ns
         self.fence_check = fence_check
         self.lac_waiters = LacWaiters()
+        self.recent_deletions = RecentDeletions(self._now_ns)
         self.received_adds = 0  # by `process_adds`
         self._single_adds = 0  # by `add_entry`
         self._stalled_adds = 0  # of both, by `reject_stalled`
@@ -235,6 +237,8 @@ class Bookie:
 
     def delete_ledger(self, ledger_id: int) -> None:
         """Delete a ledger that is no longer placed on this bookie, and wake its long polls."""
+        if (descriptor := self.storage.ledger(ledger_id)) is not None and descriptor.fenced:
+            self.recent_deletions.add(ledger_id, descriptor.master_key)
         self.storage.directory_for(ledger_id).delete_ledger(ledger_id)
         self.lac_waiters.wake(ledger_id)
 

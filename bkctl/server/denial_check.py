@@ -4,7 +4,8 @@ A recovery closes a ledger at the first entry that enough bookies deny. The Java
 bookie it has reached, so after an address has been reused, it would take this bookie's denial for that of
 another one. The bookie therefore denies an entry only if the ledger's metadata names it for that entry, and
 otherwise responds "unknown". It does the same if the store does not respond, because a recovery can be
-repeated, but a truncation is permanent.
+repeated, but a truncation is permanent. Without metadata, it denies only a ledger that it has just deleted;
+see `recent_deletions`.
 
 Clients that have verified the bookie's identity are exempt; see `formats.bookie_identity`.
 """
@@ -26,6 +27,7 @@ _KEPT_S, _KEPT_MAX = 5.0, 1000  # a recovery asks at least twice: for the last e
 _READS_AT_ONCE = 64  # half of what a ZooKeeper session has in flight, so that first adds are not delayed
 
 _NO_RESPONSE = "the metadata store does not respond"
+_NO_LEDGER = "this cluster has no such ledger"
 _NOT_NAMED = "the ledger's metadata does not name this bookie, whose address may have been reused"
 
 _Waiter = Callable[[LedgerMetadata | str], None]  # receives the metadata, or why there is none
@@ -60,6 +62,8 @@ class DenialCheck:
         ledger_id: LedgerId,
         entry_id: int,
         then: Callable[[DataUnknownError | None], None],
+        *,
+        just_deleted: bool,
     ) -> None:
         """Call `then` with None if the entry may be denied, or else with the error to send to `peer`."""
         kept = self._kept.get(ledger_id)
@@ -69,17 +73,19 @@ class DenialCheck:
         if ledger_id not in self._waiting:
             self._waiting[ledger_id] = []
             self._spawn(self._look_up(ledger_id))
-        self._waiting[ledger_id].append(partial(self._decide, peer, ledger_id, entry_id, then))
+        self._waiting[ledger_id].append(partial(self._decide, peer, ledger_id, entry_id, just_deleted, then))
 
     def _decide(
         self,
         peer: object,
         ledger_id: LedgerId,
         entry_id: int,
+        just_deleted: bool,
         then: Callable[[DataUnknownError | None], None],
         found: LedgerMetadata | str,
     ) -> None:
-        if not isinstance(found, str) and is_named_for(found, self._bookie_id, entry_id):
+        is_named = not isinstance(found, str) and is_named_for(found, self._bookie_id, entry_id)
+        if is_named or (just_deleted and found == _NO_LEDGER):
             then(None)
             return
         reason = found if isinstance(found, str) else _NOT_NAMED
@@ -98,7 +104,7 @@ class DenialCheck:
         except TimeoutError:
             found = _NO_RESPONSE
         except NoSuchLedgerOnMetadataServerError:
-            found = "this cluster has no such ledger"
+            found = _NO_LEDGER
         except BkctlError:
             found = "the ledger's metadata is corrupt"
         for waiter in self._waiting.pop(ledger_id):

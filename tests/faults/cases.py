@@ -505,7 +505,8 @@ For those clients, these cases remain unprotected:
 - B is an Apache bookie, or runs bkctl 0.4 or earlier.
 - A and B both store the entry, so that B's denial or acknowledgement is counted twice.
 - B stores entries that a recovery writes for A. Autorecovery later restores A's missing replicas.
-- B belongs to another cluster, and has a ledger with the same id and password. That ledger is then fenced.
+- B belongs to another cluster, and has a ledger with the same id and password, or has deleted one within the
+  last minute. An existing ledger is then fenced.
 - The Java client is so old that the reads of its recovery do not fence, or `bkctl.checkFirstAdds` is `false`.
 
 TLS with host name verification protects every client, if each bookie has a certificate for its own name.

@@ -155,7 +155,7 @@ class ReadProcessor:
         self, peer: ReadPeer, ledger_id: int, entry_id: int, master_key: bytes, respond: ReadCallback
     ) -> None:
         """Fence the ledger, and `read` once the fence is durable."""
-        checked = partial(self._respond_to_fencing_read, peer, ledger_id, entry_id, respond)
+        checked = partial(self._respond_to_fencing_read, peer, ledger_id, entry_id, master_key, respond)
         fence = partial(self._bookie.fence, ledger_id, master_key)
         try:
             peer.account.until(fence, partial(self.read, peer, ledger_id, entry_id, checked))
@@ -163,11 +163,12 @@ class ReadProcessor:
             checked(error.with_traceback(None))
 
     async def fencing_read_error(
-        self, peer: ReadPeer, ledger_id: int, entry_id: int, error: BookKeeperError
+        self, peer: ReadPeer, ledger_id: int, entry_id: int, master_key: bytes, error: BookKeeperError
     ) -> BookKeeperError:
         """Return the error to send for a fencing read that has failed with `error`."""
         result: asyncio.Future[BookKeeperError] = asyncio.get_running_loop().create_future()
-        self._respond_to_fencing_read(peer, ledger_id, entry_id, partial(_settle, result, error=None), error)
+        respond = partial(_settle, result, error=None)
+        self._respond_to_fencing_read(peer, ledger_id, entry_id, master_key, respond, error)
         return await result
 
     def _respond_to_fencing_read(
@@ -175,6 +176,7 @@ class ReadProcessor:
         peer: ReadPeer,
         ledger_id: int,
         entry_id: int,
+        master_key: bytes,
         respond: ReadCallback,
         result: bytes | BookKeeperError,
     ) -> None:
@@ -189,7 +191,10 @@ class ReadProcessor:
 
         # Not through `spawn`, whose limit would pause the peer's adds while the store is slow.
         peer.account.hold(_TASK_BYTES)
-        self._denials.check(peer.remote_address, LedgerId(ledger_id), entry_id, checked)
+        just_deleted = self._bookie.recent_deletions.includes(ledger_id, master_key)
+        self._denials.check(
+            peer.remote_address, LedgerId(ledger_id), entry_id, checked, just_deleted=just_deleted
+        )
 
     def cached(self, descriptor: LedgerDescriptor, entry_id: int) -> bytes | None:
         """Return the entry if it is in memory. Raises NoSuchEntryError if the ledger is known to be empty."""

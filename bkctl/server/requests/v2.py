@@ -233,9 +233,8 @@ class RequestProcessor:
             self._bookie.statistics.reads.count_failure(error)
             rc = v2_rc(error)
             if request.flags & v2.FENCING:
-                rc = v2_rc(
-                    await self.reads.fencing_read_error(peer, request.ledger_id, request.entry_id, error)
-                )
+                asked = request.ledger_id, request.entry_id, request.master_key or b""
+                rc = v2_rc(await self.reads.fencing_read_error(peer, *asked, error))
         response = v2.BatchReadResponse(
             rc, request.ledger_id, request.entry_id, request.request_id, version=request.version
         )

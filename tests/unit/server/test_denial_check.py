@@ -10,15 +10,15 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats.bookie_identity import BookieIdentity, encode_request
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.server import denial_check
+from bkctl.server import denial_check, recent_deletions
 from bkctl.server.denial_check import is_named_for
 from bkctl.types import LedgerMetadata, MetadataState, Segment
-from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, running_bookie
+from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
 
 pytestmark = pytest.mark.fault("F71")
 
 ME = "bookie-1"
-DENIED, UNKNOWN = "denied", "unknown"
+DENIED, DELETED, UNKNOWN = "denied", "deleted", "unknown"
 
 
 def in_recovery(*ensembles, write_quorum_size=None):
@@ -45,8 +45,8 @@ async def outcomes(server, entry_id):
     response = await wire_v3.ask_v3(
         pb.READ_ENTRY, ledgerId=7, entryId=entry_id, masterKey=KEY, flag=pb.ReadRequest.FENCE_LEDGER
     )
-    by_rc = {ResultCode.ENOENTRY.rc: DENIED, ResultCode.EIO.rc: UNKNOWN}
-    by_status = {pb.ENOENTRY: DENIED, pb.EUNKNOWNLEDGERSTATE: UNKNOWN}
+    by_rc = {ResultCode.ENOENTRY.rc: DENIED, ResultCode.ENOLEDGER.rc: DELETED, ResultCode.EIO.rc: UNKNOWN}
+    by_status = {pb.ENOENTRY: DENIED, pb.ENOLEDGER: DELETED, pb.EUNKNOWNLEDGERSTATE: UNKNOWN}
     return {by_rc[plain.rc], by_rc[batch.rc], by_status[response.status]}
 
 
@@ -90,6 +90,30 @@ async def test_entries_that_a_recovery_has_sent_here_do_not_entitle_the_bookie_t
         assert (await wire.ask(fence(7, 0))).entry == entry(7, 0)
         assert await outcomes(server, 1) == {UNKNOWN}
         assert (await wire.ask(read(7, 1))).rc == ResultCode.ENOENTRY.rc
+
+
+@pytest.mark.parametrize(
+    ("case", "expected"),
+    [
+        ("just deleted", DELETED),
+        ("another password", UNKNOWN),
+        ("deleted long ago", UNKNOWN),
+        ("many deleted since", UNKNOWN),
+        ("created again elsewhere", UNKNOWN),
+    ],
+)
+async def test_a_deleted_ledger_is_denied_only_briefly_and_only_with_its_password(
+    tmp_path, monkeypatch, case, expected
+):
+    monkeypatch.setattr(recent_deletions, "_KEPT_NS", 0 if case == "deleted long ago" else 1 << 62)
+    monkeypatch.setattr(recent_deletions, "_KEPT_MAX", 1 if case == "many deleted since" else 2)
+    metadata = in_recovery(["a", "b"]) if case == "created again elsewhere" else None
+    async with bookie_with(tmp_path, metadata) as server:
+        wire = await Wire.to(server)
+        for ledger_id in (7, 8):
+            await wire.ask(fence(ledger_id, key=OTHER_KEY if case == "another password" else KEY))
+            server.bookie.delete_ledger(ledger_id)
+        assert await outcomes(server, 0) == {expected}
 
 
 async def test_without_the_store_only_a_client_that_verified_the_identity_gets_a_denial(
