@@ -178,7 +178,7 @@ def test_a_known_defect_is_found_by_failed_syncs() -> None:
         with suppress(OSError):
             self.fdatasync(fd)
         self.fdatasync(fd)
-        return 0
+        return time.monotonic_ns()
 
     with patch.object(SimFs, "write_synced", trusting), pytest.raises((AssertionError, BkctlError)):
         struck_everywhere(adds_and_fences, "sync", {})
