@@ -13,6 +13,8 @@ from typing import Any
 
 from bkctl.storage.rocksdb.process import _ExitedError, _Process
 
+_IDLE_MAX = 4  # each keeps 17 file descriptors open
+
 
 def _inherited() -> tuple[object, ...]:
     """Return what a new process would inherit, and what tests change to inject faults."""
@@ -38,6 +40,8 @@ class IndexProcessPool:
     def take_back(self, process: _Process) -> None:
         with self._lock:
             self._idle.append(process)
+            if len(self._idle) > _IDLE_MAX:
+                self._idle.pop(0).stop()
 
     def clear(self) -> None:
         with self._lock:

@@ -22,9 +22,10 @@ async def test_connections_that_would_take_the_files_share_are_closed(
 ) -> None:
     server = await asyncio.get_running_loop().create_server(with_fd_reserve(Greeting), "127.0.0.1", 0)
     address = server.sockets[0].getsockname()
-    lowest_free = os.dup(0)
-    os.close(lowest_free)
-    limit = next(limit for limit in range(5000) if connection_fds_max(limit) > lowest_free + 20)
+    free = [os.dup(0) for _ in range(21)]  # not consecutive if earlier tests have left descriptors open
+    for fd in free:
+        os.close(fd)
+    limit = next(limit for limit in range(5000) if connection_fds_max(limit) > free[-1])
     monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
 
     clients = [await asyncio.open_connection(*address) for _ in range(30)]
