@@ -5,9 +5,10 @@ replica. That is impossible for a *settled* ledger (closed, with an ack quorum o
 bookies) unless another bookie is down or incomplete, or the ledger is marked as under-replicated. It stays
 impossible if replicas move, because the ack quorum never changes and the new bookie has a cookie.
 
-Each check therefore lists all ledger ids, and reads the ledgers that are new, marked or not settled. It reads
-all ledgers if a bookie with a cookie is down or incomplete, or if another one is in maintenance. A ledger
-that is deleted and created again with the same id between two checks is not noticed.
+Each check therefore lists all ledger ids, and reads the ledgers that are new, marked or not settled, and the
+last one of each range of ids. It reads all ledgers if a bookie with a cookie is down or incomplete, or if
+another one is in maintenance. A ledger that is deleted and created again with the same id between two checks
+is not noticed.
 """
 
 from array import array
