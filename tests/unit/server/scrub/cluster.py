@@ -65,8 +65,9 @@ class Node:
     async def stop(self) -> None:
         await self._exits.aclose()
 
-    async def restart(self) -> None:
+    async def restart(self, **changed_settings: str) -> None:
         await self.stop()
+        self._settings |= changed_settings
         await self.start()
 
     @property

@@ -46,9 +46,10 @@ async def test_a_periodic_pass_waits_for_its_hours(tmp_path, clock, monkeypatch)
 
 @pytest.mark.usefixtures("clock")
 async def test_repairs_and_requested_passes_ignore_the_hours(tmp_path):
-    async with running_pair(tmp_path, **NIGHTS) as pair:
+    # No pass may begin before the restart, because a stored pass resumes only after the startup delay.
+    async with running_pair(tmp_path, **{"bkctl.scrubPeriodSeconds": "0"}) as pair:
         await pair.write(1)
-        await pair.one.restart()
+        await pair.one.restart(**NIGHTS)
         status = pair.one.scrubber.status
         await eventually_async(lambda: status().state == "waiting" and status().total_bytes)
         pair.one.flip(1, 3)
