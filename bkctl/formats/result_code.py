@@ -97,7 +97,11 @@ def _error(
     if code is None:
         return default(f"{where}: unknown {number}")
     assert code is not ResultCode.EOK, where
-    reason = f": {explain_rejection(permission)}" if code is ResultCode.EUA else ""
+    reason = ""
+    if code is ResultCode.EUA:
+        reason = f": {explain_rejection(permission)}"
+    elif code is ResultCode.EUNKNOWNLEDGERSTATE:
+        reason = ": the bookie's replica may be incomplete or inaccessible"
     return (code.error or default)(f"{where}: {code.name}{reason}")
 
 

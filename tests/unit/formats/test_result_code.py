@@ -32,6 +32,11 @@ def test_other_codes_mean_what_the_operation_says(
     assert type(error_from_status(code.status, default, "b")) is default
 
 
+def test_an_unknown_ledger_state_is_explained() -> None:
+    error = error_from_status(pb.EUNKNOWNLEDGERSTATE, errors.ReadError, "bookie b1")
+    assert str(error).endswith("the bookie's replica may be incomplete or inaccessible")
+
+
 def test_unknown_numbers_are_errors_of_the_operation() -> None:
     assert str(error_from_rc(4711, errors.ReadError, "b")) == "b: unknown rc 4711"
     assert str(error_from_status(-1, errors.WriteError, "b")) == "b: unknown status -1"
