@@ -30,7 +30,7 @@ class FaultyFs(OsFs):
 
     def power_loss_image(self, source: Path, target: Path) -> None:
         shutil.copytree(source, target)
-        for path, named in self._named.items():
+        for path, named in self._named.copy().items():
             image = target / path.relative_to(source)
             if not named:
                 image.unlink(missing_ok=True)
@@ -71,7 +71,8 @@ class FaultyFs(OsFs):
 
     def fsync_dir(self, path: Path) -> None:
         self.step()
-        self._named.update({file: True for file in self._named if file.parent == path})
+        files = self._named.copy()  # the journal's thread may create a file meanwhile
+        self._named.update({file: True for file in files if file.parent == path})
 
     def link(self, old: Path, new: Path) -> None:
         self.step()
