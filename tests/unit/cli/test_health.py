@@ -1,6 +1,8 @@
 """`bkctl health`: codes, exit codes, mutes, and the forms for monitoring."""
 
+import asyncio
 import json
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,6 +13,7 @@ from bkctl.errors import MetadataUnreachableError
 from bkctl.monitoring.health_codes import EXPLANATIONS
 from bkctl.monitoring.snapshot import GcStatistics, Replication
 from bkctl.types import LedgerId
+from tests.support.virtual_time import InstantLoop
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.fake_cluster import FakeMonitoredCluster
 from tests.unit.cli.health_fixtures import ONE, TWO, cluster, lose, rows
@@ -93,12 +96,14 @@ def test_subjects_of_a_code_are_one_row_and_with_detail_one_each(
 
 
 @pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that nobody waits 3 s for what hangs. What answers does so at once."""
-    monkeypatch.setattr("bkctl.monitoring.settings.RESPONSE_MS", 100)
+def virtual_time(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Run commands in virtual time, so that only a request that hangs can time out, and does so at once."""
+    with asyncio.Runner(loop_factory=InstantLoop) as runner:
+        monkeypatch.setattr("bkctl.cli.event_loop._shared_runner", runner)
+        yield
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("virtual_time")
 def test_a_bookie_that_hangs_is_found(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
     cluster.source.fails["space", ONE] = True
     assert [row["code"] for row in rows(bkctl, 10)] == ["BOOKIE_UNREACHABLE"]
@@ -136,7 +141,7 @@ def test_the_time_for_answers_fits_into_the_timeout(bkctl: Bkctl, cluster: FakeM
     assert (cluster.settings["timeout_ms"], cluster.settings["scan_ms_max"]) == (2_833, 5 * 1_360)
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("virtual_time")
 @pytest.mark.parametrize("failure", [MetadataUnreachableError("connection loss"), True])
 def test_a_check_that_could_not_read_the_markers_is_not_healthy(
     bkctl: Bkctl, cluster: FakeMonitoredCluster, failure: Exception | bool

@@ -58,6 +58,12 @@ CLOSED = OPEN.with_closed(EntryId(3), 30)
 MOVED_AWAY = OPEN.with_segments((Segment(EntryId(0), (ME,)), Segment(EntryId(2), (OTHER,))))
 
 
+@pytest.fixture(autouse=True)
+def _no_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Wait for every lookup, because a stall of the machine would otherwise look like a slow store."""
+    monkeypatch.setattr(fence_lookup, "_SHORT_WAIT_S", 1e6)
+
+
 def test_only_the_announced_spare_of_an_open_ledger_accepts_adds_outside_the_ensemble():
     announced = with_spare(OPEN, OTHER)
     assert decide_verdict(LedgerId(7), announced, OTHER).rejection is None
@@ -495,7 +501,6 @@ async def test_a_store_that_fails_for_a_moment_fails_no_add(
 async def test_a_slow_lookup_of_one_ledger_delays_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(fence_lookup, "_SHORT_WAIT_S", 1e6)
     async with cluster(tmp_path) as c:
         await c.make(7)
         store = SlowStore(c, monkeypatch)
