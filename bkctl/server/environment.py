@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.runtime.servers import stop_accepting
 from bkctl.server.identity import DirectoryLocks, bind_port, lock_directories
 from bkctl.server.requests.listener import reject_connections
 from bkctl.storage.disk_executor import DiskExecutor
@@ -28,13 +29,14 @@ class Port:
     _socket: socket.socket
     _rejecting: asyncio.Server
 
-    def hand_over(self) -> socket.socket:
+    async def hand_over(self) -> socket.socket:
         """Stop rejecting connections, and return the socket for the listener."""
-        self._rejecting.close()
+        await stop_accepting(self._rejecting)
         return self._socket
 
-    def close(self) -> None:
-        self.hand_over().close()
+    async def close(self) -> None:
+        with self._socket:
+            await stop_accepting(self._rejecting)
 
 
 class Environment:

@@ -114,7 +114,7 @@ async def start_bookie(
     try:
         # The port comes first, so that a second instance fails at once without side effects.
         port = await environment.open_port(settings)
-        exits.callback(port.close)
+        exits.push_async_callback(port.close)
         address = Address(host, port.number) if host else bookie_address(settings, port.number)
         bookie_id = bookie_id_of(settings, address)
         on_identified(bookie_id)
@@ -343,7 +343,7 @@ class BookieServer:
         await self.disk_checks.mark_dirty()
         if self.scrubber is not None:  # before the first read, which must not deny an unrepaired entry
             await self._start_scrubber(self.scrubber)
-        await self.listener.open(port.hand_over())
+        await self.listener.open(await port.hand_over())
         context.exits.push_async_callback(self.listener.close)
         await self._register()
         context.exits.push_async_callback(self.mode.publisher.unregister)

@@ -3,6 +3,8 @@
 import asyncio
 from contextlib import asynccontextmanager, suppress
 
+from bkctl.runtime.servers import stop_accepting
+
 
 class SilentRelay:
     def __init__(self, target_port):
@@ -46,7 +48,7 @@ async def silent_relay(target_port, address, port=0):
     try:
         yield relay
     finally:
-        server.close()
+        await stop_accepting(server)
         relay.disconnect()
         for task in relay._tasks:
             task.cancel()

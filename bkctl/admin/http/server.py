@@ -22,6 +22,7 @@ from bkctl.admin.sockets import create_listening_socket
 from bkctl.errors import BkctlError, BookieExitCode, BookieStartError, UnauthorizedAccessError
 from bkctl.formats.events import Report
 from bkctl.runtime import connection_errors
+from bkctl.runtime.servers import stop_accepting
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.fd_limit import with_fd_reserve
 
@@ -129,7 +130,7 @@ class HttpServer:
 
     async def close(self) -> None:
         if self._listener is not None:
-            self._listener.close()
+            await stop_accepting(self._listener)
         await self._runner.cleanup()
 
     @web.middleware

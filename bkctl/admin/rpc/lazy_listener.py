@@ -17,6 +17,7 @@ from bkctl.admin.sockets import RelayProtocol, create_listening_socket
 from bkctl.errors import BookieExitCode, BookieStartError
 from bkctl.runtime import resolver
 from bkctl.runtime.connection_errors import NameLookupError
+from bkctl.runtime.servers import stop_accepting
 from bkctl.runtime.tasks import cancel
 from bkctl.server.fd_limit import open_files_max, with_fd_reserve
 from bkctl.storage.pools import Cancel, run_alone
@@ -86,7 +87,7 @@ class LazyListener:
     async def close(self) -> None:
         """Stop listening, give the calls in flight a short grace period, and abort all connections."""
         if self._listener is not None:
-            self._listener.close()
+            await stop_accepting(self._listener)
         async with self._starting:
             if self._server is not None:
                 await self._server.close()

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import cast
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.runtime.servers import stop_accepting
 from bkctl.server.fd_limit import with_fd_reserve
 from bkctl.server.requests.add_coalescer import AddCoalescer
 from bkctl.server.requests.auth_setup import NO_AUTH, AuthSetup
@@ -35,7 +36,6 @@ async def reject_connections(sock: socket.socket) -> asyncio.Server:
     return await asyncio.get_running_loop().create_server(_RejectingProtocol, sock=sock.dup(), backlog=1024)
 
 
-_ACCEPT_S = 1e-6
 _FRAMES_MIN = 4  # the memory budget always covers this many frames of the maximum size
 
 
@@ -114,10 +114,7 @@ class Listener:
     async def close(self) -> None:
         """Stop accepting connections, and abort the remaining ones."""
         if self._server is not None:
-            # asyncio leaks a socket that it has accepted but not yet attached. A timer resumes after that.
-            await asyncio.sleep(_ACCEPT_S)
-            self._server.close()
-            await asyncio.sleep(0)  # so that the newest connections have a transport to abort
+            await stop_accepting(self._server)
         for connection in list(self.connections):
             connection.drop()
         if self._watch is not None:

@@ -136,7 +136,10 @@ class SimEnvironment(Environment):
         self._indexes = indexes
 
     async def open_port(self, settings: BookieSettings) -> Any:
-        return SimpleNamespace(number=_PORT, hand_over=lambda: None, close=lambda: None)
+        async def nothing() -> None:
+            """The simulated network needs no socket."""
+
+        return SimpleNamespace(number=_PORT, hand_over=nothing, close=nothing)
 
     def lock_directories(self, settings: BookieSettings) -> Any:
         return nullcontext(_NoLocks())

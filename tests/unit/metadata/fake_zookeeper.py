@@ -7,6 +7,8 @@ import struct
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+from bkctl.runtime.servers import stop_accepting
+
 _STAT = struct.pack(">qqqqiiiqiiq", *[0] * 11)
 _PING, _CLOSE, _SASL = 11, -11, 102
 _NOTHING = struct.pack(">i", -1)
@@ -68,8 +70,13 @@ async def fake_zookeeper(
 ) -> AsyncIterator[FakeZooKeeper]:
     fake = FakeZooKeeper(**options)  # type: ignore[arg-type]
     async with await asyncio.start_server(fake.serve, "127.0.0.1", 0, ssl=tls) as server:
+        # A TLS connection takes several iterations to close, and would otherwise outlive the event loop.
+        # On Python 3.11, `wait_closed` waits for the connections only if it is called before `close`.
+        closed = asyncio.create_task(server.wait_closed())
         fake.hosts = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         yield fake
+        await stop_accepting(server)
+    await closed
 
 
 class SilentServer:
