@@ -9,7 +9,6 @@ import pytest
 
 from bkctl.cli.commands.pulsar import orphans
 from bkctl.formats import service_uri
-from bkctl.formats.request_v2 import BatchReadRequest
 from bkctl.metadata.drivers.sqlite import SqliteTree
 from bkctl.types import MetadataState
 from tests.unit.cli.conftest import Bkctl
@@ -95,8 +94,7 @@ def cluster(uri: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedClust
             },
         )
         yield cluster
-        others = [each for each in cluster.changes if not isinstance(each, BatchReadRequest)]
-        assert {each.readRequest.ledgerId for each in others} <= {2**63 - 1}
+        assert cluster.changes == []
 
 
 def test_topics_report_what_their_slowest_cursor_holds(bkctl: Bkctl, cluster: ScriptedCluster) -> None:

@@ -18,10 +18,16 @@ from bkctl.formats.request_v2 import FENCING, BatchReadRequest, BatchReadRespons
 from bkctl.formats.result_code import ResultCode
 from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.servers import stop_accepting
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.unit.client.fake_bookie import FakeBookie
 
 Bodies = dict[int, bytes]
+
+
+def _is_plain_v3_read(request: Any) -> bool:
+    is_read = isinstance(request, pb.Request) and request.HasField("readRequest")
+    return is_read and not request.readRequest.HasField("flag")
 
 
 class ScriptedBookie:
@@ -53,6 +59,9 @@ class ScriptedBookie:
             return request_v3.encode_response(request, code, **fields)
         if isinstance(request, pb.Request) and request.HasField("getListOfEntriesOfLedgerRequest"):
             return self._list(request)
+        if _is_plain_v3_read(request):  # the client's version probe, after another bookie was faster
+            code, body = self._read(request.readRequest.ledgerId, request.readRequest.entryId)
+            return request_v3.encode_response(request, code, **({"body": body} if body else {}))
         self.changes.append(request)
         return None
 
@@ -123,7 +132,7 @@ class ScriptedCluster:
 
     async def _close(self) -> None:
         for server in self._servers.values():
-            server.close()
+            await stop_accepting(server)
         for bookie in self.bookies.values():
             for connection in bookie.wire.connections:
                 connection.abort()
@@ -132,11 +141,8 @@ class ScriptedCluster:
     def down(self, *names: str) -> None:
         """Nobody listens there any more; the registration stays."""
 
-        async def close(name: str) -> None:
-            self._servers[BookieId(name)].close()
-
         for name in names:
-            self._there(close(name))
+            self._there(stop_accepting(self._servers[BookieId(name)]))
 
     def store(self, path: str, data: bytes | None) -> None:
         """Set a node below the root; None deletes it."""
