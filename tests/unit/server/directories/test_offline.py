@@ -143,12 +143,15 @@ async def test_no_directory_goes_offline_if_all_fail_or_space_or_descriptors_run
     site = Site(tmp_path)
     async with site.bookie() as server:
         wire = await write_both(server)
-        site.fs.unwritable.add(failing)
         site.fs.number = number
+        # Otherwise a label update could succeed on one disk only, so that they would not fail together.
+        async with server.labels._lock:
+            site.fs.unwritable.add(failing)
         for _ in range(2):
             with pytest.raises(OSError, match=f"Errno {number}"):
                 await server.flush()
-        site.fs.unwritable.clear()
+        async with server.labels._lock:
+            site.fs.unwritable.clear()
         await server.flush()
         assert states(server) == [ONLINE, ONLINE]
         assert (await wire.ask(read(3, 0))).entry == entry(3, 0)
