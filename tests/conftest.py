@@ -34,8 +34,8 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # as under nohup; a handler is not inherited
     signal.signal(signal.SIGHUP, lambda *_: None)
 
-# `autorecovery start` runs at nice 10, where concurrent tests would leave it a tenth of their CPU share and
-# make it miss its deadlines. The tests stay one step short of that, so that they can observe the change.
+# `autorecovery start` lowers its own priority to nice 10, so concurrent tests at nice 0 would starve it.
+# All tests therefore run at nice 9. That is not 10, so that a test can check that the command lowers it.
 os.nice(max(0, 9 - os.nice(0)))
 
 # Commands write their undo logs there.
