@@ -7,7 +7,6 @@ import importlib
 import inspect
 import logging
 import os
-import shutil
 import signal
 import tempfile
 import warnings
@@ -21,13 +20,14 @@ from hypothesis import HealthCheck, settings
 
 from bkctl import native
 from bkctl.metadata.drivers.sqlite import SqliteTree
-from bkctl.monitoring.health_checks import DISK_WARNING_RATIO
 from bkctl.storage.rocksdb import process as index_process
 from tests.support.ci_selection import CiSelection
 from tests.support.index_process_pool import IndexProcessPool
 from tests.support.name_server import name_server  # noqa: F401 # a fixture
 from tests.support.virtual_time import InstantLoop
 from tests.support.zookeeper_server import ZooKeeperServer
+
+pytest_plugins = ["tests.support.tiers"]
 
 # A test run in the background of a shell ignores SIGINT, and so would the programs that it starts.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -81,18 +81,6 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "fault(number, ...): the fault cases that it is of; see docs/guarantees.md"
     )
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
-    """Name a nearly full disk as a likely cause of failures, because real bookies report it."""
-    directory = tempfile.gettempdir()
-    space = shutil.disk_usage(directory)
-    used = 1 - space.free / space.total
-    if exitstatus == pytest.ExitCode.TESTS_FAILED and used >= DISK_WARNING_RATIO:
-        terminalreporter.write_line(
-            f"The disk of {directory} is {used:.0%} full, so tests that expect a healthy cluster fail. "
-            "Free some space, or set TMPDIR."
-        )
 
 
 @pytest.hookimpl(wrapper=True)
