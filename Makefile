@@ -5,7 +5,7 @@ BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 NATIVE := bkctl/native/_loops.abi3.so # absent if there is no compiler
 NATIVE_SOURCES := $(wildcard bkctl/native/*.[ch]) bkctl/native/__init__.py hatch_build.py
-INSTALL := tests/install-python.sh
+INSTALL := tools/install-python.sh
 # A lock file is complete. Without --no-deps, pip would resolve extras to newer versions and then reject them.
 LOCKED := --no-deps --require-hashes -r
 SANITIZED := build/sanitizers/_loops.abi3.so
@@ -32,12 +32,12 @@ test: $(READY) native core zookeeper tmux shells ## the main test suite, fast te
 	$(PYTEST) $(WORKERS) $(REST) -m "not long"
 
 test-changed: $(READY) native zookeeper tmux shells ## the tests that import what has changed since a commit: BASE=main
-	@tests=$$($(BIN)/python -m tests.tools.changed_tests $(or $(BASE),main)) || exit; \
+	@tests=$$($(BIN)/python -m tools.changed_tests $(or $(BASE),main)) || exit; \
 	  test -n "$$tests" || { echo "no test concerns the changed files" >&2; exit 0; }; \
 	  $(PYTEST) $(WORKERS) -m "not long" $$tests
 
 coverage: $(READY) native zookeeper tmux shells ## branch coverage of the main suite and its subprocesses; fastest on Python 3.14: TESTS=tests/unit/wire APPEND=1
-	$(BIN)/python -m tests.tools.branch_coverage $(if $(APPEND),--append) $(PYTEST) $(WORKERS) -m "not long" $(TESTS)
+	$(BIN)/python -m tools.branch_coverage $(if $(APPEND),--append) $(PYTEST) $(WORKERS) -m "not long" $(TESTS)
 
 coverage-missing: $(READY) ## list the lines and branches that `make coverage` has missed: PACKAGES="storage server/gc"
 	$(BIN)/coverage report $(if $(PACKAGES),$$(find $(PACKAGES:%=bkctl/%) -name '*.py'))
@@ -71,7 +71,7 @@ interop-table: $(READY) native kerberos iproute2 ## docs/compatibility.md from t
 	$(BIN)/python -m tests.interop.identities > tests/interop/bookie_ids.txt
 	$(PYTEST) $(INTEROP_WORKERS) tests/interop
 	BKCTL_INTEROP_PROFILE=previous $(PYTEST) $(INTEROP_WORKERS) tests/interop
-	$(BIN)/python -m tests.interop.matrix > docs/compatibility.md
+	$(BIN)/python -m tools.pages.compatibility > docs/compatibility.md
 
 upstream-tests: $(READY) native kerberos iproute2 ## run Apache BookKeeper's own tests against bkctl, and resume an interrupted run: CLASSES=TestFencing
 	$(BIN)/python -m tests.upstream $(CLASSES)
@@ -120,11 +120,11 @@ $(NATIVE): $(NATIVE_SOURCES) | $(READY)
 FIXED_ADDRESSES = $(shell setarch -R true 2>/dev/null && echo setarch -R)
 
 .PHONY: test-sanitizers compiler
-test-sanitizers: $(READY) compiler native $(SANITIZED) ## the tests of the C extension under ASan and UBSan; see tests/tools/sanitizers.py
+test-sanitizers: $(READY) compiler native $(SANITIZED) ## the tests of the C extension under ASan and UBSan; see tools/sanitizers.py
 	$(FIXED_ADDRESSES) env LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" \
 	  ASAN_OPTIONS=detect_leaks=0:abort_on_error=1 UBSAN_OPTIONS=print_stacktrace=1:abort_on_error=1 \
 	  PYTHONMALLOC=malloc BKCTL_SANITIZED=$(SANITIZED) \
-	  $(BIN)/python -m pytest -q --capture=sys -p tests.tools.sanitizers -m "not long" $(or $(TESTS),tests/unit)
+	  $(BIN)/python -m pytest -q --capture=sys -p tools.sanitizers -m "not long" $(or $(TESTS),tests/unit)
 
 $(SANITIZED): $(NATIVE_SOURCES) Makefile | $(READY) compiler
 	@mkdir -p $(@D)
@@ -135,7 +135,7 @@ compiler: $(READY) # Debian's gcc includes the libraries of the sanitizers
 	@command -v gcc >/dev/null || missing="gcc libc6-dev"; \
 	  test -e "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" \
 	    || missing="$$missing python3-dev"; \
-	  test -z "$$missing" || tests/install-debian.sh $$missing
+	  test -z "$$missing" || tools/install-debian.sh $$missing
 
 lint: $(READY) native ## check formatting, lint rules, types and import contracts
 	$(BIN)/ruff format --check .
@@ -147,31 +147,31 @@ check: core lint ## lint, and run the tests that need no real processes
 	$(PYTEST) $(WORKERS) $(REST) -m "not slow and not long and not zookeeper"
 
 faults-page: $(READY) ## docs/guarantees.md from the cases in tests/faults
-	$(BIN)/python -m tests.faults.cases > docs/guarantees.md
+	$(BIN)/python -m tools.pages.guarantees > docs/guarantees.md
 
 changes-page: $(READY) ## docs/reference/changes.md from the table in tests/unit/cli/changing_commands.py
-	$(BIN)/python -m tests.unit.cli.changing_commands > docs/reference/changes.md
+	$(BIN)/python -m tools.pages.changes > docs/reference/changes.md
 
 measure-storage: $(READY) ## measure restarts, open ledgers and churn: MINUTES=60; needs 12 GB of disk
-	$(BIN)/python -m tests.measurements.restarts --ledgers 10000 100000 1000000
-	$(BIN)/python -m tests.measurements.restarts --ledgers 10000 --entries-per-ledger 1000 --entry-bytes 1024
-	$(BIN)/python -m tests.measurements.open_ledgers
-	$(BIN)/python -m tests.measurements.crash_points
-	$(BIN)/python -m tests.measurements.churn --minutes $(or $(MINUTES),60)
+	$(BIN)/python -m benchmarks.measurements.restarts --ledgers 10000 100000 1000000
+	$(BIN)/python -m benchmarks.measurements.restarts --ledgers 10000 --entries-per-ledger 1000 --entry-bytes 1024
+	$(BIN)/python -m benchmarks.measurements.open_ledgers
+	$(BIN)/python -m benchmarks.measurements.crash_points
+	$(BIN)/python -m benchmarks.measurements.churn --minutes $(or $(MINUTES),60)
 
 bench: $(READY) native ## compare with Apache BookKeeper; resumable, about 75 minutes on an idle machine: BEFORE=CHECKOUT RUNS=3 BENCH="--parts pulsar"
-	$(BIN)/python -m tests.bench run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE)) $(BENCH)
+	$(BIN)/python -m benchmarks.peers run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE)) $(BENCH)
 
 bench-table: $(READY) ## update docs/performance.md from what `make bench` has measured
-	$(BIN)/python -m tests.bench page $(or $(DIR),.cache/bench)
+	$(BIN)/python -m benchmarks.peers page $(or $(DIR),.cache/bench)
 
 bench-curves: $(READY) ## plot the add rate as the work grows; half an hour on an idle machine, 60 GB of disk: DIR=.cache/bench
-	$(BIN)/python -m tests.bench curves $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3)
-	$(BIN)/python -m tests.bench draw $(or $(DIR),.cache/bench)
+	$(BIN)/python -m benchmarks.peers curves $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3)
+	$(BIN)/python -m benchmarks.peers draw $(or $(DIR),.cache/bench)
 
 torture: $(READY) zookeeper ## inject real faults into real processes, about 25 minutes: ROUNDS=3 MINUTES=5; needs root
 	@for tool in ip nsenter setpriv mkfs.ext4 losetup; do command -v $$tool >/dev/null || missing=1; done; \
-	  test -z "$$missing" || tests/install-debian.sh iproute2 util-linux e2fsprogs mount
+	  test -z "$$missing" || tools/install-debian.sh iproute2 util-linux e2fsprogs mount
 	$(BIN)/python -m tests.torture --rounds $(or $(ROUNDS),3)
 	$(BIN)/python -m tests.torture --soak $(or $(MINUTES),5)
 	BKCTL_CRASH_ROUNDS=$(or $(BKCTL_CRASH_ROUNDS),50) BKCTL_ROUND_TRIP_ENTRIES=1000000 \
@@ -179,7 +179,7 @@ torture: $(READY) zookeeper ## inject real faults into real processes, about 25 
 
 .PHONY: deploy-systemd deploy-images deploy-k8s
 install-missing = @for tool in $(1); do command -v $$tool >/dev/null || missing="$$missing $$tool"; done; \
-  test -z "$$missing" || tests/install-debian.sh $$missing
+  test -z "$$missing" || tools/install-debian.sh $$missing
 
 deploy-systemd: $(READY) iproute2 ## follow docs/admin/deployment.md under systemd, and inject faults; needs root
 	$(call install-missing,mmdebstrap)
@@ -207,7 +207,7 @@ dist-test: $(READY) dist zookeeper ## install the wheel, the sdist, HEAD and the
 
 cross: $(READY) ## compile the extension for ARM64 and musl, and test it with qemu-user; needs root on x86-64 Debian
 	@for tool in aarch64-linux-gnu-gcc musl-gcc qemu-aarch64 mmdebstrap; do command -v $$tool >/dev/null || missing=1; done; \
-	  test -z "$$missing" || tests/install-debian.sh gcc-aarch64-linux-gnu libc6-dev-arm64-cross musl-tools qemu-user mmdebstrap
+	  test -z "$$missing" || tools/install-debian.sh gcc-aarch64-linux-gnu libc6-dev-arm64-cross musl-tools qemu-user mmdebstrap
 	$(BIN)/python -m pytest -v -rP tests/distribution/test_cross.py
 
 $(VENV)-dist/.ready: pyproject.toml | $(READY)
@@ -221,7 +221,7 @@ setup: $(READY) ## create .venv, and install the locked dependencies and bkctl
 $(READY): pyproject.toml requirements.lock requirements-uv.lock
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 	  || { echo "bkctl needs Python 3.11 or newer; name it with: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
-	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || tests/install-debian.sh python3-venv
+	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || tools/install-debian.sh python3-venv
 	$(PYTHON) -m venv $(VENV)
 	@$(BIN)/pip install --quiet --disable-pip-version-check $(LOCKED) requirements-uv.lock \
 	  || echo "uv is not available; installing with pip, which takes longer" >&2
@@ -231,33 +231,33 @@ $(READY): pyproject.toml requirements.lock requirements-uv.lock
 	@touch $@
 
 zookeeper: # the conformance tests run against a real server
-	@test -e /usr/share/java/zookeeper.jar || tests/install-debian.sh zookeeper
+	@test -e /usr/share/java/zookeeper.jar || tools/install-debian.sh zookeeper
 
 iproute2: # the tests of bookie ids create network interfaces
-	@command -v ip >/dev/null || tests/install-debian.sh iproute2
+	@command -v ip >/dev/null || tools/install-debian.sh iproute2
 
 tmux: # the live view is tested in a real terminal
-	@command -v tmux >/dev/null || tests/install-debian.sh tmux
+	@command -v tmux >/dev/null || tools/install-debian.sh tmux
 
 chromium: # the web view is tested in a real browser
-	@command -v chromium >/dev/null || tests/install-debian.sh chromium
+	@command -v chromium >/dev/null || tools/install-debian.sh chromium
 
 validators: $(READY) # these tools validate the output of `bkctl generate`
 	@for tool in systemd-analyze:systemd promtool:prometheus docker-compose:docker-compose; do \
 	  command -v $${tool%:*} >/dev/null || missing="$$missing $${tool#*:}"; done; \
-	  test -z "$$missing" || tests/install-debian.sh $$missing
+	  test -z "$$missing" || tools/install-debian.sh $$missing
 	@test -e .cache/kubernetes-validate || $(BIN)/pip install --quiet --disable-pip-version-check \
 	  --target .cache/kubernetes-validate kubernetes-validate==1.37.0
 
 kerberos: $(READY) # the Kerberos tests start their own KDC
-	@test -x /usr/sbin/krb5kdc -a -x /usr/sbin/kadmin.local || tests/install-debian.sh krb5-kdc krb5-admin-server
-	@test -e /usr/include/gssapi.h || tests/install-debian.sh libkrb5-dev
+	@test -x /usr/sbin/krb5kdc -a -x /usr/sbin/kadmin.local || tools/install-debian.sh krb5-kdc krb5-admin-server
+	@test -e /usr/include/gssapi.h || tools/install-debian.sh libkrb5-dev
 	@$(BIN)/python -c 'import gssapi' 2>/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check gssapi
 
 shells: # completions are tested in real shells, man pages with mandoc, and the docs use jq and curl
 	@test -e /usr/share/bash-completion/bash_completion || missing=bash-completion; \
 	  for tool in zsh fish mandoc jq curl; do command -v $$tool >/dev/null || missing="$$missing $$tool"; done; \
-	  test -z "$$missing" || tests/install-debian.sh $$missing
+	  test -z "$$missing" || tools/install-debian.sh $$missing
 
 completions: $(READY) ## generate completions/ from the command tree
 	$(BIN)/bkctl completion bash > completions/bkctl.bash
@@ -269,11 +269,14 @@ man: $(READY) ## generate man/ from the command tree
 	$(BIN)/bkctl man --to man
 
 settings: $(READY) ## docs/reference/settings.md from the settings in the code
-	$(BIN)/python -m tests.unit.settings_page > docs/reference/settings.md
+	$(BIN)/python -m tools.pages.settings > docs/reference/settings.md
 
-.PHONY: health-codes
+.PHONY: health-codes screens
+screens: $(READY) ## generate the screenshots in docs/screens
+	$(BIN)/python -m tools.screens
+
 health-codes: $(READY) ## docs/reference/health-codes.md from the explanations in the code
-	$(BIN)/python -m tests.unit.health_codes_page > docs/reference/health-codes.md
+	$(BIN)/python -m tools.pages.health_codes > docs/reference/health-codes.md
 
 lock: $(READY) ## pin the newest versions that pyproject.toml allows
 	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \

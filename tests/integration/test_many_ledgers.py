@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from tests.measurements.many_ledgers import write_ledgers
-from tests.measurements.top_scale import run_command
+from benchmarks.measurements.many_ledgers import write_ledgers
+from benchmarks.measurements.top_scale import run_command
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -1,1 +1,1 @@
-"""The programs behind `make coverage` and `make test-changed`."""
+"""Tests of the build, of the programs in tools/, and of the suites' own helpers."""

@@ -19,10 +19,10 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from benchmarks.peers.rereplication import is_marked, naming
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, LedgerId
-from tests.bench.rereplication import is_marked, naming
 from tests.interop.apache import forget
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.zookeeper_server import ZooKeeperServer

@@ -1,6 +1,6 @@
 """What a command may import before it does its work: most of its start is that.
 
-`python -m tests.measurements.commands` measures the time.
+`python -m benchmarks.measurements.commands` measures the time.
 """
 
 import os

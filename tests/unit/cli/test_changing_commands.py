@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.operations.metadata.steps import fence_saved_metadata
-from tests.unit.cli.changing_commands import ASKS, OTHERS, ROWS, TRIED, Row, all_stopped, page
+from tests.unit.cli.changing_commands import ASKS, OTHERS, ROWS, TRIED, Row, all_stopped
 from tests.unit.cli.changing_fixtures import cluster, prepare_command
 from tests.unit.cli.declared_traits import PREVIEWED, TRAITS
 from tests.unit.cli.small_cluster import Nodes, SmallCluster
@@ -175,7 +175,3 @@ def test_every_command_that_changes_metadata_has_a_row() -> None:
     }
     assert changing - {"index compact"} == ROWS.keys() | OTHERS.keys()  # a compaction keeps all contents
     assert [other.test for other in OTHERS.values() if not (_ROOT / other.test).exists()] == []
-
-
-def test_the_page_is_what_the_rows_say() -> None:
-    assert (_ROOT / "docs/reference/changes.md").read_text() == page(), "stale; run: make changes-page"

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.measurements.many_ledgers import shapes, write_ledgers
 from bkctl.__main__ import main
 from bkctl.cli import operation_events
 from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, brief_ledger_row, ledger_row, with_stream
 from bkctl.streams.owners import StreamOwner
 from bkctl.types import LedgerId
-from tests.measurements.many_ledgers import shapes, write_ledgers
 
 
 @pytest.fixture(scope="module")

@@ -6,11 +6,11 @@ import tracemalloc
 
 import pytest
 
+from benchmarks.measurements.many_ledgers import shapes
+from benchmarks.measurements.top_scale import MadeUp
 from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.settings import PollerSettings
 from bkctl.monitoring.snapshot import LedgerQuery
-from tests.measurements.many_ledgers import shapes
-from tests.measurements.top_scale import MadeUp
 from tests.unit.monitoring.fake_source import FakeClock
 
 FEW, MANY = 2_000, 20_000

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.tui.screens import SIZES, path_of, pictures
+from tools.screens import SIZES, path_of, pictures
 
 pytestmark = pytest.mark.long
 
@@ -13,4 +13,4 @@ pytestmark = pytest.mark.long
 def test_the_screenshots_are_not_stale(recording: Path, size: tuple[int, int]) -> None:
     made = pictures(recording, size)
     stale = [name for name in made if path_of(name, size).read_text() != made[name]]
-    assert not stale, "run: .venv/bin/python -m tests.unit.tui.screens, and look at docs/screens"
+    assert not stale, "run: make screens, and look at docs/screens"

@@ -1,0 +1,1 @@
+"""Measures bkctl, alone and beside Apache BookKeeper."""

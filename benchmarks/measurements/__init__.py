@@ -1,0 +1,1 @@
+"""Programs that each measure one cost of bkctl."""

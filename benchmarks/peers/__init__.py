@@ -1,0 +1,14 @@
+"""Benchmarks bkctl and a released Apache BookKeeper on one machine, in alternating runs.
+
+    python -m benchmarks.peers plan          # the workloads, and the duration
+    python -m benchmarks.peers run DIR       # measures what DIR lacks, then reports
+    python -m benchmarks.peers report DIR    # the tables, as Markdown
+    python -m benchmarks.peers page DIR      # updates docs/performance.md
+    python -m benchmarks.peers curves DIR    # how bkctl's add rate scales with the workload
+    python -m benchmarks.peers draw DIR      # DIR/performance-*.svg from the curves
+
+A campaign has five parts. `bookies` runs the same Java client on both kinds of bookie. With `--before`, it
+also runs the bookies of an earlier checkout, which needs its compiled loops and uses its own `.venv` if it
+has one. The other parts compare the `clients`, the `commands`, `rereplication` and a `pulsar` broker. After
+an interruption or a failure, the same command resumes the campaign.
+"""

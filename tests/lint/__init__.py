@@ -1,0 +1,1 @@
+"""Checks of prose, layout and generated files, which `make lint` runs."""

@@ -1,0 +1,1 @@
+"""The programs behind the make targets: installers, generators and test runners."""
