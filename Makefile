@@ -67,11 +67,15 @@ lowest: $(READY) ## the fast unit and golden tests, with the oldest dependencies
 interop: $(READY) native kerberos iproute2 ## test against the released Apache BookKeeper; needs a JDK and Maven
 	$(PYTEST) $(INTEROP_WORKERS) tests/interop
 
-interop-table: $(READY) native kerberos iproute2 ## docs/compatibility.md from the newest release and the one before it, and the expected bookie ids
+interop-table: $(READY) native upstream-table kerberos iproute2 ## docs/compatibility.md from the newest release and the one before it, and the expected bookie ids
 	$(BIN)/python -m tests.interop.identities > tests/interop/bookie_ids.txt
 	$(PYTEST) $(INTEROP_WORKERS) tests/interop
 	BKCTL_INTEROP_PROFILE=previous $(PYTEST) $(INTEROP_WORKERS) tests/interop
-	$(BIN)/python -m tools.pages.compatibility > docs/compatibility.md
+	$(BIN)/python -m tools.pages.compatibility
+
+.PHONY: upstream-table
+upstream-table: $(READY) ## the expected failures in docs/compatibility.md from tests/upstream/expected.py
+	$(BIN)/python -m tools.pages.upstream
 
 upstream-tests: $(READY) native kerberos iproute2 ## run Apache BookKeeper's own tests against bkctl, and resume an interrupted run: CLASSES=TestFencing
 	$(BIN)/python -m tests.upstream $(CLASSES)
@@ -147,10 +151,10 @@ check: core lint ## lint, and run the tests that need no real processes
 	$(PYTEST) $(WORKERS) $(REST) -m "not slow and not long and not zookeeper"
 
 faults-page: $(READY) ## docs/guarantees.md from the cases in tests/faults
-	$(BIN)/python -m tools.pages.guarantees > docs/guarantees.md
+	$(BIN)/python -m tools.pages.guarantees
 
 changes-page: $(READY) ## docs/reference/changes.md from the table in tests/unit/cli/changing_commands.py
-	$(BIN)/python -m tools.pages.changes > docs/reference/changes.md
+	$(BIN)/python -m tools.pages.changes
 
 measure-storage: $(READY) ## measure restarts, open ledgers and churn: MINUTES=60; needs 12 GB of disk
 	$(BIN)/python -m benchmarks.measurements.restarts --ledgers 10000 100000 1000000
@@ -269,14 +273,14 @@ man: $(READY) ## generate man/ from the command tree
 	$(BIN)/bkctl man --to man
 
 settings: $(READY) ## docs/reference/settings.md from the settings in the code
-	$(BIN)/python -m tools.pages.settings > docs/reference/settings.md
+	$(BIN)/python -m tools.pages.settings
 
 .PHONY: health-codes screens
 screens: $(READY) ## generate the screenshots in docs/screens
 	$(BIN)/python -m tools.screens
 
 health-codes: $(READY) ## docs/reference/health-codes.md from the explanations in the code
-	$(BIN)/python -m tools.pages.health_codes > docs/reference/health-codes.md
+	$(BIN)/python -m tools.pages.health_codes
 
 lock: $(READY) ## pin the newest versions that pyproject.toml allows
 	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \

@@ -2,7 +2,7 @@
 
     python -m benchmarks.measurements.commands
     python -m benchmarks.measurements.commands --compare DIR   # also the package `bkctl` that is built in DIR
-    python -m benchmarks.measurements.commands --entries 1000000 --runs 3  # the commands that handle many entries
+    python -m benchmarks.measurements.commands --entries 1000000 --runs 3  # commands with many entries
 
 The floor is a Python process that imports typer, asyncio, sqlite3 and json. It runs between the commands,
 so that the ratios are valid on a busy machine too. The targets are 1.3 times the floor, and 1.6 times for

@@ -11,6 +11,7 @@ from benchmarks.peers.comparison import Comparison
 from benchmarks.peers.conditions import conditions, java_settings, rounded, valid_results
 from benchmarks.peers.plan import AFTER, APACHE, BEFORE, CELLS
 from benchmarks.peers.report import FIGURES, Results, bookie_rows
+from tools.pages.markdown import update_page
 
 # The key of each figure, its heading, and whether a column with its ratio follows.
 _COLUMNS = (
@@ -31,14 +32,7 @@ def insert(rows: Sequence[Row], comparisons: Sequence[Comparison], page: Path) -
     if current:
         described = re.sub(rf"\S+ \({BEFORE}\), | \({AFTER}\)", "", conditions(current))  # one commit
         parts |= {"bookies": _table(valid_results(current)), "conditions": f"{described}\n{java_settings()}"}
-    text = page.read_text()
-    for name, part in parts.items():
-        if part:
-            begin, end = f"<!-- {name}: begin -->", f"<!-- {name}: end -->"
-            first, rest = text.split(begin)
-            _, last = rest.split(end)
-            text = f"{first}{begin}\n\n{part}\n{end}{last}"
-    page.write_text(text)
+    update_page(page, {name: part for name, part in parts.items() if part})
 
 
 def _table(good: Results) -> str:

@@ -1,31 +1,14 @@
-"""Generates docs/reference/health-codes.md from the explanations in the code (`make health-codes`)."""
+"""Generates the entries of docs/reference/health-codes.md from the code (`make health-codes`)."""
 
 import re
-import sys
 from textwrap import fill
 
 from bkctl.monitoring.health_codes import EXPLANATIONS, Explanation
+from tools.pages.markdown import DOCS, update_page
+
+PAGE = DOCS / "reference/health-codes.md"
 
 _WIDTH = 120
-
-_INTRODUCTION = """\
-<!-- Generated from bkctl/monitoring/health_codes.py by `make health-codes`. Do not edit. -->
-
-# Health codes
-
-`bkctl health`, `bkctl top` and the exporter report each problem with one of these codes. A code never
-changes, so scripts and alerts can rely on it. `bkctl health --explain CODE` prints the same explanation,
-and [Monitoring](../admin/monitoring.md#health-checks) shows how to read a report.
-
-| Severity | When to act | Exit code of `health` |
-|---|---|---:|
-| error | Immediately | 10 |
-| warning | The same day | 11 |
-| info | When it suits you; many of these end by themselves | 0 |
-
-Each entry gives the highest severity of its code, and the usual next command, in which `BOOKIE` stands for
-the bookie's id. `health` may suggest another command if it knows the cause.
-"""
 
 # The sections of the page. Each maps its runbooks, as links from docs/admin, to the codes that they handle.
 SECTIONS = {
@@ -127,14 +110,15 @@ def _entry(explanation: Explanation, runbook: str) -> str:
     return "\n".join([f"### {explanation.code}", "", text, "", *facts, ""])
 
 
-def page() -> str:
-    """Return the text of the page."""
-    parts = [_INTRODUCTION]
-    for title, runbooks in SECTIONS.items():
-        parts.append(f"## {title}\n")
-        parts += [_entry(EXPLANATIONS[code], link) for link, codes in runbooks.items() for code in codes]
-    return "\n".join(parts)
+def parts() -> dict[str, str]:
+    """Return the entries of each section."""
+    return {
+        title: "\n".join(
+            _entry(EXPLANATIONS[code], link) for link, codes in runbooks.items() for code in codes
+        )
+        for title, runbooks in SECTIONS.items()
+    }
 
 
 if __name__ == "__main__":
-    sys.stdout.write(page())
+    update_page(PAGE, parts())
