@@ -43,7 +43,7 @@ LEDGERS_AT_ONCE = 100
 RECOVERED_EVERY = 100  # these ledgers are fenced, and leave a tombstone
 KEPT_EVERY = 500  # these stay for one more round, so that the auditor checks them and logs are compacted
 HTTP_REQUESTS = 50  # in each round
-PATIENCE_S = 600
+TIMEOUT_S = 600
 GROWTH_MAX = {"rss_mib": 0.05, "blocks": 0.02, "objects": 0.01}
 
 SETTINGS = [
@@ -100,7 +100,7 @@ def run_probed_bkctl(report: Path, arguments: Sequence[str]) -> int:
 async def figures_of(bookie: BookieProcess, report: Path) -> Figures:
     report.unlink(missing_ok=True)
     bookie.signal(signal.SIGUSR1)
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while not report.exists():
             await asyncio.sleep(0.05)
     return Figures(*json.loads(report.read_text()))
@@ -141,7 +141,7 @@ async def use_http(port: int, ledger_id: int) -> None:
 
 async def collect(admin: AdminClient, deleted: int) -> None:
     """Run garbage collections until the bookie has deleted that many ledgers since its start."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while (status := await admin.gc_status()).deleted_ledgers_total < deleted or status.phase != "idle":
             if status.phase == "idle":
                 await admin.trigger_gc(major=True)
@@ -153,7 +153,7 @@ async def measure(
 ) -> list[Figures]:
     limits = {"session_timeout_ms": 120_000, "add_timeout_ms": 120_000, "read_timeout_ms": 120_000}
     client = await BookKeeper.connect(uri, **limits)
-    async with client, await connect(client.metadata.registration, NAME, timeout_s=PATIENCE_S) as admin:
+    async with client, await connect(client.metadata.registration, NAME, timeout_s=TIMEOUT_S) as admin:
         http = (await client.metadata.registration.service_info(NAME)).address_of(HTTP)
         assert http is not None
         start, client_start_s = await figures_of(bookie, report), time.process_time()

@@ -4,7 +4,7 @@
     python -m benchmarks.measurements.log_streams many --streams 100000 --writers 10000
 
 `beside` alternates between the libraries. Each writes, tails and reads its own streams on three bkctl
-bookies. The first, long round is a warm-up for Java's JIT compiler. If Java's CPU time per written record is
+bookies. The first, long round is a warm-up for the JIT compiler. If the JVM's CPU time per written record is
 far above 2 µs, the warm-up was too short and the ratios favour bkctl.
 
 For throughput, the Java writer batches records for 2 ms, up to 64 KiB. For latency, it sends each record at
@@ -64,7 +64,7 @@ def cluster(home: Path) -> Iterator[tuple[str, str]]:
         server.close()
 
 
-# -- beside Java's ----------------------------------------------------------------------------------
+# -- beside DistributedLog --------------------------------------------------------------------------
 
 
 class Java:

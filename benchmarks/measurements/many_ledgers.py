@@ -27,7 +27,7 @@ _GROUP = 1_000  # ledgers of one transaction
 
 
 def shapes(bookies: int) -> list[LedgerMetadata]:
-    """Of the ledgers in turn: E=3, Qw=3, Qa=2, an owner, every 50th open."""
+    """Return the metadata that the ledgers use in turn: E=3, Qw=3, Qa=2, an owner, every 50th open."""
     return [
         ledger(
             tuple((number + step) % bookies for step in range(3)),

@@ -31,7 +31,7 @@ ANSWER_BYTES = 1_080  # the response for an entry of 1 KiB, with its headers
 WARM_UP_S = 2
 DEFAULTS = ("dbStorage_writeCacheMaxSizeMb=24", "journalPreAllocSizeMB=16")  # tests override these
 READS: dict[str, Sequence[str]] = {
-    "nobody reads": (),
+    "no reads": (),
     "in order, 1,000 outstanding": ("--outstanding", "1000"),
     "at random, 100 outstanding": ("--outstanding", "100", "--random"),
     "at random, one at a time": ("--outstanding", "1", "--random"),

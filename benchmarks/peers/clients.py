@@ -24,7 +24,7 @@ from tests.interop.apache import Apache
 Row = dict[str, Any]
 _JAVA = Path(__file__).parent / "java"
 _CACHE = Path(__file__).parents[2] / ".cache" / "interop"
-_PATIENCE_S = 180.0
+_TIMEOUT_S = 180.0
 _REPLICATION = {"ensemble": 3, "write": 3, "ack": 2}
 
 
@@ -77,11 +77,11 @@ def _flags(load: Mapping[str, Any], keys: tuple[str, ...]) -> list[str]:
 
 def _row(process: "subprocess.Popen[bytes]") -> Row:
     try:
-        out, err = process.communicate(timeout=_PATIENCE_S)
+        out, err = process.communicate(timeout=_TIMEOUT_S)
     except subprocess.TimeoutExpired:
         process.kill()
         process.communicate()
-        raise AssertionError(f"bkctl bench did not end within {_PATIENCE_S:.0f} s") from None
+        raise AssertionError(f"bkctl bench did not end within {_TIMEOUT_S:.0f} s") from None
     assert process.returncode == 0, f"bkctl bench ended with {process.returncode}: {err.decode()[-500:]}"
     [row] = json.loads(out)["items"]
     return dict(row)
@@ -90,8 +90,8 @@ def _row(process: "subprocess.Popen[bytes]") -> Row:
 def load_classes(apache: Apache) -> str:
     """Return a class path that includes `java/*.java`, which is compiled again only after a change."""
     sources = sorted(_JAVA.glob("*.java"))
-    told = hashlib.sha256(b"".join(path.read_bytes() for path in sources) + apache.class_path.encode())
-    home = _CACHE / f"bench-{told.hexdigest()[:16]}"
+    checksum = hashlib.sha256(b"".join(path.read_bytes() for path in sources) + apache.class_path.encode())
+    home = _CACHE / f"bench-{checksum.hexdigest()[:16]}"
     if not home.exists():
         made = Path(f"{home}.{os.getpid()}")
         command = ["javac", "-d", str(made), "-cp", apache.class_path, *map(str, sources)]
@@ -125,7 +125,7 @@ class LoadProcess:
 
     def answer(self, call: int, key: str) -> Row:
         """Return the next response to `call` that contains `key`."""
-        deadline = time.monotonic() + _PATIENCE_S
+        deadline = time.monotonic() + _TIMEOUT_S
         while True:
             for answer in self._answers:
                 if answer["id"] == call and (key in answer or "error" in answer):

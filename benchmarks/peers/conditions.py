@@ -20,7 +20,7 @@ def valid_results(rows: Iterable[Row]) -> dict[tuple[str, str], list[Row]]:
 def conditions(rows: Sequence[Row]) -> str:
     """Describe the machine and the versions, with a warning if the results come from several."""
     machines = [row["machine"] for row in rows if "machine" in row]
-    told = []
+    lines = []
     for key, words in (
         ("cpu_model", "CPU"), ("cpus", "cores"), ("memory_bytes", "memory"), ("kernel", "kernel"),
         ("file_system", "file system"), ("apache", "Apache BookKeeper"), ("java", "Java"),
@@ -29,25 +29,25 @@ def conditions(rows: Sequence[Row]) -> str:
         values = list(dict.fromkeys(machine.get(key) for machine in machines))
         shown = (f"{value / 2**30:.1f} GiB" if key == "memory_bytes" else str(value) for value in values)
         warning = " (**results of several: not comparable**)" if len(values) > 1 else ""
-        told.append(f"- {words}: {' | '.join(shown)}{warning}")
-    told.append(f"- runs: {len({row['run'] for row in rows})}")
+        lines.append(f"- {words}: {' | '.join(shown)}{warning}")
+    lines.append(f"- runs: {len({row['run'] for row in rows})}")
     lasted = sorted({round(row["seconds"]) for row in rows if {"adds_per_s", "seconds"} <= row.keys()})
     if lasted:
-        told.append(f"- duration of a write workload, in seconds: {', '.join(map(str, lasted))}")
+        lines.append(f"- duration of a write workload, in seconds: {', '.join(map(str, lasted))}")
     speeds = sorted(machine["disk_mb_per_s"] for machine in machines if "disk_mb_per_s" in machine)
     if speeds:
-        told.append(
+        lines.append(
             f"- disk, three writers that sync every MiB, before each run: "
             f"{statistics.median(speeds):,.0f} MB/s together ({speeds[0]:,}–{speeds[-1]:,})"
         )
-    told.append(
+    lines.append(
         f"- JVMs: bookies `{' '.join(BOOKIE_MEMORY)}`, clients `{' '.join(CLIENT_MEMORY)}`, commands "
         f"`{' '.join(TOOL_MEMORY)}`, G1 as `bin/common.sh` sets it; the Java client has `throttle=0`"
     )
-    told.append(
+    lines.append(
         "- bookies use their defaults, except for `journalMaxBackups=0` (disk space) and the Java HTTP server"
     )
-    return "\n".join([*told, ""])
+    return "\n".join([*lines, ""])
 
 
 def calibration(rows: Iterable[Row]) -> str:

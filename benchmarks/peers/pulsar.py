@@ -1,6 +1,6 @@
-"""Compares a Pulsar broker on bkctl's and Apache's bookies.
+"""Compares a Pulsar broker on bkctl bookies and on Apache bookies.
 
-Both kinds use the settings of Pulsar's bookkeeper.conf, and Apache's get the memory of its bkenv.sh. Each
+Both kinds use the settings of Pulsar's bookkeeper.conf, and the JVMs get the memory of its bkenv.sh. Each
 turn has a new cluster with a warmed-up broker, and reads every acknowledged message back.
 """
 

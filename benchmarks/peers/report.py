@@ -101,7 +101,7 @@ FIGURES = (
     Figure(
         "CPU of the three bookies together, µs per entry",
         "bookies_cpu_us_per_entry",
-        [cell for cell in CELLS if cell not in _CATCH_UP],  # their adds and reads cannot be told apart
+        [cell for cell in CELLS if cell not in _CATCH_UP],  # their adds and reads cannot be separated
         {cell.name: 0.75 for cell in _STEADY},
         baseline=BEFORE,
     ),

@@ -132,12 +132,12 @@ async def _load(uri: str, adds_per_s: float) -> None:
                 adding.result()
             latencies, measurement.latencies = measurement.latencies, Histogram()
             now = time.monotonic()
-            told = {
+            progress = {
                 "p99_ms": latencies.percentile_ns(99) / 1e6,
                 "adds_per_s": latencies.count / (now - began),
             }
             began = now
-            print(json.dumps(told), flush=True)
+            print(json.dumps(progress), flush=True)
 
 
 async def _add(ledger: LedgerWriter, load: Load, measurement: Measurement) -> None:

@@ -1,4 +1,4 @@
-"""Compares the two client libraries, and bkctl's commands with Apache's shell, on the same bkctl bookies."""
+"""Compares the two client libraries, and bkctl's commands with the Java shell, on the same bkctl bookies."""
 
 import asyncio
 import contextlib

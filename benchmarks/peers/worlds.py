@@ -138,7 +138,7 @@ Bookie = DefaultJavaBookie | DefaultBookie
 
 @dataclass(frozen=True, slots=True)
 class World:
-    """The bookies of one contender, below `home`. `client` has the client's settings under Java's keys."""
+    """The bookies of one contender, below `home`. `client` has the settings of the Java client."""
 
     uri: str
     home: Path
