@@ -1,5 +1,5 @@
-# `make demo` and `make test` work on a fresh machine: they install what they need.
-PYTHON ?= python3
+# `make demo` and `make test` need only Python and make, and install nothing outside the checkout.
+# PYTHON=python3.14 selects the interpreter of .venv.
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
@@ -8,19 +8,25 @@ NATIVE_SOURCES := $(wildcard bkctl/native/*.[ch]) bkctl/native/__init__.py hatch
 INSTALL := tools/install-python.sh
 # A lock file is complete. Without --no-deps, pip would resolve extras to newer versions and then reject them.
 LOCKED := --no-deps --require-hashes -r
+LINTED := build/lint/_loops.abi3.so
 SANITIZED := build/sanitizers/_loops.abi3.so
 
 WORKERS ?= 4 # twice the cores, because tests spend half of their time waiting for disks and processes
 INTEROP_WORKERS ?= 2 # fewer, because each one runs several JVMs
-PYTEST := $(BIN)/python -m pytest -q --dist loadgroup --no-loadscope-reorder -n
+PARALLEL := -q $(if $(STRICT),--strict-tiers) --dist loadgroup --no-loadscope-reorder -n
+PYTEST := $(BIN)/python -m pytest $(PARALLEL)
+TIER ?= default,system
+TIER_TOOLS := $(patsubst %,needs-test-%,$(findstring system,$(TIER)) $(findstring long,$(TIER)))
 CORE := tests/unit/formats tests/unit/wire tests/unit/quorum tests/golden
-REST := $(CORE:%=--deselect=%)
+export UV_CACHE_DIR ?= $(CURDIR)/.cache/uv
+export PIP_CACHE_DIR ?= $(CURDIR)/.cache/pip
 unexport PYTHONDONTWRITEBYTECODE # so that modules are compiled once, not in every worker and subprocess
 unexport OXIA # so that only the targets that pass it on start a real Oxia
 
-.PHONY: demo test test-long test-selection test-all core iproute2 native tmux shells kerberos man completions settings chromium validators interop interop-table upstream-tests pulsar sim sim-operator sim-disks sim-mutants torture faults-page changes-page measure-storage bench bench-table bench-curves check lint setup zookeeper lock docs docs-lock clean
-.PHONY: help test-changed coverage coverage-missing sim-all
+TOOL_TARGETS := chromium compiler iproute2 kerberos maven shells tmux validators zookeeper
+.PHONY: FORCE $(TOOL_TARGETS) $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' Makefile)
 .DELETE_ON_ERROR:
+.NOTPARALLEL: # so that a missing compiler is installed before `native` runs
 
 demo: $(READY) ## start three local bookies, write a ledger, kill a bookie, then recover, re-replicate and verify
 	$(BIN)/bkctl demo
@@ -28,74 +34,86 @@ demo: $(READY) ## start three local bookies, write a ledger, kill a bookie, then
 help: ## list the targets and their variables
 	@awk -F ':.* ## ' '/^[a-z][a-z0-9-]*:.* ## / { target = $$1; sub(/.* ## /, ""); printf "%-17s %s\n", target, $$0 }' Makefile
 
-test: $(READY) native core zookeeper tmux shells ## the main test suite, fast tests first
-	$(PYTEST) $(WORKERS) $(REST) -m "not long"
+test: ON_COMPILER_ERROR := || echo "warning: the C extension cannot be compiled, so the tests run without it" >&2
+test: $(READY) native ## the default tier of tests, which needs only Python and make
+	$(PYTEST) $(WORKERS) --tier default
 
-test-changed: $(READY) native zookeeper tmux shells ## the tests that import what has changed since a commit: BASE=main
+test-system: needs-test-system native ## the system tier: ZooKeeper, terminals, shells, exhaustive sweeps and the manual's examples
+	$(PYTEST) $(WORKERS) --tier system
+
+test-changed: $(READY) $(TIER_TOOLS) native ## the tests that import what has changed since a commit: BASE=main TIER=default,system
 	@tests=$$($(BIN)/python -m tools.changed_tests $(or $(BASE),main)) || exit; \
 	  test -n "$$tests" || { echo "no test concerns the changed files" >&2; exit 0; }; \
-	  $(PYTEST) $(WORKERS) -m "not long" $$tests
+	  $(PYTEST) $(WORKERS) --tier $(TIER) $$tests
 
-coverage: $(READY) native zookeeper tmux shells ## branch coverage of the main suite and its subprocesses; fastest on Python 3.14: TESTS=tests/unit/wire APPEND=1
-	$(BIN)/python -m tools.branch_coverage $(if $(APPEND),--append) $(PYTEST) $(WORKERS) -m "not long" $(TESTS)
+coverage: $(READY) $(TIER_TOOLS) native ## branch coverage of the tests and their subprocesses; fastest on Python 3.14: TIER=default,system TESTS=tests/unit/wire APPEND=1
+	$(BIN)/python -m tools.branch_coverage $(if $(APPEND),--append) $(PYTEST) $(WORKERS) --tier $(TIER) $(TESTS)
 
 coverage-missing: $(READY) ## list the lines and branches that `make coverage` has missed: PACKAGES="storage server/gc"
 	$(BIN)/coverage report $(if $(PACKAGES),$$(find $(PACKAGES:%=bkctl/%) -name '*.py'))
 
-test-long: $(READY) native zookeeper tmux chromium validators iproute2 ## the tests that need many CPU seconds: repeated crashes, full disks, many or large ledgers
-	$(PYTEST) $(WORKERS) -m long
+test-long: needs-test-long native ## the tests that need many CPU seconds: repeated crashes, full disks, many or large ledgers
+	$(PYTEST) $(WORKERS) --tier long
 
-test-selection: $(READY) native zookeeper tmux chromium validators kerberos iproute2 ## the long and interop tests that CI runs; see tests/support/ci_selection.py
+test-selection: needs-test-selection native ## the long and interop tests that CI runs; see tests/support/ci_selection.py
 	$(PYTEST) 3 --ci-selection tests tests/interop
 
-.PHONY: test-upgrade
-test-upgrade: $(READY) native zookeeper ## rolling upgrades from the previous release and rollbacks, under writers; needs the Git history
+test-upgrade: needs-test-upgrade native ## rolling upgrades from the previous release and rollbacks, under writers; needs the Git history
 	$(BIN)/python -m pytest -q tests/upgrade
 
-test-all: ## run every check and suite, one after the other, and continue after a failure
-	$(MAKE) --keep-going --jobs=1 lint docs test test-sanitizers test-long lowest interop sim-mutants
+test-all: $(READY) ## run every suite, which takes hours, and list those that failed or could not run: OXIA=PATH
+	OXIA="$(OXIA)" $(BIN)/python -m tools.suites all
+
+ci: $(READY) ## the checks of every commit, which .ci/run starts
+	STRICT=1 $(BIN)/python -m tools.suites ci
 
 core: $(READY) native ## the tests of formats, wire protocol and quorum logic, in half a minute
-	$(PYTEST) 2 $(CORE)
+	$(PYTEST) 2 --tier default $(CORE)
 
-lowest: $(READY) ## the fast unit and golden tests, with the oldest dependencies that pyproject.toml allows
-	$(PYTHON) -m venv --clear $(VENV)-lowest
-	$(BIN)/uv pip install --quiet --python $(VENV)-lowest/bin/python --resolution lowest-direct -e .
-	$(BIN)/uv pip install --quiet --python $(VENV)-lowest/bin/python --group dev
-	$(VENV)-lowest/bin/python -m pytest -q -n $(WORKERS) tests/unit tests/golden -m "not slow and not long and not zookeeper"
+lowest: $(VENV)-lowest/.ready native ## the default tier, with the oldest dependencies that pyproject.toml allows
+	$(VENV)-lowest/bin/python -m pytest $(PARALLEL) $(WORKERS) --tier default \
+	  -k 'not generating_again_gives_the_committed_bytes' # these need grpcio-tools, which needs a newer grpcio
 
-interop: $(READY) native kerberos iproute2 ## test against the released Apache BookKeeper; needs a JDK and Maven
+lowest-short: needs-lowest-short $(VENV)-lowest/.ready native ## a few tests of each dependency in its oldest version; see tools/lowest_selection.py
+	tests=$$($(BIN)/python -m tools.lowest_selection) && $(VENV)-lowest/bin/python -m pytest -q $$tests
+
+# Where an old release has no wheel for this Python, the oldest one with a wheel is used. pure-sasl has no wheels.
+$(VENV)-lowest/.ready: $(READY)
+	$(BIN)/python -m venv --clear --without-pip $(@D)
+	$(BIN)/python -m tools.indirect_pins > $(@D)/constraints.txt
+	$(INSTALL) $(@D) --resolution lowest-direct --only-binary :all: --no-binary pure-sasl \
+	  -c $(@D)/constraints.txt -r pyproject.toml --group test
+	BKCTL_NATIVE=0 $(INSTALL) $(@D) --no-deps --no-build-isolation -e .
+	@touch $@
+
+interop: needs-interop native ## test against the released Apache BookKeeper; needs a JDK and Maven
 	$(PYTEST) $(INTEROP_WORKERS) tests/interop
 
-interop-table: $(READY) native upstream-table kerberos iproute2 ## docs/compatibility.md from the newest release and the one before it, and the expected bookie ids
+interop-table: needs-interop native upstream-table ## docs/compatibility.md from the newest release and the one before it, and the expected bookie ids
 	$(BIN)/python -m tests.interop.identities > tests/interop/bookie_ids.txt
 	$(PYTEST) $(INTEROP_WORKERS) tests/interop
 	BKCTL_INTEROP_PROFILE=previous $(PYTEST) $(INTEROP_WORKERS) tests/interop
 	$(BIN)/python -m tools.pages.compatibility
 
-.PHONY: upstream-table
 upstream-table: $(READY) ## the expected failures in docs/compatibility.md from tests/upstream/expected.py
 	$(BIN)/python -m tools.pages.upstream
 
-upstream-tests: $(READY) native kerberos iproute2 ## run Apache BookKeeper's own tests against bkctl, and resume an interrupted run: CLASSES=TestFencing
+upstream-tests: needs-upstream-tests native ## run Apache BookKeeper's own tests against bkctl, and resume an interrupted run: CLASSES=TestFencing
 	$(BIN)/python -m tests.upstream $(CLASSES)
 
-pulsar: $(READY) ## run Pulsar brokers on bkctl bookies with injected faults, about 30 minutes for each release: RELEASES=4.2,5.0 WORLDS=v2-3/3/2,mixed
+pulsar: $(if $(RELEASES),maven,needs-pulsar) ## run Pulsar brokers on bkctl bookies with injected faults, about 30 minutes for each release: RELEASES=4.2,5.0 WORLDS=v2-3/3/2,mixed
 	$(BIN)/python -m tests.pulsar $(if $(RELEASES),--releases $(RELEASES)) $(if $(WORLDS),--worlds $(WORLDS))
 
-pulsar-migration: $(READY) ## migrate a loaded Pulsar 5.0 cluster from ZooKeeper to a test double of Oxia, or to a real one: OXIA=PATH
+pulsar-migration: needs-pulsar-migration ## migrate a loaded Pulsar 5.0 cluster from ZooKeeper to a test double of Oxia, or to a real one: OXIA=PATH
 	OXIA="$(OXIA)" $(BIN)/python -m tests.pulsar.migration
 
-.PHONY: oxia-test oxia-executable
-oxia-test: oxia-executable $(READY) native ## test against a real Oxia cluster, also with Pulsar 5.0; needs a JDK 21 and Maven: OXIA=PATH
+oxia-test: needs-oxia-test native ## test against a real Oxia cluster, also with Pulsar 5.0; needs a JDK 21 and Maven: OXIA=PATH
 	OXIA="$(OXIA)" $(BIN)/python -m pytest -q tests/conformance/test_metadata_tree.py -k oxia_server
 	OXIA="$(OXIA)" $(BIN)/python -m pytest -q tests/real_oxia
 	OXIA="$(OXIA)" $(BIN)/python -m pytest -q tests/interop/test_oxia.py
 	OXIA="$(OXIA)" $(BIN)/python -m tests.pulsar.migration
 
-oxia-executable:
-	@"$(OXIA)" --version 2>/dev/null \
-	  || { echo "these tests need the oxia executable; name it with: make oxia-test OXIA=PATH" >&2; exit 1; }
+oxia-executable: needs-oxia-test
 
 sim: $(READY) native ## simulate the replication protocol with injected faults: SEEDS=first:end MODE=a|b|c
 	$(BIN)/python -m tests.sim --mode $(or $(MODE),a) --seeds $(or $(SEEDS),0:100000)
@@ -113,42 +131,43 @@ sim-mutants: $(READY) native ## reintroduce known defects, and check that the si
 	$(BIN)/python -m tests.sim --mutants
 	$(BIN)/python -m tests.sim.operator --mutants
 	$(BIN)/python -m tests.sim.disks --mutants
-	$(BIN)/python -m pytest -q tests/sim/test_scenarios.py -k finds_its_defect
+	$(PYTEST) $(WORKERS) --tier mutants tests/sim
 
-native: $(NATIVE) ## compile bkctl/native with warnings as errors; does nothing without a compiler
+crash-points: $(READY) native ## cut a bookie's power at every disk operation, and count these points
+	$(PYTEST) $(WORKERS) --tier default,system,long tests/sim/test_power_loss.py
+	$(BIN)/python -m benchmarks.measurements.crash_points
+
+native: $(NATIVE) ## compile bkctl/native; does nothing without a compiler
 
 $(NATIVE): $(NATIVE_SOURCES) | $(READY)
-	@CFLAGS="-Wall -Wextra -Wconversion -Werror" $(BIN)/python hatch_build.py
+	@$(BIN)/python hatch_build.py $(ON_COMPILER_ERROR)
 
 # With the strongest address randomization, the ASan of GCC 12 crashes at random as it starts.
 FIXED_ADDRESSES = $(shell setarch -R true 2>/dev/null && echo setarch -R)
 
-.PHONY: test-sanitizers compiler
-test-sanitizers: $(READY) compiler native $(SANITIZED) ## the tests of the C extension under ASan and UBSan; see tools/sanitizers.py
+test-sanitizers: needs-test-sanitizers native $(SANITIZED) ## the tests of the C extension under ASan and UBSan; see tools/sanitizers.py
 	$(FIXED_ADDRESSES) env LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" \
 	  ASAN_OPTIONS=detect_leaks=0:abort_on_error=1 UBSAN_OPTIONS=print_stacktrace=1:abort_on_error=1 \
 	  PYTHONMALLOC=malloc BKCTL_SANITIZED=$(SANITIZED) \
-	  $(BIN)/python -m pytest -q --capture=sys -p tools.sanitizers -m "not long" $(or $(TESTS),tests/unit)
+	  $(BIN)/python -m pytest -q --capture=sys -p tools.sanitizers --tier default,system $(or $(TESTS),tests/unit)
 
-$(SANITIZED): $(NATIVE_SOURCES) Makefile | $(READY) compiler
+$(SANITIZED): $(NATIVE_SOURCES) Makefile $(READY)
 	@mkdir -p $(@D)
 	CC=gcc CFLAGS="-O1 -g -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=all" \
 	  $(BIN)/python hatch_build.py $@
 
-compiler: $(READY) # Debian's gcc includes the libraries of the sanitizers
-	@command -v gcc >/dev/null || missing="gcc libc6-dev"; \
-	  test -e "$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" \
-	    || missing="$$missing python3-dev"; \
-	  test -z "$$missing" || tools/install-debian.sh $$missing
+$(LINTED): $(NATIVE_SOURCES) Makefile $(READY)
+	@mkdir -p $(@D)
+	CFLAGS="-Wall -Wextra -Wconversion -Werror" $(BIN)/python hatch_build.py $@
 
-lint: $(READY) native ## check formatting, lint rules, types and import contracts
+lint: needs-lint native $(LINTED) ## check compiler warnings, formatting, lint rules, types, import contracts, prose and generated pages
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	PYTHONPATH=. $(BIN)/lint-imports
+	$(BIN)/python -m pytest -q --tier lint tests/lint
 
-check: core lint ## lint, and run the tests that need no real processes
-	$(PYTEST) $(WORKERS) $(REST) -m "not slow and not long and not zookeeper"
+check: lint test ## lint, and run the default tier
 
 faults-page: $(READY) ## docs/guarantees.md from the cases in tests/faults
 	$(BIN)/python -m tools.pages.guarantees
@@ -163,7 +182,7 @@ measure-storage: $(READY) ## measure restarts, open ledgers and churn: MINUTES=6
 	$(BIN)/python -m benchmarks.measurements.crash_points
 	$(BIN)/python -m benchmarks.measurements.churn --minutes $(or $(MINUTES),60)
 
-bench: $(READY) native ## compare with Apache BookKeeper; resumable, about 75 minutes on an idle machine: BEFORE=CHECKOUT RUNS=3 BENCH="--parts pulsar"
+bench: maven native ## compare with Apache BookKeeper; resumable, about 75 minutes on an idle machine: BEFORE=CHECKOUT RUNS=3 BENCH="--parts pulsar"
 	$(BIN)/python -m benchmarks.peers run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE)) $(BENCH)
 
 bench-table: $(READY) ## update docs/performance.md from what `make bench` has measured
@@ -173,95 +192,57 @@ bench-curves: $(READY) ## plot the add rate as the work grows; half an hour on a
 	$(BIN)/python -m benchmarks.peers curves $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3)
 	$(BIN)/python -m benchmarks.peers draw $(or $(DIR),.cache/bench)
 
-torture: $(READY) zookeeper ## inject real faults into real processes, about 25 minutes: ROUNDS=3 MINUTES=5; needs root
-	@for tool in ip nsenter setpriv mkfs.ext4 losetup; do command -v $$tool >/dev/null || missing=1; done; \
-	  test -z "$$missing" || tools/install-debian.sh iproute2 util-linux e2fsprogs mount
+torture: needs-torture ## inject real faults into real processes, about 25 minutes: ROUNDS=3 MINUTES=5; needs root
 	$(BIN)/python -m tests.torture --rounds $(or $(ROUNDS),3)
 	$(BIN)/python -m tests.torture --soak $(or $(MINUTES),5)
 	BKCTL_CRASH_ROUNDS=$(or $(BKCTL_CRASH_ROUNDS),50) BKCTL_ROUND_TRIP_ENTRIES=1000000 \
 	  $(BIN)/python -m pytest -q -s tests/integration/test_crashes.py tests/integration/test_round_trip.py
 
-.PHONY: deploy-systemd deploy-images deploy-k8s
-install-missing = @for tool in $(1); do command -v $$tool >/dev/null || missing="$$missing $$tool"; done; \
-  test -z "$$missing" || tools/install-debian.sh $$missing
-
-deploy-systemd: $(READY) iproute2 ## follow docs/admin/deployment.md under systemd, and inject faults; needs root
-	$(call install-missing,mmdebstrap)
+deploy-systemd: needs-deploy-systemd ## follow docs/admin/deployment.md under systemd, and inject faults; needs root
 	$(BIN)/python -m tests.deployment systemd
 
-deploy-images: $(READY) iproute2 ## build both generated images, and run a bookie from each; needs root
-	$(call install-missing,mmdebstrap buildah)
+deploy-images: needs-deploy-images ## build both generated images, and run a bookie from each; needs root
 	$(BIN)/python -m tests.deployment images
 
-deploy-k8s: $(READY) iproute2 ## apply the generated manifest to a real API server; needs root and micromamba
-	$(call install-missing,curl openssl)
+deploy-k8s: needs-deploy-k8s ## apply the generated manifest to a real API server; needs root and micromamba
 	$(BIN)/python -m tests.deployment k8s
 
-.PHONY: dist dist-test cross
-dist: $(VENV)-dist/.ready ## build and check the sdist and this architecture's manylinux wheel in dist/
+dist: needs-dist $(VENV)-dist/.ready ## build and check the sdist and this architecture's manylinux wheel in dist/
 	rm -rf dist build/dist
 	$(VENV)-dist/bin/pyproject-build --outdir build/dist
 	@# auditwheel fails if the wheel lacks the extension, or needs a newer C library.
-	PATH="$(abspath $(VENV)-dist/bin):$$PATH" auditwheel repair --plat manylinux_2_17_$$(uname -m) -w dist build/dist/*.whl
+	PATH="$$PWD/$(VENV)-dist/bin:$$PATH" auditwheel repair --plat manylinux_2_17_$$(uname -m) -w dist build/dist/*.whl
 	mv build/dist/*.tar.gz dist
 	$(VENV)-dist/bin/twine check --strict dist/*
 
-dist-test: $(READY) dist zookeeper ## install the wheel, the sdist, HEAD and the client alone in clean environments: PYTHONS="python3.11 python3.14"
+dist-test: needs-dist-test dist ## install the wheel, the sdist, HEAD and the client alone in clean environments: PYTHONS="python3.11 python3.14"
 	BKCTL_DIST_PYTHONS="$(PYTHONS)" $(BIN)/python -m pytest -v tests/distribution/test_install.py
 
-cross: $(READY) ## compile the extension for ARM64 and musl, and test it with qemu-user; needs root on x86-64 Debian
-	@for tool in aarch64-linux-gnu-gcc musl-gcc qemu-aarch64 mmdebstrap; do command -v $$tool >/dev/null || missing=1; done; \
-	  test -z "$$missing" || tools/install-debian.sh gcc-aarch64-linux-gnu libc6-dev-arm64-cross musl-tools qemu-user mmdebstrap
+cross: needs-cross ## compile the extension for ARM64 and musl, and test it with qemu-user; needs root on x86-64 Debian
 	$(BIN)/python -m pytest -v -rP tests/distribution/test_cross.py
 
-$(VENV)-dist/.ready: pyproject.toml | $(READY)
-	$(PYTHON) -m venv $(VENV)-dist
+$(VENV)-dist/.ready: $(READY)
+	$(BIN)/python -m venv --clear $(VENV)-dist
 	$(VENV)-dist/bin/pip install --quiet --disable-pip-version-check 'pip>=25.1'
 	$(VENV)-dist/bin/pip install --quiet --disable-pip-version-check --group dist
 	@touch $@
 
 setup: $(READY) ## create .venv, and install the locked dependencies and bkctl
 
-$(READY): pyproject.toml requirements.lock requirements-uv.lock
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-	  || { echo "bkctl needs Python 3.11 or newer; name it with: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 1; }
-	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || tools/install-debian.sh python3-venv
-	$(PYTHON) -m venv $(VENV)
-	@$(BIN)/pip install --quiet --disable-pip-version-check $(LOCKED) requirements-uv.lock \
-	  || echo "uv is not available; installing with pip, which takes longer" >&2
+$(READY): pyproject.toml requirements.lock requirements-uv.lock $(shell tools/venv.sh check "$(PYTHON)" || echo FORCE)
+	@tools/venv.sh prepare "$(PYTHON)"
+	@$(INSTALL) $(VENV) $(LOCKED) requirements-uv.lock \
+	  || { test $$? != 127 && echo "uv is not available; installing without it, which takes longer" >&2; }
 	$(INSTALL) $(VENV) $(LOCKED) requirements.lock
 	$(INSTALL) $(VENV) --no-deps --no-build-isolation -e .
 	$(BIN)/python -m compileall -q bkctl # commands start 25% faster, even if Python cannot write bytecode later
 	@touch $@
 
-zookeeper: # the conformance tests run against a real server
-	@test -e /usr/share/java/zookeeper.jar || tools/install-debian.sh zookeeper
+# Installs the tools that tools/prerequisites.py lists for a target, or names all missing ones and fails.
+needs-%: $(READY) FORCE
+	@OXIA="$(OXIA)" $(BIN)/python -m tools.install $*
 
-iproute2: # the tests of bookie ids create network interfaces
-	@command -v ip >/dev/null || tools/install-debian.sh iproute2
-
-tmux: # the live view is tested in a real terminal
-	@command -v tmux >/dev/null || tools/install-debian.sh tmux
-
-chromium: # the web view is tested in a real browser
-	@command -v chromium >/dev/null || tools/install-debian.sh chromium
-
-validators: $(READY) # these tools validate the output of `bkctl generate`
-	@for tool in systemd-analyze:systemd promtool:prometheus docker-compose:docker-compose; do \
-	  command -v $${tool%:*} >/dev/null || missing="$$missing $${tool#*:}"; done; \
-	  test -z "$$missing" || tools/install-debian.sh $$missing
-	@test -e .cache/kubernetes-validate || $(BIN)/pip install --quiet --disable-pip-version-check \
-	  --target .cache/kubernetes-validate kubernetes-validate==1.37.0
-
-kerberos: $(READY) # the Kerberos tests start their own KDC
-	@test -x /usr/sbin/krb5kdc -a -x /usr/sbin/kadmin.local || tools/install-debian.sh krb5-kdc krb5-admin-server
-	@test -e /usr/include/gssapi.h || tools/install-debian.sh libkrb5-dev
-	@$(BIN)/python -c 'import gssapi' 2>/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check gssapi
-
-shells: # completions are tested in real shells, man pages with mandoc, and the docs use jq and curl
-	@test -e /usr/share/bash-completion/bash_completion || missing=bash-completion; \
-	  for tool in zsh fish mandoc jq curl; do command -v $$tool >/dev/null || missing="$$missing $$tool"; done; \
-	  test -z "$$missing" || tools/install-debian.sh $$missing
+$(TOOL_TARGETS): %: needs-%
 
 completions: $(READY) ## generate completions/ from the command tree
 	$(BIN)/bkctl completion bash > completions/bkctl.bash
@@ -275,7 +256,6 @@ man: $(READY) ## generate man/ from the command tree
 settings: $(READY) ## docs/reference/settings.md from the settings in the code
 	$(BIN)/python -m tools.pages.settings
 
-.PHONY: health-codes screens
 screens: $(READY) ## generate the screenshots in docs/screens
 	$(BIN)/python -m tools.screens
 
@@ -291,8 +271,8 @@ lock: $(READY) ## pin the newest versions that pyproject.toml allows
 docs: $(VENV)-docs/.ready ## the manual as a searchable site in build/site; warnings and broken links are errors
 	$(VENV)-docs/bin/mkdocs build --strict
 
-$(VENV)-docs/.ready: requirements-docs.lock | $(READY)
-	$(PYTHON) -m venv --without-pip $(VENV)-docs
+$(VENV)-docs/.ready: requirements-docs.lock $(READY)
+	$(BIN)/python -m venv --clear --without-pip $(VENV)-docs
 	$(INSTALL) $(VENV)-docs $(LOCKED) $<
 	@touch $@
 
@@ -301,4 +281,5 @@ docs-lock: $(READY) ## pin the newest versions of the tools that build the manua
 	  --no-emit-index-url --no-annotate --group docs -o requirements-docs.lock
 
 clean: ## delete the virtual environments, the caches of the tools, and all build results
-	rm -rf $(VENV) $(VENV)-dist $(VENV)-docs .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
+	rm -rf $(VENV) $(VENV)-dist $(VENV)-docs $(VENV)-lowest .cache/pip .cache/uv \
+	  .import_linter_cache .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist

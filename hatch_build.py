@@ -1,7 +1,7 @@
 """Compiles bkctl/native when bkctl is built or installed. Without a compiler it is installed in Python only.
 
     python hatch_build.py    # compile it in this checkout, as `make` does; fails if the compiler refuses it
-    python hatch_build.py FILE    # write the library to this path in the checkout instead
+    python hatch_build.py FILE    # write the library to this path instead; also fails without a compiler
 
 CC names the compiler, CFLAGS are added. BKCTL_NATIVE=0 builds the wheel for every platform.
 """
@@ -21,8 +21,8 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from packaging.tags import platform_tags
 
-_FOLDER = "bkctl/native"
-_TARGET = f"{_FOLDER}/_loops.abi3.so"
+_DIRECTORY = "bkctl/native"
+_TARGET = f"{_DIRECTORY}/_loops.abi3.so"
 _PYTHON = "cp311-abi3"  # the oldest Python, and all newer ones: Py_LIMITED_API in loops.h
 
 
@@ -51,14 +51,14 @@ class NativeBuildHook(BuildHookInterface):  # type: ignore[type-arg]
 
 
 def compile_native(root: Path, target: str = _TARGET) -> None:
-    """Raises NoCompilerError, CalledProcessError."""
+    """Compile the extension into `target`. Raises NoCompilerError or CalledProcessError."""
     compiler = shlex.split(os.environ.get("CC", "cc"))
     include = Path(sysconfig.get_path("include"))
     if shutil.which(compiler[0]) is None:
         raise NoCompilerError(f"there is no C compiler {compiler[0]}")
     if not (include / "Python.h").exists():
         raise NoCompilerError(f"there is no Python.h in {include}")
-    checksum = runpy.run_path(str(root / _FOLDER / "__init__.py"))["checksum"]()
+    checksum = runpy.run_path(str(root / _DIRECTORY / "__init__.py"))["checksum"]()
     mac = ["-undefined", "dynamic_lookup"] if sys.platform == "darwin" else []
     new = root / f"{target}.{os.getpid()}"  # a running bookie may have the old file in memory
     command = [*compiler, "-std=c11", "-O2", "-fPIC", "-fvisibility=hidden"]
@@ -70,7 +70,7 @@ def compile_native(root: Path, target: str = _TARGET) -> None:
             subprocess.run([*command, *flags, "-c", str(source), "-o", output], check=True)
             return output
 
-        outputs = list(pool.map(compiled, sorted((root / _FOLDER).glob("*.c"))))
+        outputs = list(pool.map(compiled, sorted((root / _DIRECTORY).glob("*.c"))))
         try:
             subprocess.run([*command, "-shared", *mac, *flags, *outputs, "-o", str(new)], check=True)
             new.replace(root / target)
@@ -82,6 +82,8 @@ if __name__ == "__main__":
     try:
         compile_native(Path(__file__).parent, *sys.argv[1:])
     except NoCompilerError as error:
+        if sys.argv[1:]:
+            sys.exit(f"cannot compile {sys.argv[1]}: {error}")
         print(f"bkctl runs in Python only: {error}", file=sys.stderr)
     except subprocess.CalledProcessError as error:
         sys.exit(error.returncode)

@@ -14,8 +14,15 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 # These have their own targets.
-_SEPARATE_SUITES = ("tests/interop", "tests/upstream", "tests/distribution", "tests/real_oxia")
+_SEPARATE_SUITES = (
+    "tests/interop",
+    "tests/upstream",
+    "tests/distribution",
+    "tests/real_oxia",
+    "tests/upgrade",
+)
 _NATIVE = Path("bkctl/native")
+_IMPORT = re.compile(r"(?m)^ *((?:from|import) (?:benchmarks|bkctl|tests|tools)\b[^(\n]*(?:\([^)]*\))?)")
 _C_DEFINITION = re.compile(r"(?m)^(?!static)\w[\w \*]*?\b(\w+)(?:\(.*[^;]$| = \{)")
 _C_TYPE_NAME = re.compile(r'"[\w.]*_loops\.(\w+)"')
 
@@ -34,11 +41,15 @@ def select_tests(root: Path, changed: Iterable[Path]) -> list[str]:
     """Return the test files for the changed files."""
     project = _Project(root)
     affected = {module for path in changed for module in project.modules_of(path)}
-    for path in [each for each in affected if not _is_in_tests(each)]:
+    for path in [each for each in affected if not _is_development_code(each)]:
         affected |= project.importers[path]
-    affected = _closure(affected, lambda path: filter(_is_in_tests, project.importers[path]))
+    affected = _closure(affected, lambda path: filter(_is_development_code, project.importers[path]))
     tests = (str(path) for path in affected & project.sources.keys() if _is_test(path))
     return sorted(path for path in tests if not path.startswith(_SEPARATE_SUITES))
+
+
+def _is_development_code(path: Path) -> bool:
+    return path.parts[0] in ("benchmarks", "tests", "tools")
 
 
 def _is_in_tests(path: Path) -> bool:
@@ -66,7 +77,7 @@ class _Project:
         def texts(*patterns: str) -> dict[Path, str]:
             return {path.relative_to(root): path.read_text() for each in patterns for path in root.glob(each)}
 
-        self.sources = texts("bkctl/**/*.py", "tests/**/*.py")
+        self.sources = texts("bkctl/**/*.py", "benchmarks/**/*.py", "tests/**/*.py", "tools/**/*.py")
         self._c_sources = texts(f"{_NATIVE}/*.[ch]")
         self.importers = defaultdict[Path, set[Path]](set)
         for path, text in self.sources.items():
@@ -80,6 +91,8 @@ class _Project:
         yield path
         if path.parts[0] == "bkctl":
             yield from self._tests_in(Path("tests/unit", path.parts[1]))
+        elif path.parts[0] == "tools":  # tests run some of them without importing them
+            yield from self._tests_in(Path("tests/tools"))
         if path in self._c_sources:
             yield from self._users_of_c(path)
         elif path.name == "conftest.py" or (_is_in_tests(path) and path.suffix != ".py"):
@@ -114,7 +127,7 @@ class _Project:
 
 
 def _imported_names(text: str) -> Iterator[str]:
-    for statement in re.findall(r"(?m)^ *((?:from|import) (?:bkctl|tests)\b[^(\n]*(?:\([^)]*\))?)", text):
+    for statement in _IMPORT.findall(text):
         try:
             (node,) = ast.parse(statement).body
         except SyntaxError:  # prose or a program inside a string

@@ -91,7 +91,7 @@ def test_sampled_ranges_include_both_ends_and_respect_the_limit(count: int, limi
     assert min(count, limit) * 0.9 <= len(ids) <= max(limit, 200)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_a_result_that_claims_more_than_is_stored_is_refused(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
     with bookies(uri, tmp_path, 3):

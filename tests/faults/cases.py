@@ -415,7 +415,10 @@ def found_tests() -> dict[str, list[str]]:
 
 def _cases_of_module(path: Path) -> Iterator[tuple[str, set[str]]]:
     """Yield the name and the cases of each test that covers at least one case."""
-    tree = ast.parse(path.read_text())
+    text = path.read_text()
+    if not re.search(r"[fF]\d\d", text):  # most modules name no case, and parsing is slow
+        return
+    tree = ast.parse(text)
     of_all: set[str] = set()
     for statement in tree.body:
         if isinstance(statement, ast.Assign) and ast.unparse(statement.targets[0]) == "pytestmark":

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-TESTS = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 
 # Text rather than syntax trees, because tests also keep programs for subprocesses in strings.
 _TEST_MODULE_IMPORT = re.compile(
@@ -19,8 +19,9 @@ _TEST_MODULE_IMPORT = re.compile(
 
 def test_no_module_imports_a_test_module() -> None:
     found = {
-        str(path.relative_to(TESTS)): imports
-        for path in TESTS.rglob("*.py")
+        str(path.relative_to(ROOT)): imports
+        for directory in ("benchmarks", "tests", "tools")
+        for path in (ROOT / directory).rglob("*.py")
         if (imports := _TEST_MODULE_IMPORT.findall(path.read_text()))
     }
     assert not found, "move the shared code to tests/support, or to a helper module of the suite"

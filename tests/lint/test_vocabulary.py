@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-CHECKED_TESTS = ("tests/sim", "tests/support", "tools")
+CHECKED_HELPERS = ("tests/sim", "tests/support", "tests/tools", "tools", "benchmarks")
 CORE_PACKAGES = ("quorum", "client", "storage", "server", "metadata")
 
 # Regular expressions for the glossary's phrases that have no legitimate use here, each with its replacement.
@@ -87,9 +87,9 @@ def rejected_phrases(text: str) -> list[str]:
 
 def checked_texts() -> Iterator[tuple[str, str]]:
     """Yield the path and text of each source file, template, example and page, except generated code."""
-    suffixes = {".py", ".c", ".h", ".proto", ".md", ".conf", ".yaml", ".yml", ".service", ".txt", ""}
+    suffixes = {".py", ".c", ".h", ".proto", ".md", ".conf", ".yaml", ".yml", ".service", ".txt", ".sh", ""}
     paths = [
-        path for name in ("bkctl", "docs", "examples", *CHECKED_TESTS) for path in (ROOT / name).rglob("*")
+        path for name in ("bkctl", "docs", "examples", *CHECKED_HELPERS) for path in (ROOT / name).rglob("*")
     ]
     for path in sorted([*paths, *ROOT.glob("*.md")]):
         if path.suffix in suffixes and path.is_file() and "_pb2" not in path.name:
@@ -182,7 +182,7 @@ def test_every_docstring_begins_with_a_summary() -> None:
 
 
 def test_the_docstrings_of_test_helpers_begin_with_a_summary() -> None:
-    helpers = (path for name in CHECKED_TESTS for path in (ROOT / name).rglob("*.py"))
+    helpers = (path for name in CHECKED_HELPERS for path in (ROOT / name).rglob("*.py"))
     problems = {
         str(path.relative_to(ROOT)): names
         for path in helpers

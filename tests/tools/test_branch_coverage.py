@@ -9,7 +9,7 @@ from tests.support.bookie_process import bookies
 from tests.support.polling import eventually
 from tools.branch_coverage import PACKAGE, environment, format_table, merge_logs, read_logs
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 TEXT = PACKAGE / "runtime/text.py"
 

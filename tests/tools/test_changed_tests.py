@@ -8,6 +8,7 @@ import pytest
 from tools.changed_tests import changed_files, select_tests
 
 WIRE, CLI, SIM = "tests/unit/wire/test_v2.py", "tests/unit/cli/test_app.py", "tests/sim/test_seeds.py"
+TOOL = "tests/tools/test_pages.py"
 FILES = {
     WIRE: "from tests.support.server import start",
     CLI: 'from tests.support.ports_file import read\nPAGE = ROOT / "docs/cli.md"',
@@ -19,6 +20,10 @@ FILES = {
     "bkctl/native/buffer.c": "int grow(int size)\n{\n}",
     "bkctl/native/other.c": "static int grow_too(int size)\n{\n}",
     "tests/support/server.py": "from tests.support import (\n    polling,\n    ports,\n)",
+    TOOL: "from tools.pages import settings",
+    "tools/pages/settings.py": "from benchmarks.peers import plan",
+    "benchmarks/peers/plan.py": "import benchmarks.peers.cells",
+    "tests/upgrade/test_rolling.py": "from tests.support.ports import free_port",
     "tests/interop/test_java.py": "from tests.support.ports import free_port",
 }
 
@@ -43,6 +48,9 @@ def root(tmp_path):
         ("bkctl/native/other.c", []),
         ("docs/admin/disks.md", [CLI]),
         (CLI, [CLI]),
+        ("tools/pages/settings.py", [TOOL]),
+        ("benchmarks/peers/cells.py", [TOOL]),
+        ("tools/venv.sh", [TOOL]),
         ("tests/support/ports.py", [WIRE]),
         ("tests/unit/conftest.py", [CLI, WIRE]),
         ("tests/sim/scenarios/fence.txt", [SIM]),
@@ -61,12 +69,14 @@ def test_a_change_selects_its_tests(root, changed, expected):
         ("bkctl/operations/bookies/decommission.py", "tests/unit/cli/test_decommission.py"),
     ],
 )
+@pytest.mark.system
 def test_a_change_of_this_project_selects_its_tests_in_another_directory(changed, expected):
     selected = select_tests(Path(__file__).parents[2], [Path(changed)])
     assert expected in selected
     assert "tests/unit/formats/test_cookie.py" not in selected
 
 
+@pytest.mark.system
 def test_committed_modified_and_new_files_count_as_changed(root):
     def git(*words):
         settings = ("-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false")

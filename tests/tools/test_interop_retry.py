@@ -68,7 +68,7 @@ def test_counts():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_only_failures_inside_java_are_retried_once_and_printed(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(_CONFTEST)
     (tmp_path / "test_samples.py").write_text(_SAMPLES)

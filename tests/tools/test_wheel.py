@@ -4,31 +4,30 @@ import os
 import shutil
 import subprocess
 import sys
-import sysconfig
 import zipfile
 from pathlib import Path
 
 import pytest
 
-from bkctl import native
 from bkctl.cli.commands.man import pages as man_pages
 from tests.unit.package_sources import SOURCES
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).parents[2]
-HEADERS = Path(sysconfig.get_path("include"), "Python.h").exists()
 BUILD = "import sys; from hatchling.build import build_wheel; print(build_wheel(sys.argv[1]))"
 
 
-def wheel(folder: Path, **environment: str) -> tuple[Path, str]:
+def wheel(directory: Path, **environment: str) -> tuple[Path, str]:
     """Build it from a copy, without a network. Return it and what was said."""
-    source = folder / "source"
+    source = directory / "source"
     source.mkdir()
     for name in SOURCES:
         copy = shutil.copytree if (ROOT / name).is_dir() else shutil.copy
         copy(ROOT / name, source / name)
-    done = run(BUILD, str(folder), cwd=source, **environment)
+    done = run(BUILD, str(directory), cwd=source, **environment)
     assert done.returncode == 0, done.stderr
-    return folder / done.stdout.split()[-1], done.stdout + done.stderr
+    return directory / done.stdout.split()[-1], done.stdout + done.stderr
 
 
 def run(code: str, *arguments: str, cwd: Path, **environment: str) -> subprocess.CompletedProcess[str]:
@@ -41,9 +40,7 @@ def run(code: str, *arguments: str, cwd: Path, **environment: str) -> subprocess
     ("compiler", "reason"),
     [
         ("/nowhere/cc", "there is no C compiler /nowhere/cc"),
-        pytest.param(
-            "false", "false refuses it", marks=pytest.mark.skipif(not HEADERS, reason="no Python.h")
-        ),
+        ("false", "false refuses it"),
     ],
 )
 def test_without_a_compiler_the_wheel_is_for_every_platform(
@@ -67,24 +64,22 @@ def test_without_a_compiler_the_wheel_is_for_every_platform(
 
 def test_what_cannot_be_loaded_is_passed_over(tmp_path: Path) -> None:
     """Something else than a library, one that was compiled from other sources, and BKCTL_NATIVE=0."""
-    if native.compiled is None:
-        pytest.skip("bkctl/native is not compiled: no compiler, or `make native` has not run")
-    built, _ = wheel(tmp_path)
+    built, _ = wheel(tmp_path, CFLAGS="-O0")  # which compiles faster
     assert "-cp311-abi3-" in built.name
     zipfile.ZipFile(built).extractall(tmp_path / "installed")
     code = "from bkctl import native; print(native.__file__, native.compiled is not None)"
-    folder = tmp_path / "installed" / "bkctl" / "native"
+    directory = tmp_path / "installed" / "bkctl" / "native"
 
     def compiled(**environment: str) -> bool:
         file, answer = run(code, cwd=tmp_path / "installed", **environment).stdout.split()
-        assert Path(file).parent == folder
+        assert Path(file).parent == directory
         return answer == "True"
 
     assert compiled()
-    assert (folder / "_loops.pyi").exists()
+    assert (directory / "_loops.pyi").exists()
     assert not compiled(BKCTL_NATIVE="0")
-    with (folder / "loops.h").open("a") as source:
+    with (directory / "loops.h").open("a") as source:
         source.write("/* changed since */")
     assert not compiled()
-    (folder / "_loops.abi3.so").write_bytes(b"not a library")
+    (directory / "_loops.abi3.so").write_bytes(b"not a library")
     assert not compiled()

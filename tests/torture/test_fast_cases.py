@@ -10,7 +10,7 @@ from tests.torture.cluster import Cluster
 from tests.torture.round import Round
 from tests.torture.run import recover_cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")

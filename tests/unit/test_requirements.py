@@ -21,7 +21,7 @@ DEPENDENCIES = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["
     ("package", "broken", "sound"),
     [
         ("kazoo", "2.10.0", "2.11.0"),  # answers of ZooKeeper that it does not know end its connection
-        ("textual", "5.3.0", "6.0.0"),  # escape sequences in the names of bookies reach the terminal
+        ("textual", "8.2.4", "8.2.5"),  # `top` needs the theme ansi-dark
         ("cramjam", "2.10.0", "2.11.0"),  # raw LZ4 blocks, as Pulsar writes them
         ("aiohttp", "3.14.3", "3.14.4"),  # a request without its body holds a connection for ever
     ],

@@ -1,6 +1,6 @@
 """Upgrades a cluster from the previous release and rolls it back, under writers of both versions.
 
-The release is built from the Git history, which CI may lack, so only `make test-upgrade` runs this directory.
+The release is built from the Git history, so only `make test-upgrade` runs this directory.
 """
 
 import asyncio
@@ -15,11 +15,11 @@ from bkctl.client import BookKeeper
 from tests.support.bookie_process import READY_S_MAX, BookieProcess
 from tests.support.polling import eventually
 from tests.support.ports import free_port
+from tests.upgrade import PREVIOUS_RELEASE
 from tests.upgrade.versions import Version, Writer
 
-pytestmark = [pytest.mark.slow, pytest.mark.zookeeper, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.zookeeper, pytest.mark.timeout(1800)]
 
-PREVIOUS_RELEASE = "8e2c8579"
 BOOKIES = 4
 # The test owns the bookie processes, so the command only requests a restart and waits for it.
 RESTART = "sh -c 'touch {bookie}.restart; while test -e {bookie}.restart; do sleep 0.2; done'"

@@ -5,6 +5,8 @@ import subprocess
 import sysconfig
 from pathlib import Path
 
+import pytest
+
 from bkctl import native
 
 DIRECTORY = Path(native.__file__).parent
@@ -42,6 +44,7 @@ def test_every_function_with_a_format_is_redirected_for_the_headers_of_python_3_
     assert set(re.findall(r"(?m)^#define (\w+) (?=_\1_SizeT$)", header)) == {n[1:-6] for n in SIZE_T_NAMES}
 
 
+@pytest.mark.system
 def test_every_macro_of_pythons_headers_that_is_used_was_reviewed() -> None:
     command = ["cc", "-dM", "-E", f"-I{sysconfig.get_path('include')}", str(DIRECTORY / "loops.h")]
     definitions = subprocess.run(command, capture_output=True, text=True, check=True).stdout

@@ -1,0 +1,161 @@
+"""Lists what each make target needs in addition to Python and make."""
+
+import os
+import platform
+import shutil
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.support.jdk import jdk_of_at_least
+from tests.upgrade import PREVIOUS_RELEASE
+
+
+@dataclass(frozen=True)
+class Prerequisite:
+    """A tool or a property of the machine.
+
+    `debian` has the packages that provide it, and `pip` the arguments of `pip install`. Without either, only
+    the user can provide it.
+    """
+
+    name: str
+    is_present: Callable[[], object]
+    debian: tuple[str, ...] = ()
+    pip: tuple[str, ...] = ()
+
+
+def _program(name: str, *packages: str) -> Prerequisite:
+    return Prerequisite(name, lambda: shutil.which(name), debian=packages or (name,))
+
+
+def _file(name: str, path: str, package: str) -> Prerequisite:
+    return Prerequisite(name, Path(path).exists, debian=(package,))
+
+
+def _succeeds(*command: str) -> Callable[[], object]:
+    return lambda: shutil.which(command[0]) and subprocess.run(command, capture_output=True).returncode == 0
+
+
+def _jdk(feature: int, *packages: str) -> Prerequisite:
+    def is_present() -> bool:
+        try:
+            jdk_of_at_least(feature)
+        except AssertionError:
+            return False
+        return True
+
+    return Prerequisite(f"a JDK {feature} or newer", is_present, debian=packages)
+
+
+_ROOT = Prerequisite("root privileges", lambda: os.geteuid() == 0)
+_NAMESPACES = Prerequisite("user namespaces", _succeeds("unshare", "--map-root-user", "--net", "true"))
+_ENSUREPIP = Prerequisite("ensurepip", _succeeds(sys.executable, "-c", "import ensurepip"), ("python3-venv",))
+_SCHEMAS = ".cache/kubernetes-validate"
+
+_COMPILER = [
+    _program("cc", "gcc", "libc6-dev"),
+    _file("Python's headers", f"{sysconfig.get_path('include')}/Python.h", "python3-dev"),
+]
+_ZOOKEEPER = [
+    _file("ZooKeeper", "/usr/share/java/zookeeper.jar", "zookeeper"),
+    _program("java", "default-jre-headless"),
+]
+_SHELLS = [
+    _file("bash-completion", "/usr/share/bash-completion/bash_completion", "bash-completion"),
+    *map(_program, ("zsh", "fish", "mandoc", "jq", "curl")),
+]
+_VALIDATORS = [  # of the output of `bkctl generate`
+    _program("systemd-analyze", "systemd"),
+    _program("promtool", "prometheus"),
+    _program("docker-compose"),
+    Prerequisite(
+        "kubernetes-validate",
+        Path(_SCHEMAS).exists,
+        pip=("--target", _SCHEMAS, "kubernetes-validate==1.37.0"),
+    ),
+]
+_KERBEROS = [
+    *_COMPILER,  # gssapi has no wheels for Linux
+    _file("krb5kdc", "/usr/sbin/krb5kdc", "krb5-kdc"),
+    _file("kadmin.local", "/usr/sbin/kadmin.local", "krb5-admin-server"),
+    _file("the headers of Kerberos", "/usr/include/gssapi.h", "libkrb5-dev"),
+    Prerequisite("gssapi", _succeeds(sys.executable, "-c", "import gssapi"), pip=("gssapi",)),
+]
+_IP = _program("ip", "iproute2")
+_MAVEN = [_jdk(17, "default-jdk-headless"), _program("mvn", "maven")]
+_SYSTEM = [*_COMPILER, *_ZOOKEEPER, *_SHELLS, *map(_program, ("git", "openssl", "tmux"))]
+_LONG = [*_SYSTEM, *_VALIDATORS, _IP, _program("chromium")]
+_INTEROP = [*_MAVEN, *_KERBEROS, _IP, _program("openssl")]
+_PULSAR_5 = [*_MAVEN, _jdk(21)]
+
+NEEDS: dict[str, list[Prerequisite]] = {
+    "lint": _COMPILER,
+    "test-system": _SYSTEM,
+    "test-sanitizers": [*_COMPILER, _program("gcc")],  # Debian's gcc includes the sanitizers' libraries
+    "test-long": _LONG,
+    "test-selection": [*_LONG, *_INTEROP],
+    "test-upgrade": [
+        *_COMPILER,
+        *_ZOOKEEPER,
+        _program("git"),
+        Prerequisite(
+            f"the Git history with {PREVIOUS_RELEASE}", _succeeds("git", "cat-file", "-e", PREVIOUS_RELEASE)
+        ),
+    ],
+    "lowest-short": [*_COMPILER, _program("tmux")],
+    "interop": _INTEROP,
+    "upstream-tests": [*_INTEROP, _NAMESPACES],
+    "pulsar": _PULSAR_5,
+    "pulsar-migration": _PULSAR_5,
+    "oxia-test": [
+        *_PULSAR_5,
+        Prerequisite("an oxia executable (OXIA=PATH)", _succeeds(os.environ.get("OXIA", ""), "--version")),
+    ],
+    "torture": [
+        _ROOT,
+        *_ZOOKEEPER,
+        _IP,
+        _program("nsenter", "util-linux"),
+        _program("setpriv", "util-linux"),
+        _program("mkfs.ext4", "e2fsprogs"),
+        _program("losetup", "mount"),
+    ],
+    "deploy-systemd": [_ROOT, _IP, _program("mmdebstrap")],
+    "deploy-images": [_ROOT, _IP, _program("mmdebstrap"), _program("buildah")],
+    "deploy-k8s": [
+        _ROOT,
+        _IP,
+        *map(_program, ("curl", "openssl")),
+        Prerequisite("micromamba", lambda: shutil.which("micromamba")),
+    ],
+    "dist": [*_COMPILER, _ENSUREPIP],
+    "dist-test": [
+        *_COMPILER,
+        *_ZOOKEEPER,
+        _ENSUREPIP,
+        _program("git"),
+        Prerequisite("a Git repository", Path(".git").exists),
+    ],
+    "cross": [
+        _ROOT,
+        Prerequisite("an x86-64 CPU", lambda: platform.machine() == "x86_64"),
+        _program("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"),
+        _program("musl-gcc", "musl-tools"),
+        _program("qemu-aarch64", "qemu-user"),
+        _program("mmdebstrap"),
+    ],
+    # These targets only install tools.
+    "chromium": [_program("chromium")],
+    "compiler": _COMPILER,
+    "iproute2": [_IP],
+    "kerberos": _KERBEROS,
+    "maven": _MAVEN,
+    "shells": _SHELLS,
+    "tmux": [_program("tmux")],
+    "validators": _VALIDATORS,
+    "zookeeper": _ZOOKEEPER,
+}

@@ -1,0 +1,117 @@
+"""Runs the suites of CI or all suites, continues after failures, and ends with a table of the results."""
+
+import argparse
+import enum
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from dataclasses import dataclass
+from typing import IO
+
+from tools.install import describe, provide
+from tools.prerequisites import NEEDS
+
+# The targets of one stage run concurrently, because none of them keeps more than one CPU busy.
+CI_STAGES = [
+    ["lint", "docs", "test-sanitizers", "test-upgrade", "lowest-short"],
+    ["test"],
+    ["test-system"],
+    ["test-selection"],
+]
+
+ALL_SUITES = [
+    "lint", "docs", "test", "test-system", "test-sanitizers", "test-upgrade", "lowest", "test-long",
+    "crash-points", "sim-mutants", "sim", "sim-operator", "sim-disks", "sim-all",
+    "interop", "upstream-tests", "pulsar", "pulsar-migration", "oxia-test",
+    "torture", "deploy-systemd", "deploy-images", "deploy-k8s", "dist-test", "cross",
+]  # fmt: skip
+
+
+class Outcome(enum.StrEnum):
+    """How a step has ended."""
+
+    PASSED = "passed"
+    FAILED = "failed"
+    COULD_NOT_RUN = "could not run"
+
+
+@dataclass(frozen=True)
+class Result:
+    """A row of the final table."""
+
+    step: str
+    outcome: Outcome
+    seconds: float
+    reason: str = ""
+
+
+def run_ci(stages: Sequence[Sequence[str]]) -> Iterator[Result]:
+    """Install the tools of all stages at once, and run the stages unless a tool is missing."""
+    start = time.monotonic()
+    if missing := provide(each for stage in stages for target in stage for each in NEEDS.get(target, ())):
+        yield Result("tools", Outcome.FAILED, time.monotonic() - start, describe(missing))
+        return
+    yield Result("tools", Outcome.PASSED, time.monotonic() - start)
+    yield _make("native")  # first, so that concurrent targets do not each compile it
+    for stage in stages:
+        if len(stage) == 1:
+            yield _make(stage[0])
+        else:
+            yield from _make_concurrently(stage)
+
+
+def run_all(targets: Sequence[str]) -> Iterator[Result]:
+    """Run each target whose prerequisites are present or can be installed."""
+    for target in targets:
+        if missing := provide(NEEDS.get(target, ())):
+            yield Result(target, Outcome.COULD_NOT_RUN, 0, describe(missing))
+        else:
+            yield _make(target)
+
+
+def _make(target: str, log: IO[str] | None = None) -> Result:
+    print(f"\n== make {target}", file=log, flush=True)
+    start = time.monotonic()
+    code = subprocess.call(["make", "--no-print-directory", target], stdout=log, stderr=log)
+    return Result(target, Outcome.FAILED if code else Outcome.PASSED, time.monotonic() - start)
+
+
+def _make_concurrently(targets: Sequence[str]) -> Iterator[Result]:
+    def capture(target: str) -> tuple[Result, str]:
+        # A file, because a process that a failed test leaves behind would keep a pipe open.
+        with tempfile.TemporaryFile("w+", errors="replace") as log:
+            result = _make(target, log)
+            log.seek(0)
+            return result, log.read()
+
+    print(f"\n== running concurrently: {', '.join(targets)}", flush=True)
+    with ThreadPoolExecutor(len(targets)) as pool:
+        for future in as_completed([pool.submit(capture, target) for target in targets]):
+            result, output = future.result()
+            print(output, end="", flush=True)
+            yield result
+
+
+def report(running: Iterator[Result]) -> int:
+    """Print the table once all steps have ended, and return 1 if one of them has failed."""
+    start = time.monotonic()
+    results = list(running)
+    print(f"\n{'Step':<18}{'Time':>9}  Result")
+    for result in results:
+        reason = f" ({result.reason})" if result.reason else ""
+        print(f"{result.step:<18}{result.seconds:>7.0f} s  {result.outcome}{reason}")
+    print(f"{'elapsed':<18}{time.monotonic() - start:>7.0f} s")
+    return int(any(result.outcome is Outcome.FAILED for result in results))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tools.suites", description=__doc__)
+    parser.add_argument("suites", choices=("ci", "all"))
+    return report(run_ci(CI_STAGES) if parser.parse_args().suites == "ci" else run_all(ALL_SUITES))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
