@@ -106,7 +106,9 @@ class BookieSettings(SecuritySettings):
     unsent_bytes_low: int = _setting("serverWriteBufferLowWaterMark", 384 << 10, low=0)
     """The bookie resumes reading from a client once its unread responses drop to this many bytes."""
     unsent_ms_max: int = _setting("waitTimeoutOnResponseBackpressureMs", 60_000)
-    """A client that reads none of its responses for this many ms is disconnected. -1: never."""
+    """A client that reads none of its responses for this many ms is disconnected. -1: only the kernel
+    disconnects it, after an hour.
+    """
     read_share_min: float = _setting("bkctl.readShareMin", 0.1, low=0.01, high=1)
     """While adds arrive and the bookie is short of CPU, clients that only read old entries are throttled to
     about this share of the time. 1 disables throttling. Linux only.
@@ -253,6 +255,10 @@ class BookieSettings(SecuritySettings):
     """Size of the file in each ledger and index directory that the garbage collector deletes when the disk is
     too full to record a deletion; at most an eighth of the disk. -1: the directory's share of the write cache
     and 8 MiB. 0: no file.
+    """
+    shared_disk: bool = _setting("bkctl.sharedDisk", False)
+    """Leave other programs' files out of the disk usage: a disk's size is then the bookie's own files plus
+    the free space. The standalone bookie and those of a local cluster set it.
     """
     entry_log_room_bytes: int = _setting("bkctl.ledgerReserveBytes", -1)
     """A ledger directory with fewer free bytes is full. -1: its share of the write cache plus 64 MiB."""

@@ -203,7 +203,7 @@ def check_space(facts: DirectoryFacts, settings: BookieSettings) -> Check:
     if report is None:
         detail = f"not in use yet; {mib(facts.usable_bytes)} of {mib(facts.total_bytes)} usable"
         full = facts.usable_bytes < facts.total_bytes * (1 - settings.disk_usage_max)
-        if full and facts.role is not DirectoryRole.JOURNAL:
+        if full and facts.role is not DirectoryRole.JOURNAL and not settings.shared_disk:
             detail = f"beyond diskUsageThreshold: {detail}; a bookie would be read-only"
             return Check(CheckArea.DISK, "space", CheckState.PROBLEM, subject, detail, remedy("full"))
         return Check(CheckArea.DISK, "space", CheckState.OK, subject, detail)

@@ -83,7 +83,7 @@ class LocalBookie:
         return BookieState(self.bookie_id, self.port, identity)
 
     def _command(self) -> list[str]:
-        settings = ["allowLoopback=true", "bkctl.refuseStrangers=true"]
+        settings = ["allowLoopback=true", "bkctl.refuseStrangers=true", "bkctl.sharedDisk=true"]
         if self._lost_after_s is not None:
             settings += ["autoRecoveryDaemonEnabled=true", f"lostBookieRecoveryDelay={self._lost_after_s}"]
         return [

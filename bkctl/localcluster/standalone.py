@@ -13,6 +13,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from bkctl.config import file as config_file
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, MetadataStoreError
 from bkctl.formats.small_files import LOST_AND_FOUND
@@ -21,6 +22,7 @@ from bkctl.runtime.user_directories import user_directory
 
 BOOKIE_ID = "standalone"  # not HOST:PORT, so that it can restart on another port
 
+_SHARED_DISK = "bkctl.sharedDisk"
 _SYNTAX = re.compile(r"[,?#%\\\x00-\x1f]|\$\{")  # these have a meaning in a configuration file or in a URI
 
 
@@ -60,6 +62,7 @@ class Standalone:
             "advertisedAddress": "127.0.0.1",  # the bookie then listens only there
             "allowLoopback": "true",
             "bkctl.refuseStrangers": "true",
+            _SHARED_DISK: "true",
         }
         try:
             self.directory.mkdir(0o700, parents=True, exist_ok=True)
@@ -68,6 +71,15 @@ class Standalone:
                 replace_file(self.conf, f"# The settings of the standalone bookie.\n{lines}")
         except OSError as error:
             raise BadInputError(f"cannot create {self.conf}: {error.strerror}; {advice}") from error
+
+    def missing_settings(self) -> list[str]:
+        """Return the settings that the file of an earlier release lacks, as KEY=VALUE.
+
+        They are not added to the file, because it belongs to the user. Raises BadInputError.
+        """
+        if _SHARED_DISK in config_file.read(self.conf).assignments:
+            return []
+        return [f"{_SHARED_DISK}=true"]
 
     def init_metadata(self, settings: BookieSettings) -> None:
         """Create the metadata store, unless it exists or the bookie has data that belongs to a lost one.

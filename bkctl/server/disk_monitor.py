@@ -13,6 +13,9 @@ Acknowledged entries therefore always fit into the entry logs, and a restart has
 directory becomes writable again when its usage is below diskUsageThreshold and 1.25 times the reserve is
 free. If all ledger directories were full, their combined usage must also be below diskUsageLwmThreshold.
 
+With bkctl.sharedDisk, the size of a file system is the bookie's own files plus the free space. Other files
+then matter only through the bytes that they leave free, here and for everything that reads the reports.
+
 A directory has *failed* if it has vanished, has been replaced (by an unmount, or a mount over it), or cannot
 be read and written. The first two conditions last until a restart, because the open files are on a missing
 disk and new ones would be created on the wrong file system. A directory that is *offline* is not accessed;
@@ -35,6 +38,7 @@ from bkctl.config.bookie import MIB, BookieSettings
 from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
 from bkctl.server.directories.threads import DirectoryThreads
+from bkctl.server.own_files import FileSizes, bytes_on_device, measure_files
 from bkctl.storage.fs import Fs, read_file
 
 _INDEX_RESERVE_BYTES = 64 * MIB  # for flushing memtables and compacting their files
@@ -126,6 +130,7 @@ class DiskMonitor:
         self._low = settings.disk_usage_max if low < 0 else low
         self._full: set[tuple[str, DirectoryRole]] = set()
         self._spaces: dict[str, DiskSpace] = {}
+        self._own_files: dict[str, FileSizes] = {path: {} for path, _ in self._directories}
         for path in settings.ledger_directories:
             if path not in offline:
                 with suppress(OSError):
@@ -221,6 +226,9 @@ class DiskMonitor:
 
     def _measure_space(self, path: str) -> tuple[int, int]:
         total, usable = self._fs.total_bytes(Path(path)), self._fs.usable_bytes(Path(path))
+        if self._settings.shared_disk:
+            self._own_files[path] = measure_files(os.path.join(path, "current"))
+            total = usable + bytes_on_device(os.stat(path).st_dev, self._own_files.values())
         self._spaces[path] = DiskSpace(total, usable)
         return total, usable
 

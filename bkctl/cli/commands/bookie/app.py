@@ -143,6 +143,7 @@ def start(
         if standalone is not None:
             standalone.write_conf()
             local = replace(local, conf=standalone.conf)
+            settings = [*standalone.missing_settings(), *settings]
         if accept_empty:
             settings = [*settings, "dataIntegrityChecking=true", "dataIntegrityStampMissingCookies=true"]
         if accept_missing:

@@ -1,0 +1,1 @@
+"""The directory that the tests put on the PYTHONPATH of their children."""
