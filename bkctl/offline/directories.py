@@ -61,8 +61,9 @@ class BookieDirectories:
         open_paths = dict(_open_paths())
         found = {}
         for directory in self.all_directories():
+            prefix = os.path.join(directory, "")  # as text, because a busy machine has many open files
             pid = _lock_holder(directory) or next(
-                (pid for path, pid in open_paths.items() if directory in path.parents), None
+                (pid for path, pid in open_paths.items() if path.startswith(prefix)), None
             )
             if pid is not None:
                 found[directory] = pid
@@ -83,14 +84,14 @@ def _lock_holder(directory: Path) -> int | None:
     return lock_holder(directory, directory / "ledgers" / "LOCK", directory / "locations" / "LOCK")
 
 
-def _open_paths() -> Iterator[tuple[Path, int]]:
+def _open_paths() -> Iterator[tuple[str, int]]:
     """Yield (path, pid) for the open files of the other processes that this one may inspect."""
     own = os.getpid()
     for pid in _numbers(Path("/proc")):
         if pid != own:
             for number in _numbers(Path(f"/proc/{pid}/fd")):
                 try:
-                    yield Path(os.readlink(f"/proc/{pid}/fd/{number}")), pid
+                    yield os.readlink(f"/proc/{pid}/fd/{number}"), pid
                 except OSError:
                     continue
 
