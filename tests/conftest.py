@@ -6,9 +6,7 @@ import gc
 import importlib
 import inspect
 import logging
-import os
 import signal
-import tempfile
 import warnings
 from collections.abc import Generator, Iterator
 from types import SimpleNamespace
@@ -24,23 +22,16 @@ from bkctl.storage.rocksdb import process as index_process
 from tests.support.ci_selection import CiSelection
 from tests.support.index_process_pool import IndexProcessPool
 from tests.support.name_server import name_server  # noqa: F401 # a fixture
+from tests.support.tiers import Tier, tier_of
 from tests.support.virtual_time import InstantLoop
 from tests.support.zookeeper_server import ZooKeeperServer
 
-pytest_plugins = ["tests.support.tiers"]
+pytest_plugins = ["tests.support.tiers", "tests.support.isolation", "tests.support.boundary"]
 
 # A test run in the background of a shell ignores SIGINT, and so would the programs that it starts.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # as under nohup; a handler is not inherited
     signal.signal(signal.SIGHUP, lambda *_: None)
-
-# `autorecovery start` lowers its own priority to nice 10, so concurrent tests at nice 0 would starve it.
-# All tests therefore run at nice 9. That is not 10, so that a test can check that the command lowers it.
-os.nice(max(0, 9 - os.nice(0)))
-
-# Commands write their undo logs there.
-_state = tempfile.TemporaryDirectory(prefix="bkctl-state-")
-os.environ["XDG_STATE_HOME"] = _state.name
 
 # A test's result must depend neither on the machine's load nor on random examples.
 # `pytest --hypothesis-profile default` draws anew.
@@ -156,13 +147,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _group(item: pytest.Item) -> str | None:
     """Return the group whose tests share a worker, because they share a fixture such as a cluster.
 
-    A slow or long test without such a fixture has no group, so that its module is spread over all workers.
+    Outside the default tier, a test without such a fixture has no group, so that any worker may run it.
     """
     fixtures = item._fixtureinfo.name2fixturedefs.values() if isinstance(item, pytest.Function) else ()
     scopes = {definitions[-1].scope for definitions in fixtures}
     if "package" in scopes:
         return str(item.path.parent)
-    if "module" in scopes or not any(map(item.get_closest_marker, ("slow", "long"))):
+    if "module" in scopes or tier_of(item) is Tier.DEFAULT:
         return str(item.path)
     return None
 

@@ -11,7 +11,7 @@ import pytest
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z")
 ONCE = ["gcWaitTime=600000"]  # only explicitly requested garbage collections run

@@ -2,13 +2,9 @@
 
 from pathlib import Path
 
-import pytest
-
 from bkctl.client import BlockingBookKeeper
 from bkctl.operations import BlockingBookKeeperAdmin
 from tests.support.bookie_process import BookieProcess, bookies
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_running_bookie_is_controlled(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.certificates import authority
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 SOON = ("openLedgerRereplicationGracePeriod=500", "lockReleaseOfFailedLedgerGracePeriod=1000")
 

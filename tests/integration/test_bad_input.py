@@ -9,8 +9,6 @@ import pytest
 
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 
-pytestmark = pytest.mark.slow
-
 
 def refused_start(tmp_path: Path, *arguments: str) -> tuple[int, str]:
     """Start a bookie that must fail, and return its exit code and the last line of stderr."""

@@ -24,7 +24,7 @@ from tests.support.command_line import CommandLine, interrupted
 from tests.support.polling import eventually
 from tests.support.ports import free_port
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture

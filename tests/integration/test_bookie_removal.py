@@ -17,7 +17,7 @@ from tests.integration.replication import assert_fully_replicated, count_ledgers
 from tests.support.bookie_process import bookies
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def written(uri: str, count: int) -> None:

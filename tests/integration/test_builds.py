@@ -4,13 +4,9 @@ import json
 import shutil
 from pathlib import Path
 
-import pytest
-
 from bkctl import __version__
 from bkctl.runtime.build import build_id, hash_sources
 from tests.support.bookie_process import BookieProcess, bkctl
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_bookie_reports_the_build_that_it_started_with(tmp_path):

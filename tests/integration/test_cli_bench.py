@@ -8,7 +8,7 @@ import pytest
 from tests.support.command_line import CommandLine, interrupted
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 RESULT = [
     "entries",

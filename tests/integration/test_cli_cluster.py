@@ -13,7 +13,7 @@ from tests.support.command_line import CommandLine, children, gone, interrupted,
 from tests.support.polling import eventually
 from tests.support.ports import port_below_a_taken_one
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 Up = Callable[..., "subprocess.Popen[bytes]"]
 

@@ -1,4 +1,4 @@
-"""`bkctl demo`: the whole story, and that it cleans up however it ends."""
+"""`bkctl demo` cleans up however it ends. tests/end_to_end checks its acts."""
 
 import signal
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.command_line import CommandLine, gone, interrupted, said
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def bookies_below(directory: Path) -> list[psutil.Process]:
@@ -16,15 +16,6 @@ def bookies_below(directory: Path) -> list[psutil.Process]:
     return [
         p for p in psutil.process_iter(["cmdline"]) if str(directory) in " ".join(p.info["cmdline"] or ())
     ]
-
-
-def test_every_act_holds_and_nothing_is_left_behind(bkctl: CommandLine) -> None:
-    acts = bkctl.items("demo")
-    assert [act["state"] for act in acts] == ["ok"] * 10
-    assert "LedgerFenced" in acts[4]["detail"]
-    killed = acts[2]["detail"].split()[-3]
-    assert acts[6]["detail"].endswith(f"{killed} is no longer needed")
-    assert bkctl.left_behind() == []
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])

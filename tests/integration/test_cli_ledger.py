@@ -15,8 +15,6 @@ from bkctl.client.bookkeeper import BookKeeper
 from tests.support.command_line import COMMAND, CommandLine, interrupted, said
 from tests.support.polling import eventually
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def bkctl(local_cluster: CommandLine) -> CommandLine:

@@ -18,7 +18,7 @@ from tests.support.polling import eventually
 from tests.support.zookeeper_server import ZooKeeperServer
 from tests.unit.offline.bookie_disks import changed_locations
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 COUNT = 500
 _roots = (f"/inspection{n}" for n in count())

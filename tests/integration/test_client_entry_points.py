@@ -33,7 +33,7 @@ from tests.support.polling import eventually
 from tests.support.ports import free_port
 from tests.support.secured_zookeeper import SecuredZooKeeper
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.zookeeper]
+pytestmark = [pytest.mark.long, pytest.mark.zookeeper]
 
 _LEFT, _RIGHT = BookieId("left-1"), BookieId("right")
 _ADDRESSES = {_LEFT: "127.0.0.1", _RIGHT: "127.0.0.2", "left-2": "127.0.0.3"}

@@ -9,7 +9,7 @@ import pytest
 from bkctl.client.bookkeeper import BookKeeper
 from tests.support.bookie_process import BookieProcess, bkctl
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 LEDGERS, ENTRIES = 20, 50
 IN_PYTHON = ("env", "BKCTL_NATIVE=0")

@@ -18,8 +18,6 @@ from tests.integration.terminal import PATIENCE_S, Terminal
 from tests.support.bookie_process import bkctl
 from tests.support.polling import eventually
 
-pytestmark = pytest.mark.slow
-
 SCRIPTS = Path(__file__).parents[2] / "completions"
 BOOKIES = [BookieId(f"b{n}.example.org:3181") for n in (1, 2)]
 LEDGERS = [4711, 4712, 4850]

@@ -19,7 +19,7 @@ from tests.support.zookeeper_server import ZooKeeperServer
 
 ROUNDS = int(os.environ.get("BKCTL_CRASH_ROUNDS", "3"))
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(600 + 30 * ROUNDS)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600 + 30 * ROUNDS)]
 
 
 def payload(seed: int, number: int) -> bytes:

@@ -19,7 +19,7 @@ from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 from tests.support.bookie_process import BookieProcess, bookies, numbered
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 CLOSED, COUNT = 6, 300  # ledgers, entries of each
 VICTIM = BookieId("bookie-1")

@@ -9,7 +9,7 @@ from tests.support.bookie_process import bookies, numbered
 from tests.support.command_line import interrupted
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 HTTP = ("httpServerEnabled=true", "httpServerHost=127.0.0.1", "httpServerPort=0")
 

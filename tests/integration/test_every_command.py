@@ -34,8 +34,6 @@ from tests.integration.every_command import (
 from tests.support.command_line import CommandLine, has_begun, interrupted
 from tests.support.polling import eventually
 
-pytestmark = pytest.mark.slow
-
 SHAPES = json.loads((Path(__file__).parents[1] / "golden/data/command_shapes.json").read_text())
 LEAVES = [" ".join(node.path) for node in nodes() if not isinstance(node.command, click.Group)]
 

@@ -4,12 +4,8 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
-import pytest
-
 from tests.support.command_line import CommandLine, interrupted
 from tests.support.polling import eventually
-
-pytestmark = pytest.mark.slow
 
 Ask = Callable[[], str]
 

@@ -9,7 +9,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from tests.support.bookie_process import bookies
 from tests.support.zookeeper_server import ZooKeeperServer
 
-pytestmark = [pytest.mark.slow, pytest.mark.zookeeper]
+pytestmark = pytest.mark.zookeeper
 
 COUNT = 200
 SESSION_MS = 60_000  # no session expires while the store stalls

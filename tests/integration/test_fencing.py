@@ -9,8 +9,6 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import LedgerFencedError
 from tests.support.bookie_process import bookies
 
-pytestmark = pytest.mark.slow
-
 
 async def fence_a_busy_writer(uri: str) -> None:
     """B recovers while A writes. All later adds of A fail, and a third client agrees on the end."""

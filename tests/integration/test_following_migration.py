@@ -26,7 +26,7 @@ from tests.support.pulsar_migration import Coordinator, coordinator_of, oxia
 
 __all__ = ["oxia"]
 
-pytestmark = [pytest.mark.slow, pytest.mark.zookeeper]
+pytestmark = pytest.mark.zookeeper
 
 NAME = BookieId("bookie-1")
 ONE_REPLICA = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}

@@ -27,7 +27,7 @@ from tests.integration.small_disk import SETTINGS, mounted, unmount
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.polling import eventually_async
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 CYCLES = int(os.environ.get("BKCTL_FULL_DISK_CYCLES", "2"))
 MIB = 1 << 20

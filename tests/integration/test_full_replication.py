@@ -12,7 +12,7 @@ from tests.support.bookie_process import BookieProcess, bookies
 from tests.support.polling import eventually, eventually_async
 from tests.support.replicas import replicas_by_ledger
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 COUNT = 20_000  # of 1 KiB: more than the sockets to one bookie hold
 SHORT_LEDGERS = 10

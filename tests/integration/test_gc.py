@@ -16,7 +16,7 @@ from bkctl.types import LedgerId
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 SETTINGS = [
     "gcWaitTime=200",

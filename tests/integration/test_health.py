@@ -11,7 +11,7 @@ from tests.support.bookie_process import BookieProcess
 from tests.support.command_line import COMMAND_TIMEOUT_S, CommandLine, interrupted
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def health(bkctl: CommandLine, uri: str) -> tuple[int, dict[str, list[str]]]:

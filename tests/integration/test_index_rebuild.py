@@ -10,7 +10,7 @@ import pytest
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 SETTINGS = ("flushInterval=200", "logSizeLimit=65536", "dbStorage_writeCacheMaxSizeMb=4")
 LINES = 1500

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.bookie_process import bkctl, bookies
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 FRAME_BYTES = 16 << 20
 

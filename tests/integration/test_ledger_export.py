@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.bookie_process import bkctl, bookies
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def rows(*words: str, stdin: bytes = b"", code: int = 0) -> list[dict[str, Any]]:

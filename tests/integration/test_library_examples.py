@@ -12,8 +12,6 @@ from bkctl.operations import BookKeeperAdmin
 from tests.support.bookie_process import bookies
 from tests.support.command_line import said
 
-pytestmark = pytest.mark.slow
-
 TOP = Path(__file__).parents[2]
 EXAMPLES = {
     f"{page} {number}": code

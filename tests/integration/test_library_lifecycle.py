@@ -21,8 +21,6 @@ from bkctl.errors import (
 from bkctl.streams import BlockingLogNamespace, Dlsn, LedgerShape, LogNamespace
 from tests.support.command_line import CommandLine
 
-pytestmark = pytest.mark.slow
-
 TIMEOUT_S = 60
 SHAPE = LedgerShape(1, 1, 1)
 

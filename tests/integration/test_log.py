@@ -12,8 +12,6 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.streams import BlockingLogNamespace, Dlsn
 from tests.support.command_line import CommandLine
 
-pytestmark = pytest.mark.slow
-
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
 

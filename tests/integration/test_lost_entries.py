@@ -18,7 +18,7 @@ from tests.support.bookie_process import bkctl, bookies
 from tests.support.polling import eventually
 from tests.support.replicas import corrupt
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 LINES = [f"entry-{n}-".ljust(10_000, "x") for n in range(300)]
 

@@ -7,7 +7,7 @@ import pytest
 from benchmarks.measurements.many_ledgers import write_ledgers
 from benchmarks.measurements.top_scale import run_command
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 FEW, MANY = 2_000, 20_000
 GROWTH_MAX_MIB = 8.0  # a leaf of the store's tree lists 10,000 ids; rows of all ledgers would take 40

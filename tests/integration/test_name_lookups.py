@@ -10,7 +10,7 @@ from bkctl.errors import BookieExitCode
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.fault("F73")]
+pytestmark = pytest.mark.fault("F73")
 
 WITHOUT_NAME_SERVER = """
 import socket, sys, threading

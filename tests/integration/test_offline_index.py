@@ -11,7 +11,7 @@ import pytest
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 WRITE = ("-E", "1", "-Q", "1", "-A", "1")
 SETTINGS = ("flushInterval=200", "logSizeLimit=65536", "dbStorage_writeCacheMaxSizeMb=4")

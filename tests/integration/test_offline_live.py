@@ -11,7 +11,7 @@ from tests.support.bookie_process import bkctl, bookies
 from tests.support.polling import eventually
 from tests.unit.offline.sample_files import tree_hash
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def items(*arguments: str) -> tuple[list[dict[str, Any]], str]:

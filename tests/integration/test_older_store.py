@@ -18,7 +18,7 @@ from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.polling import eventually
 from tests.support.zookeeper_server import ZooKeeperServer
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 SETTINGS = ["gcOverreplicatedLedgerWaitTime=1"]
 

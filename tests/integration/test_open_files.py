@@ -12,7 +12,7 @@ from bkctl.client.blocking import BlockingBookKeeper
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 CLIENTS = 300
 SETTINGS = ["flushInterval=50", "diskCheckInterval=50", "httpServerEnabled=true", "httpServerPort=0"]

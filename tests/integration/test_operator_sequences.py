@@ -1,11 +1,7 @@
 """Sequences of commands that combine features, with real bookies."""
 
-import pytest
-
 from tests.support.bookie_process import bookies
 from tests.support.polling import eventually
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_new_ledger_does_not_inherit_the_entries_of_a_deleted_one_with_its_id(bkctl, tmp_path):

@@ -17,8 +17,6 @@ from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
 from tests.unit.metadata.world import METADATA
 
-pytestmark = pytest.mark.slow
-
 SETTINGS = ("zkTimeout=30000", "autoRecoveryDaemonEnabled=true", "lostBookieRecoveryDelay=0")
 CLOSED = METADATA.with_closed(EntryId(0), 1)
 REPAIR_S = 300.0

@@ -8,7 +8,7 @@ from tests.support.bookie_process import bkctl, bookies
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.fault("F80")]
+pytestmark = pytest.mark.fault("F80")
 
 LEDGERS = 12
 

@@ -21,7 +21,6 @@ from tests.support.pulsar_migration import PARTICIPANTS, TARGET, cluster_at, uri
 
 __all__ = ["uri"]
 
-pytestmark = pytest.mark.slow
 
 NAME = BookieId("bookie-1")
 ONE_REPLICA = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}

@@ -15,7 +15,7 @@ from tests.integration.small_disk import SETTINGS, mounted
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.polling import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 LEDGERS, ENTRIES, ENTRY_BYTES = 36, 16, 65_536
 

@@ -20,10 +20,9 @@ from bkctl.client import BlockingBookKeeper
 from bkctl.streams import BlockingLogNamespace
 from tests.support.bookie_process import bookies, suspend_client
 from tests.support.command_line import CommandLine
+from tests.support.forking.process import path_with_bkctl
 from tests.support.manual import DOCS, TerminalCommand, missing_lines, steps_of
 from tests.support.polling import eventually
-
-pytestmark = pytest.mark.slow
 
 SCRIPTS = DOCS / "admin/scripts.md"
 ELECTION = DOCS / "library/leader-election.md"
@@ -41,7 +40,7 @@ class Recipes:
     def __init__(self, directory, uri, cluster, logs, stack):
         self.directory, self.uri, self.bookies, self.logs, self._stack = directory, uri, cluster, logs, stack
         environment = CommandLine.below(directory).environment
-        path = f"{Path(sys.executable).parent}:{environment['PATH']}"
+        path = path_with_bkctl()
         self._environment = environment | {"PATH": path, "BKCTL_METADATA_URI": uri}
         for page in (SCRIPTS, ELECTION):
             for text, name in _PROGRAM.findall(page.read_text()):

@@ -4,16 +4,12 @@ import asyncio
 import signal
 from pathlib import Path
 
-import pytest
-
 from bkctl.formats.service_info import BookieServiceInfo
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.polling import eventually_async
-
-pytestmark = pytest.mark.slow
 
 ME = BookieId("bookie-1")
 

@@ -9,8 +9,6 @@ from bkctl.metadata.cookies import CookieManager
 from tests.integration.every_command import run
 from tests.support.bookie_process import BookieProcess, bkctl
 
-pytestmark = pytest.mark.slow
-
 
 def test_a_renamed_bookie_has_its_entries_and_its_ledgers_know_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -14,7 +14,7 @@ from tests.support.bookie_process import bkctl, bookies
 from tests.support.polling import eventually
 from tests.support.zookeeper_server import ZooKeeperServer
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.zookeeper]
+pytestmark = [pytest.mark.long, pytest.mark.zookeeper]
 
 
 def is_at_prompt(text: str) -> bool:

@@ -2,13 +2,9 @@
 
 from pathlib import Path
 
-import pytest
-
 from tests.support.bookie_process import BookieProcess, bookies
 from tests.support.command_line import CommandLine
 from tests.support.polling import eventually
-
-pytestmark = pytest.mark.slow
 
 SETTINGS = [
     "autoRecoveryDaemonEnabled=true",

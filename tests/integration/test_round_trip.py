@@ -21,7 +21,7 @@ from tests.support.bookie_process import bkctl, bookies
 ENTRIES = int(os.environ.get("BKCTL_ROUND_TRIP_ENTRIES", "20000"))
 _CHUNK_ENTRIES = 1000
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(600 + ENTRIES // 100)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600 + ENTRIES // 100)]
 
 
 def framed_entries(count: int, seed: int = 7) -> Iterator[bytes]:

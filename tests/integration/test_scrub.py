@@ -15,7 +15,7 @@ from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 from tests.support.bookie_process import BookieProcess, bookies
 from tests.support.polling import eventually_async
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 DIGESTS = (DigestType.CRC32C, DigestType.CRC32, DigestType.MAC, DigestType.CRC32C)
 ENTRIES = 1500

@@ -8,7 +8,7 @@ import pytest
 from bkctl.cli.exit_codes import ExitCode
 from tests.support.command_line import CommandLine
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def test_an_operator_may_do_all_a_reader_may_read_and_an_unauthenticated_client_nothing(

@@ -6,8 +6,6 @@ import signal
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from bkctl.formats.service_info import BookieServiceInfo, Endpoint
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
@@ -16,8 +14,6 @@ from tests.support.bookie_process import bookies
 from tests.support.command_line import CommandLine, interrupted
 from tests.support.polling import eventually
 from tests.support.ports import free_port
-
-pytestmark = pytest.mark.slow
 
 
 async def judged_beside_a_dead_one(bkctl: CommandLine, uri: str) -> "subprocess.CompletedProcess[bytes]":

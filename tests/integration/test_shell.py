@@ -11,8 +11,6 @@ import pytest
 from bkctl.client.bookkeeper import BookKeeper
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 
-pytestmark = pytest.mark.slow
-
 Cluster = tuple[str, list[BookieProcess]]
 
 

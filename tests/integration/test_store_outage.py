@@ -16,7 +16,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from tests.support.bookie_process import BookieProcess, bookies
 from tests.support.zookeeper_server import ZooKeeperServer
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.zookeeper]
+pytestmark = [pytest.mark.long, pytest.mark.zookeeper]
 
 SESSION_MS = 1_000
 

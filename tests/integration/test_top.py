@@ -23,7 +23,7 @@ from tests.support.command_line import COMMAND, COMMAND_TIMEOUT_S
 from tests.support.polling import eventually
 from tests.unit.tui import recorded
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 RESTORED = {"alternate_on": "0", "cursor_flag": "1", "mouse_any_flag": "0"}
 

@@ -14,7 +14,7 @@ from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.command_line import COMMAND
 from tests.support.replicas import corrupt
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from tests.support.command_line import COMMAND, COMMAND_TIMEOUT_S, gone
 from tests.support.polling import eventually_async
 from tests.unit.tui import recorded
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 EMPTY_BYTES_MAX = 10_000  # a screenshot of an empty page has about 2,000
 

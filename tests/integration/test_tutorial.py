@@ -7,15 +7,11 @@ import contextlib
 import re
 import shlex
 import sys
-from pathlib import Path
-
-import pytest
 
 from tests.integration.terminal import Terminal
+from tests.support.forking.process import path_with_bkctl
 from tests.support.manual import DOCS, TerminalCommand, missing_lines, steps_of
 from tests.support.polling import eventually
-
-pytestmark = pytest.mark.slow
 
 STEPS = list(steps_of(DOCS / "tutorial.md"))
 CODES = {"bkctl health": 10, "bkctl ledger diagnose 0": 10, 'echo "one more" | bkctl ledger write 0': 8}
@@ -40,7 +36,7 @@ class Reader:
 
     def __init__(self, bkctl, directory, stack):
         self._directory, self._stack = directory, stack
-        path = f"{Path(sys.executable).parent}:{bkctl.environment['PATH']}"
+        path = path_with_bkctl()
         self._environment = bkctl.environment | {"PATH": path}
         self.writer = self.follower = self.top = None
         self.printed = {}

@@ -3,12 +3,8 @@
 import json
 from pathlib import Path
 
-import pytest
-
 from tests.support.bookie_process import bookies
 from tests.support.command_line import CommandLine
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_deleted_ledger_comes_back_until_its_entries_are_collected(tmp_path: Path) -> None:

@@ -10,8 +10,6 @@ import pytest
 from bkctl.__main__ import main
 from tests.support.bookie_process import READY_S_MAX
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize(
     "command",

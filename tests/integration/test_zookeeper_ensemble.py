@@ -20,7 +20,7 @@ from tests.support.bookie_process import bookies
 from tests.support.polling import eventually_async
 from tests.support.zookeeper_ensemble import ZooKeeperEnsemble
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.zookeeper]
+pytestmark = [pytest.mark.long, pytest.mark.zookeeper]
 
 SESSION_MS = 6_000
 REACHABLE = "bkctl_health_metadata_reachable"

@@ -6,17 +6,16 @@ import select
 import signal
 import sqlite3
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import psutil
 
 from bkctl.formats import service_uri
+from tests.support.forking.process import COMMAND, run_bkctl, start_bkctl
 from tests.support.polling import eventually
 
 READY_S_MAX = 300.0  # allows for a busy machine; an early exit is noticed at once
-_BKCTL = [sys.executable, "-m", "bkctl"]
 
 unexpected_exits: list[str] = []
 """The names of the processes that had already exited with an error when a test stopped or killed them."""
@@ -24,9 +23,7 @@ unexpected_exits: list[str] = []
 
 def bkctl(*arguments: str, stdin: bytes = b"", timeout_s: float = 180) -> subprocess.CompletedProcess[bytes]:
     """Run one bkctl command to completion."""
-    return subprocess.run(
-        [*_BKCTL, *arguments], input=stdin, capture_output=True, timeout=timeout_s, check=False
-    )
+    return run_bkctl(arguments, input=stdin, capture_output=True, timeout=timeout_s, check=False)
 
 
 def numbered(directory: Path, name: str, count: int) -> list[Path]:
@@ -60,7 +57,7 @@ class BookieProcess:
         self.directory = directory
         self.log = log or directory / "bookie.log"
         self.prefix = prefix
-        self.program: Sequence[str] = _BKCTL  # the command that receives bkctl's arguments
+        self.program: Sequence[str] = COMMAND  # the command that receives bkctl's arguments
         self.verb: Sequence[str] = ("bookie", "start")
         self.arguments = [
             "-u", uri, "-p", str(port), "--bookie-id", name,
@@ -87,9 +84,12 @@ class BookieProcess:
     def start(self, *, wait: bool = True) -> None:
         assert self.process is None, f"{self.name} runs already"
         self.directory.mkdir(parents=True, exist_ok=True)
-        command = [*self.prefix, *self.program, *self.verb, *self.arguments]
+        program, arguments = [*self.prefix, *self.program], [*self.verb, *self.arguments]
         with open(self.log, "ab") as log:
-            self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log)
+            if program == COMMAND:
+                self.process = start_bkctl(arguments, stdout=subprocess.PIPE, stderr=log)
+            else:
+                self.process = subprocess.Popen([*program, *arguments], stdout=subprocess.PIPE, stderr=log)
         if wait:
             self.wait_ready()
 

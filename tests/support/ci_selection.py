@@ -6,7 +6,7 @@ A test name selects the first case of a parametrized test; `name[text]` selects 
 contains `text`, and `ALL` selects every test of the module.
 
 Every interop module, and every module whose tests are all marked `long`, must belong to a feature.
-Modules with only some long tests need no entry, because `make test` runs the others.
+Modules with only some long tests need no entry, because CI runs the others in their tiers.
 """
 
 from collections.abc import Sequence
@@ -70,7 +70,7 @@ LONG: Features = {
         "integration/test_cli_cluster.py": ["test_detached_clusters_run_until_down"],
     },
     "Demo": {
-        "integration/test_cli_demo.py": ["test_every_act_holds_and_nothing_is_left_behind"],
+        "integration/test_cli_demo.py": ["test_a_demo_that_is_interrupted_cleans_up"],
     },
     "Ledger inspection": {
         "integration/test_cli_ledger_inspection.py": ["test_entries_that_a_disk_lost_and_that_rotted"],

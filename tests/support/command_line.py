@@ -6,14 +6,15 @@ import os
 import re
 import signal
 import subprocess
-import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import psutil
 
-COMMAND = [sys.executable, "-m", "bkctl"]
+from tests.support.forking.process import COMMAND as COMMAND
+from tests.support.forking.process import run_bkctl, start_bkctl
+
 COMMAND_TIMEOUT_S = 60.0
 
 
@@ -41,8 +42,8 @@ class CommandLine:
         return {key: value for key, value in os.environ.items() if not key.startswith("BKCTL_")} | own
 
     def run(self, *arguments: str, stdin: bytes = b"") -> "subprocess.CompletedProcess[bytes]":
-        return subprocess.run(
-            [*COMMAND, *arguments],
+        return run_bkctl(
+            arguments,
             input=stdin,
             capture_output=True,
             env=self.environment,
@@ -58,7 +59,7 @@ class CommandLine:
 
     def start(self, *arguments: str, **settings: Any) -> "subprocess.Popen[bytes]":
         settings = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | settings
-        process = subprocess.Popen([*COMMAND, *arguments], env=self.environment, **settings)
+        process = start_bkctl(arguments, env=self.environment, **settings)
         self.started.append(process)
         return process
 

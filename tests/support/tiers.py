@@ -1,4 +1,7 @@
-"""A pytest plugin that assigns each test to one tier, and selects tiers with `--tier default,system`."""
+"""A pytest plugin that assigns each test to one tier, and selects tiers with `--tier default,system`.
+
+PYTEST_DONT_REWRITE, because conftest.py imports this module before pytest loads it as a plugin.
+"""
 
 import enum
 import shutil

@@ -12,7 +12,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.upstream import launcher, shim
+from tests.support.forking.server import preload
+from tests.upstream import shim
 from tests.upstream.classes import CLASSES, TestClass
 from tests.upstream.report import Report, is_unexpected
 from tests.upstream.results import Results
@@ -54,7 +55,7 @@ def _default_directory() -> Path:
 
 def _run(classes: list[TestClass], results: Results, *, java: bool) -> None:
     built = shim.build()
-    launcher.preload()
+    preload()
     for tested in classes:
         known, complete = results.read(tested.name)
         repeated = {test for test, result in known.items() if is_unexpected(tested, test, result)}

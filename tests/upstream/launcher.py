@@ -6,32 +6,18 @@ pid and then the stdout of the process. The connection closes when the process e
 
 import asyncio
 import contextlib
-import gc
-import importlib
 import os
-import pkgutil
 import signal
 import socketserver
 import sys
 from pathlib import Path
 
-import bkctl
 from bkctl.__main__ import main
 from bkctl.autorecovery.auditor.auditor import Auditor
 from bkctl.autorecovery.worker.replication_worker import ReplicationWorker
 
-_UNUSED = ("bkctl.tui", "bkctl.bench", "bkctl.native.")
 # Some tests run an auditor without a worker, or a worker without an auditor. bkctl has no setting for that.
 _DISABLED = {"auditor": ReplicationWorker, "worker": Auditor}
-
-
-def preload() -> None:
-    """Import bkctl and its dependencies, so that the forked processes do not."""
-    for module in pkgutil.walk_packages(bkctl.__path__, "bkctl."):
-        if not module.name.startswith(_UNUSED):
-            importlib.import_module(module.name)
-    importlib.import_module("uvloop")
-    gc.freeze()
 
 
 async def _idle(_self: object) -> None:

@@ -14,12 +14,13 @@ import subprocess
 import sys
 import zlib
 from contextlib import suppress
-from functools import wraps
+from functools import partial, wraps
 from importlib.util import find_spec
 from time import sleep
 
 _SAVE_INTERVAL_S = 0.1
 _INDEX_PROGRAM = "bkctl.storage.rocksdb.worker import main"
+_FORK_SERVER = "tests.support.forking.server"
 _PACKAGE = os.path.realpath(f"{__file__}/../../../bkctl")
 
 
@@ -103,7 +104,10 @@ def _start(directory):
 
         worker.send = log.save_before(worker.send)
     elif "PYTEST_CURRENT_TEST" in os.environ:  # a test has started this process, and may kill it
-        _thread.start_new_thread(log.save_periodically, ())
+        start_saving = partial(_thread.start_new_thread, log.save_periodically, ())
+        start_saving()
+        if _FORK_SERVER in command:  # a thread does not survive a fork
+            os.register_at_fork(before=log.save, after_in_child=start_saving)
 
 
 if "TEST_COVERAGE_DIR" in os.environ and find_spec("coverage"):  # some tests create a virtual environment

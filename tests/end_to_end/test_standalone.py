@@ -8,8 +8,6 @@ import pytest
 
 from tests.support.command_line import CommandLine, interrupted
 
-pytestmark = pytest.mark.slow
-
 LINES = b"1\n2\n3\n"
 
 

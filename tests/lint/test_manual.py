@@ -1,0 +1,72 @@
+"""The manual's links, tables and module names agree with the code and with each other."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from bkctl.cli.exit_codes import BOOKIE_START_MEANINGS, MEANINGS
+from tests.support.manual import DOCS, ROOT
+
+README = ROOT / "README.md"
+PAGES = [README, *sorted(DOCS.rglob("*.md"))]
+
+
+@pytest.mark.parametrize(
+    ("heading", "meanings"), [("Exit codes", MEANINGS), ("Exit codes of a bookie", BOOKIE_START_MEANINGS)]
+)
+def test_the_exit_code_tables_match_the_code(heading: str, meanings: dict[int, str]) -> None:
+    section = (DOCS / "reference/cli.md").read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    rows = re.findall(r"(?m)^\| (\d+) \| (.*) \|$", section)
+    assert {int(code): text for code, text in rows} == meanings
+
+
+@pytest.mark.parametrize(
+    "page",
+    [*PAGES, ROOT / "DESIGN.md", ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"],
+    ids=lambda page: page.name,
+)
+def test_every_link_leads_to_a_file_and_a_heading(page: Path) -> None:
+    for link in re.findall(r"\]\((?!https?:)([^)]+)\)", page.read_text()):
+        name, _, anchor = link.partition("#")
+        target = page.parent / name if name else page
+        assert target.exists(), link
+        if anchor:
+            headings = re.findall(r"(?m)^#+ (.*)$", target.read_text())
+            assert anchor in {re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in headings}, (
+                link
+            )
+
+
+def test_the_readme_links_to_every_page() -> None:
+    linked = {ROOT / link for link in re.findall(r"\]\(([^)#]+)", README.read_text())}
+    assert set(DOCS.rglob("*.md")) - linked == set()
+
+
+def test_the_design_is_an_introduction_of_at_most_25_kb() -> None:
+    assert (ROOT / "DESIGN.md").stat().st_size <= 25_000, "move the details to docs/internals"
+
+
+def test_every_module_that_the_design_names_exists() -> None:
+    text = "".join(page.read_text() for page in (ROOT / "DESIGN.md", *DOCS.glob("internals/*.md")))
+    names = set(re.findall(r"`([a-z_]+(?:/[a-z_0-9]+)+)(?:\.py)?`", text))
+    paths = {name: ROOT / ("" if name.startswith(("tests/", "bkctl/")) else "bkctl") / name for name in names}
+    assert len(paths) > 40
+    assert [
+        name for name, path in paths.items() if not (path.is_dir() or path.with_suffix(".py").exists())
+    ] == []
+
+
+def labelled_rows(text: str, heading: str) -> dict[str, dict[str, str]]:
+    """Return the table that starts with `heading`, by row label and column heading."""
+    lines = text[text.index(heading) :].partition("\n\n")[0].splitlines()
+    (_, *columns), _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
+    return {label: dict(zip(columns, cells, strict=True)) for label, *cells in rows}
+
+
+def test_the_headline_figures_are_those_of_the_performance_page() -> None:
+    measured = labelled_rows((ROOT / "docs/performance.md").read_text(), "| Workload | Entries/s |")
+    headline = labelled_rows(README.read_text(), "| Workload |")
+    assert len(headline) == 3
+    for label, figures in headline.items():
+        assert figures.items() <= measured[label].items(), label

@@ -1,0 +1,105 @@
+"""A pytest plugin that keeps `make test` free of other programs and of expensive tests.
+
+A test of the default tier fails if it starts a program that not every Linux has. Its PATH has only the
+allowed programs, so the same holds for its children. With `--strict-tiers`, as in CI, a test also fails if it
+is skipped, or if it takes too much CPU time for that tier.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Generator, Sequence
+from pathlib import Path
+
+import pytest
+
+from tests.support.tiers import Tier, tier_of
+
+BASIC_PROGRAMS = (
+    "basename", "cat", "chmod", "cp", "cut", "dirname", "echo", "env", "false", "grep", "head", "ln", "ls",
+    "mkdir", "mkfifo", "mv", "printf", "readlink", "rm", "sed", "seq", "sh", "sleep", "sort", "tail", "tee",
+    "test", "touch", "tr", "true", "uname", "uniq", "wc", "xargs", "yes",
+)  # fmt: skip
+CPU_S_MAX = 30.0  # several times the most expensive test on a slow processor
+_ADVICE = "mark the test `system`, so that it runs in `make test-system`"
+
+
+class _Boundary:
+    def __init__(self, directory: Path, *, strict: bool) -> None:
+        self._strict = strict
+        self._full_path = os.environ.get("PATH", os.defpath)
+        self._basic_path = f"{Path(sys.executable).parent}{os.pathsep}{directory}"
+        for name in BASIC_PROGRAMS:
+            if program := shutil.which(name):
+                (directory / name).symlink_to(os.path.abspath(program))
+        self._is_enforced = False
+        self._violations: list[str] = []
+        self._cpu_s_at_start = 0.0
+
+    def record_start(self, program: str) -> None:
+        """Record the start of an installed program. Tests may run their own files, and missing programs."""
+        installed = shutil.which(os.path.basename(program), path=f"{self._full_path}:/usr/sbin:/sbin")
+        if not self._is_enforced or installed is None:
+            return
+        if shutil.which(os.path.basename(program), path=self._basic_path):
+            return
+        found = shutil.which(program)
+        if found is None or os.path.samefile(found, installed):
+            self._violations.append(f"it starts {program}, which `make test` must not need; {_ADVICE}")
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        is_default = tier_of(item) is Tier.DEFAULT
+        if is_default != self._is_enforced:  # otherwise, a shared fixture may have extended the PATH
+            self._is_enforced = is_default
+            os.environ["PATH"] = self._basic_path if is_default else self._full_path
+        self._cpu_s_at_start = _cpu_s()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(
+        self, item: pytest.Item
+    ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        report = yield
+        violations, self._violations = self._violations, []
+        if self._strict and report.skipped and tier_of(item) is not Tier.SEPARATE:
+            violations.append("it was skipped, but CI must run every test")
+        cpu_s = _cpu_s() - self._cpu_s_at_start
+        if self._strict and self._is_enforced and report.when == "call" and cpu_s > CPU_S_MAX:
+            violations.append(f"it took {cpu_s:.0f} s of CPU time; make it cheaper, or {_ADVICE}")
+        if violations:
+            report.longrepr = "\n".join([*dict.fromkeys(violations), report.longreprtext])
+            report.outcome = "failed"
+        return report
+
+
+def _cpu_s() -> float:
+    """Return the CPU time of this process, and of the children that it has waited for."""
+    times = os.times()
+    return times.user + times.system + times.children_user + times.children_system
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--strict-tiers", action="store_true", help="fail skipped tests, and expensive ones in `make test`"
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    directory = tempfile.TemporaryDirectory(prefix="bkctl-programs-")
+    config.add_cleanup(directory.cleanup)
+    boundary = _Boundary(Path(directory.name), strict=config.getoption("strict_tiers"))
+    config.pluginmanager.register(boundary)
+
+    # An audit hook would also see each start, but it slows down every call of `id` and `sys._getframe`.
+    start = subprocess.Popen.__init__
+
+    def record_and_start(
+        process: subprocess.Popen, args: Sequence[str], *more: object, **options: object
+    ) -> None:
+        program = args if isinstance(args, str | bytes | os.PathLike) else args[0]
+        boundary.record_start("sh" if options.get("shell") else os.fsdecode(program))
+        start(process, args, *more, **options)
+
+    subprocess.Popen.__init__ = record_and_start

@@ -1,0 +1,113 @@
+"""The selection of tiers, and the boundary of `make test`, in a pytest run of their own."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.child_site import fixed_disk
+from tests.support.tiers import TESTS
+
+SAMPLE = """
+import contextlib, os, subprocess, sys
+import pytest
+from tests.support import boundary
+
+def test_basic_programs():
+    subprocess.run(["sh", "-c", "echo | cat"], check=True)
+    subprocess.run([sys.executable, "-S", "-c", ""], check=True)
+
+def test_own_file(tmp_path):
+    (tmp_path / "tool").write_text("#!/bin/sh")
+    (tmp_path / "tool").chmod(0o755)
+    subprocess.run([tmp_path / "tool"], check=True)
+
+def test_tool_by_path():
+    subprocess.run([os.path.abspath("tool")], check=True)
+
+def test_tool_with_ignored_error():
+    with contextlib.suppress(OSError):
+        subprocess.run(["tool"])
+
+def test_tool_of_a_child():
+    subprocess.run("tool", shell=True, check=True)
+
+def test_skipped():
+    pytest.skip()
+
+def test_expensive(monkeypatch):
+    monkeypatch.setattr(boundary, "_cpu_s", lambda: 3600)
+
+@pytest.mark.system
+def test_tool_in_its_tier():
+    subprocess.run(["tool"], check=True)
+
+@pytest.mark.system
+@pytest.mark.long
+def test_long():
+    pass
+"""
+USE_TOOLS = {"tool_by_path", "tool_with_ignored_error", "tool_of_a_child"}
+
+
+@pytest.fixture
+def run_sample(tmp_path):
+    (tmp_path / "test_sample.py").write_text(SAMPLE)
+    (tmp_path / "pytest.ini").write_text(
+        f'[pytest]\ntestpaths = .\nmarkers = long\npythonpath = "{TESTS.parent}"'
+    )
+    (tmp_path / "tool").write_text("#!/bin/sh")
+    (tmp_path / "tool").chmod(0o755)
+
+    def run(*options):
+        plugins = ["-p", "tests.support.tiers", "-p", "tests.support.boundary"]
+        variables = {
+            "PATH": f"{tmp_path}:{os.environ['PATH']}",
+            "PYTEST_ADDOPTS": "",
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+        }
+        command = [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-v",
+            "--tb=no",
+            "--basetemp=temporary",
+            *plugins,
+            *options,
+        ]
+        done = subprocess.run(
+            command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True
+        )
+        return done.stdout + done.stderr
+
+    return run
+
+
+def names(output, outcome):
+    return set(re.findall(rf"::test_(\w+) {outcome}", output))
+
+
+def test_make_test_rejects_tools_and_ends_with_what_it_has_not_run(run_sample):
+    output = run_sample("--tier", "default")
+    assert names(output, "PASSED") == {"basic_programs", "own_file", "expensive"}, output
+    assert names(output, "FAILED") == USE_TOOLS
+    assert "make test-system" in output.rpartition("3 failed")[2]
+
+
+def test_ci_also_rejects_skipped_and_expensive_tests(run_sample):
+    output = run_sample("--tier", "default,system", "--strict-tiers")
+    assert names(output, "PASSED") == {"basic_programs", "own_file", "tool_in_its_tier"}, output
+    assert names(output, "FAILED") == USE_TOOLS | {"skipped", "expensive"}
+
+
+def test_too_little_space_is_reported_before_the_first_test(run_sample, tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setenv(
+        fixed_disk.VARIABLE, fixed_disk.describe(tmp_path, total_bytes=1 << 40, free_bytes=1 << 20)
+    )
+    output = run_sample("--tier", "default")
+    assert "only 1 MiB are free; free some space, or set TMPDIR" in output
+    assert not names(output, "PASSED")
