@@ -3,11 +3,11 @@
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-COMMAND = [sys.executable, "-m", "bkctl"]
+from tests.support.forking.process import start_bkctl
+
 PATIENCE_S = 60
 STANDALONE = "standalone"  # the bookie with this name writes its own configuration
 _STANDALONE_OPTIONS = [
@@ -32,9 +32,9 @@ class Bookies:
     def start(self, *names: str, options: Sequence[str] = ()) -> None:
         for name in names:
             own = _STANDALONE_OPTIONS if name == STANDALONE else ["-c", f"{name}.conf", "-u", self._uri]
-            command = [*COMMAND, "bookie", "start", *own, *options]
+            command = ["bookie", "start", *own, *options]
             with open(self._store / f"{name}.out", "ab") as log:
-                self._running[name] = subprocess.Popen(
+                self._running[name] = start_bkctl(
                     command, cwd=self._store, stdout=subprocess.PIPE, stderr=log, env=self._environment
                 )
         for name in names:

@@ -31,7 +31,8 @@ from typing import Any
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.types import DigestType, EntryId, LedgerId
-from tests.released.bookies import COMMAND, Bookies, environment_of
+from tests.released.bookies import Bookies, environment_of
+from tests.support.forking.process import COMMAND
 
 URI = f"sqlite://{Path.cwd()}/metadata.db"
 TWO_COPIES = {"write_quorum_size": 2, "ack_quorum_size": 2}  # both are there once an add succeeded
@@ -246,6 +247,10 @@ def main() -> None:
                 from tests.released.fill_clusters import add_clusters
 
                 add_clusters(common + _MANY)
+            if int(version.removeprefix("v")) >= 5:
+                from tests.released.fill_clusters import add_interrupted_cluster
+
+                add_interrupted_cluster(common + _MANY)
             for name, directories in BOOKIES.items():
                 Path(f"{name}.conf").write_text((common + directories).format(name))
             bkctl("cluster", "init")

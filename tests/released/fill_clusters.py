@@ -6,6 +6,8 @@
                  ledger, a paused scrub, an unfinished rolling restart, maintenance and an offline directory
     standalone   the data directory and the context of the standalone bookie
     oxia         a bookie, and in `keys.json` the keys and values of its Oxia namespace
+    interrupted  from version 5 on: the retained journals and ledger identities of a directory that vanished,
+                 the progress of the gap check, and an open ledger with an announced spare bookie
 
 Each has `ledgers.json`, which maps the only entry of each ledger to the ledger's id.
 """
@@ -19,7 +21,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from tests.released.bookies import COMMAND, STANDALONE, Bookies, environment_of
+from tests.released.bookies import STANDALONE, Bookies, environment_of
+from tests.support.forking.process import COMMAND
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
 
@@ -133,3 +136,21 @@ def add_clusters(conf: str) -> None:
             if (record := server.record(key))
         }
         (cluster.directory / "keys.json").write_text(json.dumps(keys, indent=0))
+
+
+def add_interrupted_cluster(conf: str) -> None:
+    """Create the cluster with what version 5 has added. `conf` is that of `add_clusters`."""
+    with _cluster("interrupted", f"sqlite://{Path.cwd()}/interrupted/metadata.db") as cluster:
+        cluster.run("cluster init")
+        cluster.add_bookie("a", conf + "autoRecoveryDaemonEnabled=true\nflushInterval=600000\n")
+        with closing(sqlite3.connect(cluster.directory / "metadata.db")) as store:
+            eventually(lambda: store.execute("SELECT 1 FROM node WHERE name = 'gap-check'").fetchall())
+        cluster.write("in one directory")
+        cluster.write("in the other directory")
+        announcing = "ledger write -E 1 --keep-open --meta bkctl.spare=b -o name"
+        cluster.ledgers["announced"] = cluster.run(announcing, "announced\n")
+        mounted = cluster.directory / "a/ledgers-2"
+        unmounted = mounted.rename(cluster.directory / "unmounted")
+        eventually(lambda: any(cluster.directory.rglob("bkctl-identities-*")))
+        cluster.bookies.end("a")
+        unmounted.rename(mounted)

@@ -8,6 +8,7 @@ prints the description as JSON: a list of lines for each name. A module's public
 
 import ast
 import enum
+import functools
 import inspect
 import json
 import logging
@@ -119,11 +120,14 @@ def _class(cls: Any) -> Iterator[str]:
                     yield from _signature(f".{name}", member)
 
 
-def _instance_attributes(cls: type) -> Iterator[str]:
+@functools.cache  # finding the source of a class parses its whole module
+def _instance_attributes(cls: type) -> list[str]:
+    names = []
     for node in ast.walk(ast.parse(textwrap.dedent(inspect.getsource(cls)))):
         match node:
             case ast.Attribute(value=ast.Name(id="self"), ctx=ast.Store(), attr=name) if name[0] != "_":
-                yield name
+                names.append(name)
+    return names
 
 
 def _signature(name: str, function: Callable[..., object]) -> Iterator[str]:

@@ -11,12 +11,19 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import pytest
+
 from bkctl.__main__ import main
 from tests.released.bookies import Bookies, environment_of
 
 HERE = Path(__file__).parent
 PLACE = "/the/place/of/the/store"  # a placeholder for the store's path
 VERSIONS = sorted(path.name for path in HERE.glob("v*") if path.is_dir())
+
+
+def newest_in_default_tier(versions: list[str]) -> list[Any]:
+    """Return pytest parameters that leave all versions but the newest to `make test-system`."""
+    return [*(pytest.param(version, marks=pytest.mark.system) for version in versions[:-1]), versions[-1]]
 
 
 @dataclass(frozen=True)

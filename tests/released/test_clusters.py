@@ -1,23 +1,25 @@
 """Today's code opens what releases store from version 3 on; see `fill_clusters`."""
 
 import json
-from contextlib import contextmanager
+import sqlite3
+from contextlib import closing, contextmanager
 
 import pytest
 
 from bkctl.client import BlockingBookKeeper
 from bkctl.errors import EntryGivenUpError
+from bkctl.formats import gap_check
 from bkctl.operations.metadata.backup_file import read_head
 from bkctl.operations.metadata.backup_rotation import backup_name
+from bkctl.storage.fs import OsFs
+from bkctl.storage.retained_journals import read_identities
 from tests.released.bookies import STANDALONE, Bookies
-from tests.released.stored import VERSIONS, Store
+from tests.released.stored import VERSIONS, Store, newest_in_default_tier
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
 
-pytestmark = pytest.mark.slow
 
-
-@pytest.fixture(scope="module", params=[version for version in VERSIONS if version not in ("v1", "v2")])
+@pytest.fixture(scope="module", params=newest_in_default_tier(VERSIONS[2:]))
 def copy(request, tmp_path_factory):
     """A copy of the store. Each test changes a different part of it."""
     return Store.copied(request.param, tmp_path_factory.mktemp(request.param))
@@ -107,6 +109,7 @@ def test_the_standalone_bookie_finds_its_data(copy):
         check_ledger(directory, f"sqlite://{directory}/data/bkctl/standalone/metadata.db", "standalone")
 
 
+@pytest.mark.system
 def test_a_cluster_on_oxia_is_read_and_reuses_no_ledger_id(copy):
     directory = copy.directory / "oxia"
     with OxiaServer() as server:
@@ -134,3 +137,18 @@ def test_a_recording_keeps_its_busiest_ledgers_and_declared_hosts(copy):
     (snapshot,) = json.loads(out)["items"]
     assert snapshot["busiest"] == recorded["busiest"]
     assert "host-of-many" in out
+
+
+@pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("v5") :])
+def test_a_directory_returns_with_its_retained_journals_and_identities(version, tmp_path):
+    cluster = Store(version, Store.copied(version, tmp_path).directory / "interrupted")
+    journals = list(cluster.directory.glob("a/journal-*/current"))
+    (identities,) = read_identities(OsFs(), journals, 1).values()
+    assert ledger_ids(cluster.directory)["in the other directory"] in identities
+    with closing(sqlite3.connect(cluster.directory / "metadata.db")) as store:
+        (progress,) = store.execute("SELECT data FROM node WHERE name = 'gap-check'").fetchone()
+    assert gap_check.decode(progress).scanned_ms > 0
+    with cluster.bookies_running():
+        cluster.items("disk", "online", "a", "a/ledgers-2", "--keep-data")
+        for text in ("in one directory", "in the other directory", "announced"):
+            check_ledger(cluster.directory, cluster.uri, text)

@@ -1,11 +1,14 @@
 """Every public Python name of a release still exists, and accepts the calls that it accepted then."""
 
+import functools
 import json
 
 import pytest
 
 from tests.released.python_api import REQUIRED, describe
 from tests.released.stored import HERE, VERSIONS
+
+describe_today = functools.cache(describe)  # most names belong to several releases
 
 
 def released(version: str) -> dict[str, list[str]]:
@@ -16,7 +19,7 @@ def released(version: str) -> dict[str, list[str]]:
 def breaks(name: str, before: list[str]) -> list[str]:
     """Lists what has gone from `name`, and the parameters that its released functions newly require."""
     try:
-        today = describe(name)
+        today = describe_today(name)
     except (ImportError, AttributeError):
         return [f"{name} has gone"]
     functions = {line.partition("(")[0] for line in before if "(" in line}

@@ -10,8 +10,6 @@ from bkctl.config.bookie import load_bookie_settings
 from tests.released.ledger_checks import check_ledgers, digest_of
 from tests.released.stored import Store
 
-pytestmark = pytest.mark.slow
-
 PATIENCE_S = 60
 
 LOOKS = [  # commands that inspect the files of a stopped bookie

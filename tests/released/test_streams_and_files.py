@@ -13,11 +13,9 @@ from bkctl.client import BlockingBookKeeper
 from bkctl.errors import BadInputError
 from bkctl.streams import BlockingLogNamespace, LedgerShape
 from tests.released.ledger_checks import check_ledgers, digest_of
-from tests.released.stored import VERSIONS, Store
+from tests.released.stored import VERSIONS, Store, newest_in_default_tier
 
-pytestmark = pytest.mark.slow
-
-SINCE_V2 = [version for version in VERSIONS if version != "v1"]
+SINCE_V2 = newest_in_default_tier(VERSIONS[1:])
 
 
 @pytest.fixture(scope="module", params=SINCE_V2)
