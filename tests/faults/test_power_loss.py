@@ -14,23 +14,32 @@ from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.storage.journal.files import read_last_marks
 from tests.sim.disk import Disk, Loss
 from tests.sim.storage_node import StorageNode
-from tests.sim.storage_workloads import Work, check, checkpoints
+from tests.sim.storage_workloads import Work, check, checkpoints, crash_points
 from tests.support.embedded_bookie import Wire, add, entry, fence, read, running_bookie
 from tests.unit.storage.faulty_fs import FaultyFs
 
-LAYOUTS = [{"journals": journals, "ledgers": ledgers} for journals in (1, 2) for ledgers in (1, 2)]
-LAYOUT_NAMES = [f"{layout['journals']} journals, {layout['ledgers']} ledgers" for layout in LAYOUTS]
+LAYOUTS = [
+    pytest.param(
+        {"journals": journals, "ledgers": ledgers},
+        id=f"{journals} journals, {ledgers} ledgers",
+        marks=[pytest.mark.system] * (journals * ledgers > 1),
+    )
+    for journals in (1, 2)
+    for ledgers in (1, 2)
+]
 
 
-def run_to_mark_change(
-    disk: Disk, layout: dict[str, int], nth: int, work: Work = checkpoints
-) -> tuple[StorageNode, bool]:
-    """Cut the power at the `nth` change of a log mark file. Return the node, and whether that happened."""
+def is_mark(file: str) -> bool:
+    return Path(file).name.startswith("lastMark")
+
+
+def run_to_mark_change(disk: Disk, layout: dict[str, int], nth: int, work: Work) -> StorageNode:
+    """Cut the power at the `nth` change of a log mark file, and return the node."""
     left = nth
 
     def watch(_kind: str, name: str) -> None:
         nonlocal left
-        if Path(name).name.startswith("lastMark"):
+        if is_mark(name):
             if left == 0:
                 disk.lose_power()
             left -= 1
@@ -44,7 +53,7 @@ def run_to_mark_change(
         if not disk.off:
             raise
     node.close()
-    return node, disk.off
+    return node
 
 
 def marks(node: StorageNode) -> list[LogMark]:
@@ -55,29 +64,30 @@ def marks(node: StorageNode) -> list[LogMark]:
 
 
 @pytest.mark.fault("F05", "F06")
-@pytest.mark.parametrize("layout", LAYOUTS, ids=LAYOUT_NAMES)
+@pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_power_loss_at_any_log_mark_change_loses_nothing_and_rewinds_no_mark(
     layout: dict[str, int],
 ) -> None:
-    nth = 0
-    while True:
+    *points, end = crash_points(checkpoints, Disk(), **layout)
+    points = [point for point in points if is_mark(point.file)]
+    for nth, point in enumerate([*points, end]):
+        durable = marks(StorageNode(point.image(Loss.ALL), **layout))
+        seen = []
         for loss in Loss:
-            disk = Disk()
-            before, lost_power = run_to_mark_change(disk, layout, nth)
-            durable = StorageNode(disk.after_power_loss(Loss.ALL, random.Random(nth)), **layout)
-            after = StorageNode(disk.after_power_loss(loss, random.Random(nth)), **layout)
+            image = point.disk.after_power_loss(loss, random.Random(nth))
+            if (contents := image.contents()) in seen:
+                continue
+            seen.append(contents)
+            after = StorageNode(image, **layout)
             found = marks(after)
-            assert all(old <= new for old, new in zip(marks(durable), found, strict=True))
+            assert all(old <= new for old, new in zip(durable, found, strict=True))
             after.start()
             after.checkpoint()
-            check(before, after, f"change {nth} of a mark, the disk keeps {loss.value}")
+            check(point.expected, after, f"change {nth} of a mark, the disk keeps {loss.value}")
             assert all(old <= new for old, new in zip(found, marks(after), strict=True))
             after.close()
-        if not lost_power:
-            break
-        nth += 1
     # Each mark is created, and repeatedly written and synced.
-    assert nth >= 6 * layout["journals"] * layout["ledgers"]
+    assert len(points) >= 6 * layout["journals"] * layout["ledgers"]
 
 
 def life(number: int) -> Work:
@@ -96,7 +106,7 @@ def life(number: int) -> Work:
 
 
 @pytest.mark.fault("F06")
-@pytest.mark.parametrize("layout", LAYOUTS, ids=LAYOUT_NAMES)
+@pytest.mark.parametrize("layout", LAYOUTS)
 def test_nothing_is_lost_by_repeated_power_losses_at_a_log_mark(
     layout: dict[str, int],
 ) -> None:
@@ -105,7 +115,7 @@ def test_nothing_is_lost_by_repeated_power_losses_at_a_log_mark(
         disk = Disk()
         lives = []
         for number in range(5):
-            node, _ = run_to_mark_change(disk, layout, (first + 4 * number) % 9, life(number))
+            node = run_to_mark_change(disk, layout, (first + 4 * number) % 9, life(number))
             lives.append(node)
             disk = disk.after_power_loss(rng.choice(list(Loss)), rng)
         after = StorageNode(disk, **layout)

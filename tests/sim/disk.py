@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -130,6 +131,30 @@ class Disk:
             else:
                 names[path] = file
 
+    def copy(self) -> "Disk":
+        """Return an independent disk with the same synced and unsynced state."""
+        files: dict[int, _File] = {}
+
+        def copy_names(names: Mapping[Path, _File | None]) -> dict[Path, Any]:
+            for file in names.values():
+                if file is not None and id(file) not in files:
+                    files[id(file)] = _File(file.data.copy(), file.durable, file.unsynced.copy())
+            return {path: file and files[id(file)] for path, file in names.items()}
+
+        disk = Disk()
+        disk.names, disk._durable_names = copy_names(self.names), copy_names(self._durable_names)
+        disk._renamed = [(directory, copy_names(changes)) for directory, changes in self._renamed]
+        disk.directories = set(self.directories)
+        disk.indexes = {path: table.copy(disk) for path, table in self.indexes.items()}
+        return disk
+
+    def contents(self) -> object:
+        """Return a value that is equal for disks with the same files, hard links, directories and indexes."""
+        links = {id(file): path for path, file in self.names.items()}
+        files = {path: (bytes(file.data), links[id(file)]) for path, file in self.names.items()}
+        indexes = {path: dict(table.values) for path, table in self.indexes.items()}
+        return files, set(self.directories), indexes
+
     def after_power_loss(self, loss: Loss, rng: random.Random) -> "Disk":
         """Return the disk as a reboot would find it."""
         disk = Disk()
@@ -155,7 +180,6 @@ class SimFs:
         self._next = 1000
 
     def open(self, path: Path, flags: int) -> int:
-        path = Path(path)
         file = self.disk.names.get(path)
         if file is None:
             if not flags & os.O_CREAT:
@@ -234,39 +258,38 @@ class SimFs:
 
     def fsync_dir(self, path: Path) -> None:
         self.disk.change("sync names", path)
-        self.disk.sync_names(Path(path))
+        self.disk.sync_names(path)
 
     def exists(self, path: Path) -> bool:
-        path = Path(path)
         if path.name == "CURRENT" and path.parent in self.disk.indexes:
             return True  # RocksDB syncs it when it creates the database
         return path in self.disk.names or path in self.disk.directories
 
     def listdir(self, path: Path) -> list[str]:
-        path = Path(path)
         if path not in self.disk.directories:
             raise FileNotFoundError(errno.ENOENT, "no such directory", str(path))
-        return sorted(name.name for name in self.disk.names if name.parent == path)
+        return sorted(name.name for name in self.disk.names if name.parts[:-1] == path.parts)
 
     def mkdir(self, path: Path) -> None:
-        self.disk.directories.update((Path(path), *Path(path).parents))
+        if path not in self.disk.directories:
+            self.disk.directories.update((path, *path.parents))
 
     def rename(self, old: Path, new: Path) -> None:
         self.disk.change("rename", new)
-        file = self.disk.names[Path(old)]
-        self.disk.name(Path(new).parent, {Path(old): None, Path(new): file})
+        file = self.disk.names[old]
+        self.disk.name(new.parent, {old: None, new: file})
 
     def link(self, old: Path, new: Path) -> None:
-        if Path(new) in self.disk.names:
+        if new in self.disk.names:
             raise FileExistsError(errno.EEXIST, "exists", str(new))
         self.disk.change("link", new)
-        self.disk.name(Path(new).parent, {Path(new): self.disk.names[Path(old)]})
+        self.disk.name(new.parent, {new: self.disk.names[old]})
 
     def unlink(self, path: Path) -> None:
-        if Path(path) not in self.disk.names:
+        if path not in self.disk.names:
             raise FileNotFoundError(errno.ENOENT, "no such file", str(path))
         self.disk.change("unlink", path)
-        self.disk.name(Path(path).parent, {Path(path): None})
+        self.disk.name(path.parent, {path: None})
 
     discard = unlink
 
@@ -296,6 +319,12 @@ class _Table:
         self.disk.change("sync", self.name)
         self._durable = dict(self.values)
         self._unsynced.clear()
+
+    def copy(self, disk: Disk) -> "_Table":
+        table = _Table(disk, self.name)
+        table.values, table._durable = dict(self.values), dict(self._durable)
+        table._unsynced = list(self._unsynced)
+        return table
 
     def survivor(self, disk: Disk, loss: Loss, rng: random.Random) -> "_Table":
         left = _Table(disk, self.name)

@@ -1,8 +1,10 @@
 """Workloads for a simulated storage node, and the check of its data after a restart."""
 
-from collections.abc import Callable
+import random
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 
-from tests.sim.disk import Disk, PowerLossError
+from tests.sim.disk import Disk, Loss
 from tests.sim.storage_node import StorageNode
 
 Work = Callable[[StorageNode], None]
@@ -84,33 +86,73 @@ def ended_logs(node: StorageNode) -> None:
 WORK: list[Work] = [adds_and_fences, checkpoints, overwrites, collections, ended_logs]
 
 
-def run_until(work: Work, operation: int, disk: Disk, **layout: int) -> StorageNode:
-    """Run a workload on `disk`, and lose power at the change with the zero-based number `operation`."""
-
-    def watch(_kind: str, _name: str) -> None:
-        if disk.operations > operation:
-            disk.lose_power()
-
-    disk.operation = watch
+def run_work(work: Work, disk: Disk, **layout: int) -> StorageNode:
+    """Start a node on `disk`, run a workload, and close the node."""
     node = StorageNode(disk, **layout)
-    try:
-        node.start()
-        work(node)
-    except PowerLossError:
-        pass
+    node.start()
+    work(node)
     node.close()
     return node
 
 
 def changes(work: Work, **layout: int) -> int:
     """Count the disk changes of a workload without faults."""
-    disk = Disk()
-    run_until(work, 1 << 60, disk, **layout)
-    assert not disk.off
-    return disk.operations
+    return run_work(work, Disk(), **layout).disk.operations
 
 
-def check(before: StorageNode, after: StorageNode, where: str) -> None:
+class Expected:
+    """A copy of what a `StorageNode` has received and acknowledged so far."""
+
+    def __init__(self, node: StorageNode) -> None:
+        self.acked = dict(node.acked)
+        self.sent = {ids: list(versions) for ids, versions in node.sent.items()}
+        self.fenced = set(node.fenced)
+        self.deleting = set(node.deleting)
+        self.deleted = set(node.deleted)
+        self.explicit_lacs = dict(node.explicit_lacs)
+
+
+@dataclass(frozen=True)
+class CrashPoint:
+    """The state just before a change of `file`, or at the end if that is empty. `number` begins at 0."""
+
+    number: int
+    file: str
+    disk: Disk
+    expected: Expected
+
+    def image(self, loss: Loss) -> Disk:
+        """Return the disk that a power loss at this point leaves."""
+        return self.disk.after_power_loss(loss, random.Random(self.number))
+
+
+def crash_points(work: Work, disk: Disk, **layout: int) -> list[CrashPoint]:
+    """Run a workload once, and return the state before each change of `disk` and after the last one."""
+    node = StorageNode(disk, **layout)
+    points: list[CrashPoint] = []
+
+    def record(_kind: str, file: str) -> None:
+        points.append(CrashPoint(len(points), file, disk.copy(), Expected(node)))
+
+    disk.operation = record
+    node.start()
+    work(node)
+    node.close()
+    record("end", "")
+    return points
+
+
+def distinct_images(points: Iterable[CrashPoint], loss: Loss) -> Iterator[tuple[CrashPoint, Disk]]:
+    """Yield each point with its image, unless an earlier one had the same image and expectations."""
+    seen = []
+    for point in points:
+        image = point.image(loss)
+        if (state := (image.contents(), vars(point.expected))) not in seen:
+            seen.append(state)
+            yield point, image
+
+
+def check(before: StorageNode | Expected, after: StorageNode, where: str) -> None:
     """Check that everything that `before` has acknowledged has survived the restart."""
     for (ledger_id, entry_id), entry in before.acked.items():
         if ledger_id in before.deleting:

@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -17,13 +18,16 @@ from tests.sim.disk import Disk, Loss, SimFs
 from tests.sim.storage_node import StorageNode
 from tests.sim.storage_workloads import (
     WORK,
+    Expected,
     Work,
     adds_and_fences,
-    changes,
     check,
     checkpoints,
     collections,
-    run_until,
+    crash_points,
+    distinct_images,
+    ended_logs,
+    run_work,
 )
 
 
@@ -40,36 +44,39 @@ from tests.sim.storage_workloads import (
         ),
     ],
 )
-@pytest.mark.parametrize("work", WORK, ids=lambda work: work.__name__)
+@pytest.mark.parametrize(
+    "work",
+    [pytest.param(work, marks=[pytest.mark.system] * (work in (collections, ended_logs))) for work in WORK],
+    ids=lambda work: work.__name__,
+)
 def test_nothing_acknowledged_is_lost_by_a_power_loss(work: Work, layout: dict[str, int]) -> None:
-    count = changes(work, **layout)
-    assert count > 15
-    for operation in range(count + 1):
-        disk = Disk()
-        before = run_until(work, operation, disk, **layout)
+    points = crash_points(work, Disk(), **layout)
+    assert points[-1].number > 15
+    for point in points:
         for loss in Loss:
-            after = StorageNode(disk.after_power_loss(loss, random.Random(operation)), **layout)
-            where = f"change {operation} of {count}, the disk keeps {loss.value}"
+            after = StorageNode(point.image(loss), **layout)
+            where = f"change {point.number}, the disk keeps {loss.value}"
             try:
                 after.start()
             except BkctlError as error:
                 raise AssertionError(f"{where}: no start: {error}") from error
-            check(before, after, where)
+            check(point.expected, after, where)
             after.close()
+
+
+def resume_collection(expected: Expected, node: StorageNode) -> None:
+    node.delete(*node.storage.directories[0].ledgers.keys() & expected.deleting)
+    node.collect(0.8)
 
 
 def collected_again(loss: Loss) -> None:
     """Lose power at each change of a garbage collection, and check that the next one resumes the work."""
-    count = changes(collections)
-    for operation in range(count + 1):
-        disk = Disk()
-        before = run_until(collections, operation, disk)
-        after = StorageNode(disk.after_power_loss(loss, random.Random(operation)))
-        where = f"change {operation} of {count}, the disk keeps {loss.value}"
+    for point, image in distinct_images(crash_points(collections, Disk()), loss):
+        after = StorageNode(image)
+        where = f"change {point.number}, the disk keeps {loss.value}"
         after.start()
-        after.delete(*after.storage.directories[0].ledgers.keys() & before.deleting)
-        after.collect(0.8)
-        check(before, after, where)
+        resume_collection(point.expected, after)
+        check(point.expected, after, where)
         left = [path.name for path in after.disk.names if "compact" in path.name]
         assert not left, f"{where}: {left}"
         after.close()
@@ -85,37 +92,22 @@ def test_a_collection_continues_after_a_power_loss(loss: Loss) -> None:
 
 
 @pytest.mark.fault("F22")
+@pytest.mark.system
 def test_a_collection_that_lost_power_twice_continues() -> None:
-    count = changes(collections)
-    for operation in range(count // 2, count, 5):
-        disk = Disk()
-        before = run_until(collections, operation, disk)
-        image = disk.after_power_loss(Loss.TORN, random.Random(operation))
-
-        def again(node: StorageNode) -> None:
-            node.delete(*node.storage.directories[0].ledgers.keys() & before.deleting)  # noqa: B023
-            node.collect(0.8)
-
-        second_count = changes_of(again, image)
-        for second in range(0, second_count, 3):
-            between = image.after_power_loss(Loss.NOTHING, random.Random(0))
-            run_until(again, second, between)
-            after = StorageNode(between.after_power_loss(Loss.TORN, random.Random(second)))
+    points = crash_points(collections, Disk())[:-1]
+    for first, between in distinct_images(points[len(points) // 2 :: 5], Loss.TORN):
+        resume = partial(resume_collection, first.expected)
+        for second, image in distinct_images(crash_points(resume, between)[:-1:3], Loss.TORN):
+            after = StorageNode(image)
             after.start()
-            again(after)
-            check(before, after, f"changes {operation} and {second}")
+            resume(after)
+            check(first.expected, after, f"changes {first.number} and {second.number}")
             after.close()
-
-
-def changes_of(work: Work, image: Disk) -> int:
-    disk = image.after_power_loss(Loss.NOTHING, random.Random(0))
-    run_until(work, 1 << 60, disk)
-    return disk.operations
 
 
 def test_an_old_writer_finds_its_ledger_fenced_after_deletion_and_power_loss() -> None:
     disk = Disk()
-    run_until(collections, 1 << 60, disk)
+    run_work(collections, disk)
     after = StorageNode(disk.after_power_loss(Loss.ALL, random.Random(1)))
     after.start()
     with pytest.raises(LedgerFencedError):
@@ -146,6 +138,7 @@ _MOVE = Compactor._move
     ],
     ids=["M20", "copy not synced", "open logs"],
 )
+@pytest.mark.mutants
 def test_a_known_defect_of_collections_is_found(
     target: type, name: str, defect: Callable[..., object]
 ) -> None:
@@ -155,29 +148,14 @@ def test_a_known_defect_of_collections_is_found(
 
 @pytest.mark.fault("F05")
 @pytest.mark.parametrize("loss", [Loss.ALL, Loss.TAIL, Loss.TORN], ids=lambda loss: loss.name)
+@pytest.mark.system
 def test_nothing_is_lost_by_a_second_power_loss_during_the_replay(loss: Loss) -> None:
-    count = changes(checkpoints)
-    rng = random.Random(5)
-    for operation in range(0, count + 1, 3):
-        disk = Disk()
-        before = run_until(checkpoints, operation, disk)
-        image = disk.after_power_loss(loss, random.Random(operation))
-        again = image.after_power_loss(Loss.NOTHING, rng)
-        start_changes = changes_of_start(again)
-        for second in range(start_changes + 1):
-            between = image.after_power_loss(Loss.NOTHING, rng)
-            run_until(lambda _node: None, second, between)
-            after = StorageNode(between.after_power_loss(loss, random.Random(second)))
+    for first, between in distinct_images(crash_points(checkpoints, Disk())[::3], loss):
+        for second, image in distinct_images(crash_points(lambda _node: None, between), loss):
+            after = StorageNode(image)
             after.start()
-            check(before, after, f"changes {operation} and {second}")
+            check(first.expected, after, f"changes {first.number} and {second.number}")
             after.close()
-
-
-def changes_of_start(disk: Disk) -> int:
-    node = StorageNode(disk)
-    node.start()
-    node.close()
-    return disk.operations
 
 
 async def _flush_first_directory(self: Checkpointer, _room_again: object) -> None:
@@ -210,11 +188,12 @@ _FLUSH = DirectoryStorage.flush
     ],
     ids=["M19", "no ledgers", "no sync"],
 )
+@pytest.mark.mutants
 def test_a_known_defect_is_found(target: type, name: str, defect: Callable[..., object], work: Work) -> None:
     layout = {"journals": 2, "ledgers": 2}
     with patch.object(target, name, defect):
         disk = Disk()
-        before = run_until(work, 1 << 60, disk, **layout)
+        before = run_work(work, disk, **layout)
         after = StorageNode(disk.after_power_loss(Loss.ALL, random.Random(1)), **layout)
 
         def restart() -> None:
