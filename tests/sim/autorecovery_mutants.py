@@ -109,13 +109,13 @@ def _closes_at_what_is_confirmed() -> AbstractContextManager[Any]:
 
 
 OF_AUTORECOVERY = [
-    Mutant("A01", "replaced before the replicas are stored", _replaces_at_once, "autorecovery", 500, True),
-    Mutant("A02", "the last entry is not copied", _last_entry_left_out, "autorecovery", 500, True),
+    Mutant("A01", "replaced before the replicas are stored", _replaces_at_once, "autorecovery", 500),
+    Mutant("A02", "the last entry is not copied", _last_entry_left_out, "autorecovery", 500),
     Mutant("A03", "gaps on live bookies are ignored", _fragments_of_live_bookies, "autorecovery", 1500),
-    Mutant("A04", "a marker is removed without a check", _unmarks_blindly, "autorecovery", 500, True),
+    Mutant("A04", "a marker is removed without a check", _unmarks_blindly, "autorecovery", 500),
     Mutant("A05", "the auditor checks last segments only", _last_segment_only, "autorecovery", 500),
     Mutant("A06", "a worker releases another worker's lock", _unlocks_for_others, "autorecovery", 1000),
     Mutant("A07", "a worker keeps its lock", _keeps_locks, "autorecovery", 500),
-    Mutant("A08", "a registered bookie is treated as lost", _overlooks_one, "autorecovery", 500, True),
+    Mutant("A08", "a registered bookie is treated as lost", _overlooks_one, "autorecovery", 500),
     Mutant("A09", "a worker closes the ledger at its LAC", _closes_at_what_is_confirmed, "autorecovery", 500),
 ]

@@ -19,6 +19,6 @@ def _keeps_silent_connections() -> AbstractContextManager[Any]:
 
 
 OF_CONNECTIONS = [
-    Mutant("N01", "any bookie at an address counts", without_proof, "moving bookies", 200, True, "b"),
-    Mutant("N02", "a silent connection is kept", _keeps_silent_connections, "moving bookies", 200, True, "b"),
+    Mutant("N01", "any bookie at an address counts", without_proof, "moving bookies", 200, "b"),
+    Mutant("N02", "a silent connection is kept", _keeps_silent_connections, "moving bookies", 200, "b"),
 ]

@@ -14,8 +14,8 @@ from unittest.mock import patch
 class Mutant:
     """A known defect, which the simulator must detect within `seeds_max` seeds.
 
-    `profile` is the profile that detects it soonest, or None for any. A `fast` mutant needs only a second or
-    two, so every test run includes it. `mode` is the simplest mode that runs the defective code.
+    `profile` is the profile that detects it soonest, or None for any. `mode` is the simplest mode that runs
+    the defective code.
     """
 
     name: str
@@ -23,7 +23,6 @@ class Mutant:
     patch: Callable[[], AbstractContextManager[None]]
     profile: str | None
     seeds_max: int
-    fast: bool = False
     mode: str = "a"
 
 

@@ -389,8 +389,8 @@ def _unknown_is_success() -> Iterator[None]:
 MUTANTS = [
     Mutant("M01", "recovery reads without fence (2614)", _reads_without_fence, "lost fence", 4000),
     Mutant("M02", "no floor before the last segment (2615)", _no_floor, "wiped", 1000),
-    Mutant("M03", "acknowledges while the ensemble changes (1591)", _acks_while_changing, None, 500, True),
-    Mutant("M04", "drains between resets (3005)", _drains_between_resets, "two failures", 500, True),
+    Mutant("M03", "acknowledges while the ensemble changes (1591)", _acks_while_changing, None, 500),
+    Mutant("M04", "drains between resets (3005)", _drains_between_resets, "two failures", 500),
     Mutant(
         "M05",
         "stores ensembles during a recovery (BOOKKEEPER-355)",
@@ -400,40 +400,30 @@ MUTANTS = [
     ),
     Mutant("M06", "a fencing read completes too early", _negative_before_durable, "crash at fence", 3000),
     Mutant("M07", "journals a fence without its key", _fence_without_key, "crash at fence", 3000),
-    Mutant("M08", "one negative response suffices (2908)", _one_negative_suffices, None, 500, True),
-    Mutant("M09", "acknowledges before the sync", _acks_before_sync, None, 100, True),
-    Mutant("M10", "a bookie starts with its disks lost", _starts_empty, "wiped", 500, True),
+    Mutant("M08", "one negative response suffices (2908)", _one_negative_suffices, None, 500),
+    Mutant("M09", "acknowledges before the sync", _acks_before_sync, None, 100),
+    Mutant("M10", "a bookie starts with its disks lost", _starts_empty, "wiped", 500),
     Mutant("M11", "fence and add are not atomic (4701)", _fence_not_atomic, "lost fence", 3000),
-    Mutant(
-        "M12", "a formatted bookie accepts any writer (4812)", _accepts_stale_writer, "formatted", 500, True
-    ),
-    Mutant(
-        "M13", "the fence is deleted with the ledger (4462)", _forgets_fence_of_deleted, "deleted", 1000, True
-    ),
-    Mutant("M14", "the LAC of a recovery advances", _lac_not_frozen, None, 1000, True),
-    Mutant("M15", "coverage is counted, not windowed", _coverage_counted, "deaf fence", 500, True),
+    Mutant("M12", "a formatted bookie accepts any writer (4812)", _accepts_stale_writer, "formatted", 500),
+    Mutant("M13", "the fence is deleted with the ledger (4462)", _forgets_fence_of_deleted, "deleted", 1000),
+    Mutant("M14", "the LAC of a recovery advances", _lac_not_frozen, None, 1000),
+    Mutant("M15", "coverage is counted, not windowed", _coverage_counted, "deaf fence", 500),
     Mutant("M16", "any error counts as a negative response", _any_error_is_negative, None, 2000),
-    Mutant("M17", "a close overwrites an end (BOOKKEEPER-584)", _close_overwrites, None, 1000, True),
-    Mutant("M18", "responses of a replaced bookie still count", _keeps_acks_of_replaced, None, 1000, True),
+    Mutant("M17", "a close overwrites an end (BOOKKEEPER-584)", _close_overwrites, None, 1000),
+    Mutant("M18", "responses of a replaced bookie still count", _keeps_acks_of_replaced, None, 1000),
     Mutant("M40", "a replaced bookie counts during a long change", _replaced_bookie_counts, None, 2000),
-    Mutant(
-        "R01", "replaced before the replicas are durable", _swaps_before_durable, "re-replicated", 500, True
-    ),
-    Mutant("R02", "a reader keeps using replaced bookies", _readers_stay, "re-replicated", 1000, True),
+    Mutant("R01", "replaced before the replicas are durable", _swaps_before_durable, "re-replicated", 500),
+    Mutant("R02", "a reader keeps using replaced bookies", _readers_stay, "re-replicated", 1000),
     Mutant("R03", "unreadable entries are skipped", _unreadable_left_out, "re-replicated", 2000),
-    Mutant("C01", "a fence by one bookie", _fences_one, "deaf fence", 500, True),
-    Mutant("C02", "an unconfirmed entry may be read", _young_segment_confirmed, None, 1000, True),
-    Mutant("C03", "a close abandons adds in flight", _close_does_not_linger, "calm", 1000, True),
-    Mutant(
-        "C04", "a bookie that joins a recovery times out at once", _joins_late, "failing recovery", 500, True
-    ),
-    Mutant("C05", "a caller is notified too early", _acknowledges_one_early, None, 100, True),
-    Mutant(
-        "C06", "an unknown write is treated as successful", _unknown_is_success, "silent metadata", 500, True
-    ),
-    Mutant("C07", "missed entries are never resent", _replicas_never_sent, "missed entries", 200, True),
-    Mutant("C08", "the fast path acknowledges during a change", _fast_path_while_changing, None, 1000, True),
-    Mutant("S01", "a force succeeds after the close", _force_behind_close, "deferred", 1000, True),
+    Mutant("C01", "a fence by one bookie", _fences_one, "deaf fence", 500),
+    Mutant("C02", "an unconfirmed entry may be read", _young_segment_confirmed, None, 1000),
+    Mutant("C03", "a close abandons adds in flight", _close_does_not_linger, "calm", 1000),
+    Mutant("C04", "a bookie that joins a recovery times out at once", _joins_late, "failing recovery", 500),
+    Mutant("C05", "a caller is notified too early", _acknowledges_one_early, None, 100),
+    Mutant("C06", "an unknown write is treated as successful", _unknown_is_success, "silent metadata", 500),
+    Mutant("C07", "missed entries are never resent", _replicas_never_sent, "missed entries", 200),
+    Mutant("C08", "the fast path acknowledges during a change", _fast_path_while_changing, None, 1000),
+    Mutant("S01", "a force succeeds after the close", _force_behind_close, "deferred", 1000),
     Mutant("S02", "a deferred add outlives its bookie", _deferred_survives_loss, "deferred", 2000),
     *OF_AUTORECOVERY,
     *OF_CONNECTIONS,

@@ -66,7 +66,7 @@ def test_a_campaign_shares_its_time_and_reports_each_failure_once(monkeypatch, c
     assert capsys.readouterr().out.count("-m fast --mode b --replay 7\n") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("target", all_targets()[2:], ids=lambda target: target.command)
 def test_each_simulator_runs_a_batch_and_accepts_its_replay_command(target, capsys):
     batch = target.run_batch(range(1, 2))

@@ -29,6 +29,7 @@ def test_a_scenario_meets_its_expectations(path: Path) -> None:
 
 @pytest.mark.parametrize("mode", MODES[1:])
 @pytest.mark.parametrize("path", SCENARIOS, ids=_name)
+@pytest.mark.system
 def test_a_scenario_breaks_nothing_in_bytes_and_on_disks(path: Path, mode: str) -> None:
     """Only invariants are checked, because the delays differ in these modes and may change the outcome."""
     plan = parse(path.read_text())
@@ -37,6 +38,7 @@ def test_a_scenario_breaks_nothing_in_bytes_and_on_disks(path: Path, mode: str) 
 
 
 @pytest.mark.parametrize("path", [p for p in SCENARIOS if "\nfinds" in p.read_text()], ids=_name)
+@pytest.mark.mutants
 def test_a_scenario_finds_its_defect(path: Path) -> None:
     plan = parse(path.read_text())
     for name in plan.finds:

@@ -1,4 +1,4 @@
-"""Checks that random faults violate no invariant, and that known defects are detected."""
+"""Checks that random faults violate no invariant, and that a seed can be replayed."""
 
 import os
 import subprocess
@@ -17,7 +17,6 @@ from tests.sim.coverage import missing
 from tests.sim.generator import PROFILES, plan_of
 from tests.sim.mutants import (
     MUTANTS,
-    Mutant,
     bookies_start_as_new,
     breaks,
     holds,
@@ -40,7 +39,14 @@ _FIRST_SEEDS = {"a": 4, "b": 2, "c": 1}
 @pytest.mark.parametrize("mode", _SEEDS)
 @pytest.mark.parametrize("profile", PROFILES)
 def test_no_invariant_breaks(profile: str, mode: str) -> None:
-    for seed in range(_FIRST_SEEDS[mode]):
+    run(plan_of(0, profile), mode=mode)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("mode", [mode for mode, count in _FIRST_SEEDS.items() if count > 1])
+@pytest.mark.parametrize("profile", PROFILES)
+def test_no_invariant_breaks_with_the_next_seeds(profile: str, mode: str) -> None:
+    for seed in range(1, _FIRST_SEEDS[mode]):
         run(plan_of(seed, profile), mode=mode)
 
 
@@ -113,6 +119,7 @@ print(run(parse(sys.argv[1]), trace=True).world.fingerprint())
 """
 
 
+@pytest.mark.system
 def test_another_process_gives_the_same_trace() -> None:
     """A failing seed would not be reproducible if it depended on the order of a set of strings."""
     plan = ["seed 1", "shape 9/9/5 of 9", "ensemble b0 b1 b2 b3 b4 b5 b6 b7 b8", "at 10 add 9"]
@@ -139,13 +146,8 @@ def test_a_plan_survives_as_text(seed: int) -> None:
     assert run(again, trace=True).world.format_trace() == run(plan, trace=True).world.format_trace()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.fast], ids=lambda mutant: mutant.name)
-def test_a_known_defect_is_found(mutant: Mutant) -> None:
-    assert seeds_needed(mutant) is not None, f"{mutant.name} was not found: {mutant.defect}"
-
-
 @pytest.mark.parametrize("guard", ["the scan before the start", "the check of first adds"])
+@pytest.mark.system
 def test_each_guard_alone_rejects_a_stale_writer(guard: str) -> None:
     with writers_unchecked() if guard.startswith("the scan") else bookies_start_as_new():
         for seed in range(60):

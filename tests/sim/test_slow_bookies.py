@@ -117,7 +117,9 @@ def _optional_changes():
 
 
 @pytest.mark.fault("F79")
-@pytest.mark.parametrize("seeds", [100, pytest.param(3000, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "seeds", [pytest.param(100, marks=pytest.mark.system), pytest.param(3000, marks=pytest.mark.long)]
+)
 def test_acknowledgements_during_ensemble_changes_break_no_invariant(seeds):
     with _optional_changes() as acks:
         for seed in range(seeds):
@@ -136,7 +138,7 @@ _DEFECTS = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.mutants
 @pytest.mark.fault("F79")
 @pytest.mark.parametrize("defect", _DEFECTS)
 def test_a_defect_of_an_optional_change_is_found(defect):

@@ -145,7 +145,9 @@ def test_the_mode_is_published_after_a_metadata_outage_while_the_disk_check_hang
     assert cluster.writable() == ["b0", "b2", "b3"]
 
 
-def test_general_overload_makes_no_bookie_read_only_and_blames_no_disk(cluster, caplog):
+def test_general_overload_makes_no_bookie_read_only_and_blames_no_disk(cluster, caplog, monkeypatch):
+    # Checkpoints wait minutes for these journals, and a poll in each millisecond would dominate the test.
+    monkeypatch.setattr("bkctl.storage.checkpoint._JOURNAL_POLL_SECONDS", 0.1)
     rng = cluster.world.stream("syncs")
     for journal in cluster.journals:
         journal.sync_s = lambda: rng.uniform(1, 12)

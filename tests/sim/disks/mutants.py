@@ -128,7 +128,6 @@ MUTANTS = [
         together(_trust_superseded_disks, _trust_stale_disks),
         "stale disks",
         400,
-        fast=True,
     ),
     Mutant(
         "D9",

@@ -1,11 +1,11 @@
-"""No fault of a disk breaks an invariant, the faults hit every phase, and known defects are found."""
+"""No fault of a disk breaks an invariant, the faults hit every phase, and the mutants fit the code."""
 
 from collections import Counter
 from pathlib import Path
 
 import pytest
 
-from tests.sim.disks.mutants import MUTANTS, seeds_needed
+from tests.sim.disks.mutants import MUTANTS
 from tests.sim.disks.plans import PROFILES, ROUNDS, Phase, Plan, plan_of
 from tests.sim.disks.runner import run
 from tests.sim.world import World
@@ -40,6 +40,7 @@ def _planned_faults(plan: Plan, phase: Phase) -> set[str]:
         (Phase.REPAIR, "faults during repairs"),
     ],
 )
+@pytest.mark.system
 def test_every_kind_of_fault_hits_a_bookie_in_the_middle_of(phase, profile):
     missing = {"bit rot", "bad sector", "failed disk", "crash"}
     for seed in range(300):
@@ -78,10 +79,9 @@ def test_the_seeds_reach_every_outcome():
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_known_defect_still_applies_and_a_fast_one_is_found(mutant):
+def test_a_known_defect_still_applies(mutant):
     with mutant.patch():
         pass  # `make sim-mutants` searches for all of them
-    assert not mutant.fast or seeds_needed(mutant) is not None, f"not found: {mutant.defect}"
 
 
 def test_a_plan_gives_the_same_trace_again_from_its_text():

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.operator.mutants import MUTANTS, seeds_needed
+from tests.sim.operator.mutants import MUTANTS
 from tests.sim.operator.plans import PROFILES, Plan, plan_of
 from tests.sim.operator.runner import run
 from tests.sim.simulation import ViolationError
@@ -14,12 +14,18 @@ _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 _FIRST_SEEDS = 5  # of each profile; `make sim-operator` runs many more
 
 
+def _first_by_default(count):
+    """Return `count` seeds, of which all but the first are in the system tier."""
+    return [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, count))]
+
+
+@pytest.mark.parametrize("seed", _first_by_default(_FIRST_SEEDS))
 @pytest.mark.parametrize("profile", PROFILES)
-def test_no_invariant_breaks(profile):
-    for seed in range(_FIRST_SEEDS):
-        run(plan_of(seed, profile))
+def test_no_invariant_breaks(profile, seed):
+    run(plan_of(seed, profile))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("seed", "profile"),
     [
@@ -48,9 +54,15 @@ def test_no_invariant_breaks_in_a_rare_case(seed, profile):
 
 
 @pytest.mark.parametrize("path", _SCENARIOS, ids=lambda path: path.stem)
-def test_a_scenario_holds_and_finds_its_defect(path):
+@pytest.mark.system
+def test_a_scenario_holds(path):
+    run(Plan.parse(path.read_text()), trace=True)
+
+
+@pytest.mark.mutants
+@pytest.mark.parametrize("path", _SCENARIOS, ids=lambda path: path.stem)
+def test_a_scenario_finds_its_defect(path):
     plan = Plan.parse(path.read_text())
-    run(plan, trace=True)
     (mutant,) = (mutant for mutant in MUTANTS if path.name.startswith(f"{mutant.name}-"))
     with mutant.patch(), pytest.raises(ViolationError):
         run(plan)
@@ -74,13 +86,7 @@ def test_the_seeds_reach_every_operation():
     assert wanted - covered.keys() == set()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_a_known_defect_is_found(mutant):
-    assert seeds_needed(mutant) is not None, f"not found: {mutant.defect}"
-
-
-@pytest.mark.parametrize("seed", range(len(PROFILES)))
+@pytest.mark.parametrize("seed", _first_by_default(len(PROFILES)))
 def test_a_plan_gives_the_same_trace_again_from_its_text(seed):
     plan = plan_of(seed)
     assert (

@@ -27,5 +27,6 @@ def test_the_same_with_more_seeds() -> None:
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.mutants
 def test_a_known_defect_is_found(mutant: Mutant) -> None:
     assert seeds_needed(mutant) is not None, mutant.defect
