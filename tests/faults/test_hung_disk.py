@@ -25,7 +25,6 @@ from tests.support.polling import TIMEOUT_S, eventually_async
 from tests.support.ports import free_port
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.long,
     pytest.mark.fault("F50"),
     pytest.mark.skipif(sys.platform != "linux", reason="needs LD_PRELOAD and /proc"),

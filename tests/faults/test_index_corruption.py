@@ -108,6 +108,7 @@ def bookie(made: Bookie) -> Bookie:
 @pytest.mark.fault("F15")
 @pytest.mark.parametrize("index", ["ledgers", "locations"])
 @pytest.mark.parametrize("left", [None, 0, 0.5], ids=["gone", "empty", "half of it"])
+@pytest.mark.system
 async def test_a_corrupt_index_file_is_rejected_or_loses_nothing(
     bookie: Bookie, index: str, left: float | None
 ) -> None:

@@ -57,6 +57,7 @@ def check(disk: Disk, where: str) -> None:
 
 
 @pytest.mark.fault("F22")
+@pytest.mark.system
 def test_a_collection_that_is_killed_at_any_change_continues(tmp_path: Path) -> None:
     """Snapshot the files before each change. Each snapshot is readable before and after another run."""
     fs = CountedFs()

@@ -93,6 +93,7 @@ def crashed() -> Crashed:
 
 
 @pytest.mark.fault("F13")
+@pytest.mark.system
 def test_a_journal_cut_at_any_byte_of_its_last_group_keeps_every_other_group(crashed: Crashed) -> None:
     start, end = crashed.bounds[-1]
     data = crashed.data()
@@ -106,6 +107,7 @@ def test_a_journal_cut_at_any_byte_of_its_last_group_keeps_every_other_group(cra
 
 
 @pytest.mark.fault("F13", "F17")
+@pytest.mark.system
 def test_a_record_torn_over_reserved_zeros_is_not_served(crashed: Crashed) -> None:
     """If only a prefix of the last group is written over the zeros, each entry is intact or absent."""
     start, end = crashed.bounds[-1]
@@ -154,6 +156,7 @@ def parts(data: bytes, start: int, end: int) -> Iterator[tuple[Part, int]]:
 
 
 @pytest.mark.fault("F14")
+@pytest.mark.system
 def test_a_flipped_framing_bit_is_rejected_or_loses_nothing(crashed: Crashed) -> None:
     """Flip every bit of the lengths and padding, also in the last group."""
     data = crashed.data()
@@ -170,6 +173,7 @@ def test_a_flipped_framing_bit_is_rejected_or_loses_nothing(crashed: Crashed) ->
 
 
 @pytest.mark.fault("F14")
+@pytest.mark.system
 def test_a_flipped_id_bit_is_rejected(crashed: Crashed) -> None:
     """Otherwise the record would be replayed under another id, and the bookie would deny the entry."""
     data = crashed.data()

@@ -82,6 +82,7 @@ def fingerprint(root: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.fault("F05", "F06")
+@pytest.mark.system
 async def test_a_crash_between_any_two_steps_loses_nothing(tmp_path: Path, fs: FaultyFs) -> None:
     """Come up on the disk as a kill and as a power loss before each step of a checkpoint leave it."""
     root = tmp_path / "bookie"

@@ -1,6 +1,7 @@
 """Consecutive entries as records, wherever they are: what a batch read answers with."""
 
 import random
+from collections.abc import Iterator
 from itertools import accumulate
 from pathlib import Path
 from typing import Any
@@ -20,13 +21,14 @@ KIB = 1024
 
 
 @pytest.fixture
-def directory(tmp_path: Path) -> DirectoryStorage:
+def directory(tmp_path: Path) -> Iterator[DirectoryStorage]:
     paths = [tmp_path / "d"]
     storage = LedgerStorage(
         StorageSettings(paths, paths, 512 * KIB, 64 * KIB, entry_log_bytes_max=64 * KIB), OsFs()
     )
     storage.open()
-    return storage.directories[0]
+    yield storage.directories[0]
+    storage.close()
 
 
 def entry_of(ledger_id: int, entry_id: int, payload: bytes) -> bytes:

@@ -505,6 +505,7 @@ def replay_of(directory: Path, data: bytes, **kwargs: Any) -> list[JournalRecord
 
 
 @pytest.mark.fault("F13")
+@pytest.mark.system
 def test_a_file_cut_at_any_byte_of_the_last_group_replays_only_whole_records(
     tmp_path: Path, crash_case: tuple[bytes, int, int]
 ) -> None:

@@ -67,8 +67,9 @@ def write_as_upstream(groups, version=6):
 
 def records_of(directory, data, **options):
     path = directory / fmt.file_name(1)
-    path.unlink(missing_ok=True)
-    path.write_bytes(data)
+    with path.open("r+b" if path.exists() else "wb") as file:  # cheaper than allocating its blocks again
+        file.write(data)
+        file.truncate()
     return [record for batch in replay(directory, OsFs(), ZERO_MARK, **options) for record in batch]
 
 
@@ -84,7 +85,8 @@ def zeroed(data, *sectors):
 
 
 def tears(data, start, end):
-    sectors = range(start, end, SECTOR)
+    """Yield each image that the loss of sectors can leave. The loss of a sector of zeros changes nothing."""
+    sectors = [at for at in range(start, end, SECTOR) if data[at : at + SECTOR] != bytes(SECTOR)]
     for lost in itertools.product((False, True), repeat=len(sectors)):
         yield zeroed(data, *itertools.compress(sectors, lost))
 
@@ -98,6 +100,7 @@ def assert_only_intact_records(directory, data, start, end, synced, unsynced, **
 
 @pytest.mark.fault("F05", "F17")
 @both_layouts
+@pytest.mark.system
 def test_no_torn_record_is_replayed_wherever_a_sector_ends(tmp_path, entry_log):
     synced = [KEY, entry(0, bytes(1200))]
     write(tmp_path, [], journal_id=2)  # a second crash has left a newer file
@@ -198,6 +201,7 @@ def assert_no_denial(directory, data, written):
 
 @pytest.mark.fault("F14")
 @both_layouts
+@pytest.mark.system
 def test_a_flipped_bit_or_a_garbled_sector_causes_no_denial_even_in_the_last_group(tmp_path, entry_log):
     records = [KEY, entry(0, bytes(1000)), entry(1, b"a"), fmt.fence_record(7)]
     data, bounds = write(tmp_path, [records[:1], records[1:]], entry_log=entry_log)
@@ -225,6 +229,7 @@ def test_zeroed_sectors_cause_no_denial_if_a_later_group_or_file_proves_the_sync
 
 @pytest.mark.fault("F17")
 @pytest.mark.parametrize("crc", [True, False], ids=["by an earlier entry", "by the metadata"])
+@pytest.mark.system
 def test_without_commit_records_the_digest_reveals_a_torn_entry(tmp_path, crc):
     synced = [KEY, entry(0, bytes(1200), crc=crc)]
     for size in range(380, 480):
