@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -50,11 +50,24 @@ class Fault:
     action: Callable[[], object] | None
 
 
+class StateLock(threading.Condition):
+    """A condition with further ones in `of_shard`, so that a write wakes only the streams of its shard."""
+
+    def __init__(self) -> None:
+        super().__init__(lock := threading.RLock())
+        self.of_shard = defaultdict[int | None, threading.Condition](partial(threading.Condition, lock))
+
+    def notify_all(self) -> None:
+        super().notify_all()
+        for condition in self.of_shard.values():
+            condition.notify_all()
+
+
 class OxiaCluster:
     """The state of the cluster, which `lock` guards. A delay of None leaves the next step to the test."""
 
     def __init__(self, namespaces: Sequence[str], shards: int, nodes: int, natural_order: bool) -> None:
-        self.lock = threading.Condition()  # notified at each change
+        self.lock = StateLock()  # notified at each change
         self.nodes = [Node(number) for number in range(nodes)]
         self.shards: dict[int, ShardData] = {}
         self.streams: dict[Any, int | None] = {}  # the gRPC contexts, with the shard of each
@@ -384,7 +397,7 @@ class OxiaCluster:
         while not self._closed.wait(_TICK_S):
             with self.lock:
                 # A stall of the machine must not end sessions, so it does not count.
-                stalled_s, last_s = max(time.monotonic() - last_s - 0.3, 0), time.monotonic()
+                stalled_s, last_s = max(time.monotonic() - last_s - _TICK_S, 0), time.monotonic()
                 self._expire_idle_sessions(last_s, stalled_s)
                 for due in [each for each in self._scheduled if each[0] <= last_s]:
                     self._scheduled.remove(due)

@@ -168,7 +168,7 @@ class OxiaService:
         while context.is_active():
             with self._lock:
                 while context.is_active() and (self._node.is_frozen or not (messages := poll())):
-                    self._lock.wait()
+                    self._lock.of_shard[shard_id].wait()
             if context.is_active():
                 yield from messages
 
@@ -176,7 +176,7 @@ class OxiaService:
         def ended() -> None:
             with self._lock:
                 self._cluster.streams.pop(context, None)
-                self._lock.notify_all()
+                self._lock.of_shard[shard_id].notify_all()
 
         with self._lock:
             if context.add_callback(ended):
@@ -233,7 +233,7 @@ class OxiaService:
                 self._cluster.misrouted.append(put["key"])
                 context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"{put['key']} is not in this shard")
         response = shard.write(request, overrides=not self._cluster.old_release)
-        self._lock.notify_all()
+        self._lock.of_shard[shard.id].notify_all()
         if fails:
             _inject(context)
         return response
@@ -288,7 +288,7 @@ class OxiaService:
             before, sent = sent, self._led(request, context).last_in_sequence(request["key"])
             return [] if sent in (before, None) else [{"key": sent}]
 
-        yield from self._follow(context, poll)
+        yield from self._follow(context, poll, request.get("shard", 0))
 
     def _create(self, request: Message, context: Any) -> Message:
         with self._lock:
