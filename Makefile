@@ -78,7 +78,7 @@ lowest-short: needs-lowest-short $(VENV)-lowest/.ready native ## a few tests of 
 	tests=$$($(BIN)/python -m tools.lowest_selection) && $(VENV)-lowest/bin/python -m pytest -q $$tests
 
 # Where an old release has no wheel for this Python, the oldest one with a wheel is used. pure-sasl has no wheels.
-$(VENV)-lowest/.ready: $(READY)
+$(VENV)-lowest/.ready: tools/indirect_pins.py $(READY)
 	$(BIN)/python -m venv --clear --without-pip $(@D)
 	$(BIN)/python -m tools.indirect_pins > $(@D)/constraints.txt
 	$(INSTALL) $(@D) --resolution lowest-direct --only-binary :all: --no-binary pure-sasl \

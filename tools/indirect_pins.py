@@ -9,12 +9,14 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
+_UNPINNED = {"multidict"}  # the oldest aiohttp rejects its locked version
+
 
 def main() -> None:
     dependencies = tomllib.loads(Path("pyproject.toml").read_text())["project"]["dependencies"]
     direct = {Requirement(each).name for each in dependencies}
     for pin in re.findall(r"(?m)^(\w.*) \\$", Path("requirements.lock").read_text()):
-        if Requirement(pin).name not in direct:
+        if Requirement(pin).name not in direct | _UNPINNED:
             print(pin)
 
 
