@@ -47,7 +47,10 @@ _roots = (f"/test-{number}" for number in itertools.count())
 
 
 TREES = ["memory", "sqlite", pytest.param("zookeeper", marks=pytest.mark.zookeeper)]
-FLAT_STORES = ["oxia_double", *(["oxia_server"] if REAL_OXIA or EXECUTABLE else [])]
+FLAT_STORES = [
+    pytest.param(name, marks=pytest.mark.system)
+    for name in ("oxia_double", *(["oxia_server"] if REAL_OXIA or EXECUTABLE else []))
+]
 
 # Some guarantees differ for flat stores; see `MetadataTree.is_flat`.
 only_trees = pytest.mark.parametrize("driver", TREES, indirect=True)

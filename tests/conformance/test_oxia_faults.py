@@ -26,6 +26,8 @@ from tests.support.oxia_server import OxiaProcess, OxiaServer
 from tests.support.polling import eventually_async
 from tests.support.reference_cycles import cyclic_garbage
 
+pytestmark = pytest.mark.system
+
 NAMES = [f"child-{number}" for number in range(30)]  # they fall on every shard
 SHORT_MS = 2_000  # for tests that wait for a heartbeat or a timeout
 

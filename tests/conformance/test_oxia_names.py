@@ -11,7 +11,7 @@ from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
 from tests.support.silent_relay import silent_relay
 
-pytestmark = pytest.mark.fault("F73")
+pytestmark = [pytest.mark.system, pytest.mark.fault("F73")]
 
 
 def port_of(server):

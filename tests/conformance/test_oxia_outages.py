@@ -14,6 +14,8 @@ from tests.support.oxia_client import opened
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 def server():

@@ -16,6 +16,8 @@ from bkctl.operations.metadata.recording import tree_session
 from tests.support.certificates import Authority, authority
 from tests.support.oxia_server import OxiaServer
 
+pytestmark = pytest.mark.system
+
 TOKEN = "header.claims.signature"
 PLUGIN = "authPluginClassName=io.oxia.client.auth.TokenAuthentication\n"
 

@@ -31,22 +31,19 @@ from tests.conformance.tree_drivers import Events
 from tests.support.polling import eventually_async
 
 _OWNER = """
-import asyncio, subprocess, sys
+import asyncio, subprocess, sys, time
 from bkctl.errors import MetadataLostError
 from bkctl.metadata.drivers.sqlite import SqliteTree
 
 async def main(path, timeout_ms):
     tree = SqliteTree(path, session_timeout_ms=int(timeout_ms))
     await tree.open()
-    while True:
-        try:
-            await tree.create("/mine", ephemeral=True)
-            break
-        except MetadataLostError:  # the machine stood still for longer
-            await tree.reopen()
+    await tree.create("/mine", ephemeral=True)
     print(tree.session_id, flush=True)
     while command := (await asyncio.to_thread(sys.stdin.readline)).strip():
-        if command == "state":
+        if command.startswith("state after "):
+            now_ns = time.monotonic_ns() + int(command.split()[-1])
+            time.monotonic_ns = lambda: now_ns
             print(tree.session_state.value, flush=True)
         elif command == "write":
             try:
@@ -54,7 +51,8 @@ async def main(path, timeout_ms):
             except MetadataLostError:
                 print("lost", flush=True)
         elif command == "child":
-            print(subprocess.Popen(["sleep", "60"], close_fds=False).pid, flush=True)
+            child = [sys.executable, "-c", "import signal; signal.pause()"]
+            print(subprocess.Popen(child, close_fds=False).pid, flush=True)
 
 asyncio.run(main(*sys.argv[1:]))
 """
@@ -165,30 +163,35 @@ async def test_a_child_of_a_killed_process_does_not_keep_its_session(path: Path)
     await tree.close()
 
 
-async def test_a_process_stopped_for_longer_than_the_timeout_loses_its_session(path: Path) -> None:
+async def test_a_process_stopped_for_longer_than_the_timeout_loses_its_session(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stopped_ns = 76 * 10**9  # the timeout, and the quarter that other processes add
     tree = SqliteTree(path)
     await tree.open()
-    with owner_process(path, timeout_ms=600) as owner:
+    with owner_process(path, timeout_ms=60_000) as owner:
         owner.signal(signal.SIGSTOP)
+        Clock(monkeypatch).now_ns += stopped_ns
         await _gone(tree)
         owner.signal(signal.SIGCONT)
-        assert owner.ask("state") == "lost"
+        assert owner.ask(f"state after {stopped_ns}") == "lost"
         assert owner.ask("write") == "lost"
         assert await tree.exists("/written") is None
     await tree.close()
 
 
-async def test_a_process_stopped_for_less_than_the_timeout_keeps_its_session(path: Path) -> None:
+async def test_a_process_stopped_for_less_than_the_timeout_keeps_its_session(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock, stopped_ns = Clock(monkeypatch), 10 * 10**9
     tree = SqliteTree(path)
     await tree.open()
     with owner_process(path, timeout_ms=60_000) as owner:
         owner.signal(signal.SIGSTOP)
-        until = time.monotonic() + 1.0
-        while time.monotonic() < until:
-            assert await tree.exists("/mine") is not None
-            await asyncio.sleep(0.02)
+        clock.now_ns += stopped_ns
+        assert await tree.exists("/mine") is not None
         owner.signal(signal.SIGCONT)
-        assert owner.ask("state") == "connected"
+        assert owner.ask(f"state after {stopped_ns}") == "connected"
     assert tree.session_state is SessionState.CONNECTED
     await tree.close()
 

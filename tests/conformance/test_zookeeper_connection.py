@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -19,7 +18,7 @@ from tests.support.zookeeper_server import ZooKeeperServer
 
 pytestmark = pytest.mark.zookeeper
 
-IN_TIME_S = 25  # less than another limit would take, and more than a machine halts
+IN_TIME_S = 5  # on the event loop's clock, which omits stalls; less than any of kazoo's own timeouts
 
 
 @asynccontextmanager
@@ -82,7 +81,6 @@ async def test_calls_to_a_server_that_is_gone_end_within_the_session_timeout(
     async with _session(zookeeper_server, "/gone", 1_000) as tree:
         zookeeper_server.kill()
         try:
-            begin = time.monotonic()
             calls = (
                 tree.get("/gone"),
                 tree.get_many(["/gone"] * 200),
@@ -91,9 +89,8 @@ async def test_calls_to_a_server_that_is_gone_end_within_the_session_timeout(
                 tree.delete("/gone", 0),
                 tree.sync("/gone"),
             )
-            outcomes = await asyncio.gather(*calls, return_exceptions=True)
+            outcomes = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), IN_TIME_S)
             assert [type(outcome) for outcome in outcomes] == [MetadataUnreachableError] * len(calls)
-            assert time.monotonic() - begin < IN_TIME_S
         finally:
             await asyncio.to_thread(zookeeper_server.start)
 
@@ -104,10 +101,8 @@ async def test_a_server_that_hangs_leaves_the_outcome_of_a_write_unknown(
     async with _session(zookeeper_server, "/hangs", 1_000) as tree:
         zookeeper_server.pause()
         try:
-            begin = time.monotonic()
             with pytest.raises(MetadataUnreachableError):
-                await tree.create("/hangs/x")
-            assert time.monotonic() - begin < IN_TIME_S
+                await asyncio.wait_for(tree.create("/hangs/x"), IN_TIME_S)
         finally:
             zookeeper_server.resume()
 
@@ -118,14 +113,21 @@ async def test_closing_does_not_wait_for_a_server_that_is_gone(
 ) -> None:
     tree = ZooKeeperTree(zookeeper_server.hosts, session_timeout_ms=30_000)
     await tree.open()
+    stop, stopping_threads = tree._client.stop, []
+
+    def record_stop() -> None:
+        stopping_threads.append(threading.current_thread())
+        stop()
+
+    tree._client.stop = record_stop
     if trouble == "kill":
         zookeeper_server.kill()
     else:
         zookeeper_server.pause()
     try:
-        begin = time.monotonic()
-        await tree.close()
-        assert time.monotonic() - begin < IN_TIME_S
+        await asyncio.wait_for(tree.close(), IN_TIME_S)
+        await eventually_async(lambda: stopping_threads, "the client is stopped")
+        assert threading.current_thread() not in stopping_threads, "that would block the event loop"
     finally:
         if trouble == "kill":
             await asyncio.to_thread(zookeeper_server.start)
@@ -211,7 +213,7 @@ async def test_an_abandoned_session_is_closed_before_the_next_one_starts(
     zookeeper_server: ZooKeeperServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(zookeeper_session, "_SUSPENDED_MAX", 0.001)
-    monkeypatch.setattr(zookeeper_session, "_CLOSE_S", IN_TIME_S)
+    monkeypatch.setattr(zookeeper_session, "_CLOSE_S", 25)
     async with _session(zookeeper_server, "/abandoned", 60_000) as tree:
         await tree.create("/abandoned/lock", ephemeral=True)
         zookeeper_server.kill()

@@ -12,7 +12,7 @@ from tests.conformance.tree_drivers import PATIENCE_S, ZooKeeperDriver
 from tests.support.reference_cycles import cyclic_garbage
 from tests.support.zookeeper_server import ZooKeeperServer
 
-pytestmark = [pytest.mark.zookeeper, pytest.mark.slow]
+pytestmark = pytest.mark.zookeeper
 
 
 async def threads_end(but: set[threading.Thread]) -> None:

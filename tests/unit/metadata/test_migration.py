@@ -141,7 +141,6 @@ async def test_the_check_before_a_deletion_does_not_wait_for_the_watch(uri: str)
 
 
 @pytest.mark.zookeeper
-@pytest.mark.slow
 async def test_every_spelling_of_the_uri_finds_the_flag(zookeeper_server) -> None:
     hosts, prefix = zookeeper_server.hosts, f"/{uuid.uuid4().hex}"
     async with cluster_at(f"zk://{hosts}{prefix}/ledgers") as cluster:

@@ -39,6 +39,8 @@ from tests.support.pulsar_migration import (
     put,
 )
 
+pytestmark = pytest.mark.system
+
 __all__ = ["migration", "oxia", "pulsar_uri"]  # fixtures
 
 BOOKIE = BookieId("b:1")

@@ -27,6 +27,8 @@ from bkctl.types import LedgerId
 from tests.support.oxia_server import OxiaServer
 from tests.unit.metadata.world import METADATA, ROOT, A, B
 
+pytestmark = pytest.mark.system
+
 LONG_ID = LedgerId(1_234_567_890_123)
 FIRST = f"{ROOT}/00/0000/L0001"
 

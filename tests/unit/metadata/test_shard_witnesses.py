@@ -9,7 +9,7 @@ from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
 from tests.unit.metadata.world import ROOT, A
 
-pytestmark = pytest.mark.fault("F80")
+pytestmark = [pytest.mark.system, pytest.mark.fault("F80")]
 
 SHARDS = range(3)
 
