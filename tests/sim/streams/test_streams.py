@@ -12,8 +12,9 @@ SEEDS = int(os.environ.get("BKCTL_STREAM_SEEDS", "200"))
 
 
 @pytest.mark.fault("F74")
-def test_readers_see_one_sequence_and_nothing_acknowledged_is_missing() -> None:
-    for seed in range(8):
+@pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 20), marks=pytest.mark.system)], ids=str)
+def test_readers_see_one_sequence_and_nothing_acknowledged_is_missing(seeds: range) -> None:
+    for seed in seeds:
         run(seed)
 
 
