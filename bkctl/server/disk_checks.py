@@ -74,10 +74,12 @@ class DiskChecks:
     async def _check(self) -> Sequence[DirectoryReport] | None:
         """Return the reports, or None if the directories have changed meanwhile."""
         check = start_in(self._threads.control, self._directories.disks.monitor.check)
-        while not (check.done() or self._wanted.is_set()):
+        while not self._wanted.is_set():
             await wait_for_disks([check], _SLOW_CHECK_S)
             if not check.done() or any(each.state is DirectoryState.FAILED for each in check.result()):
                 await self._isolation.isolate_failures()
+            if check.done():  # tested last, because a fast thread may finish before the first wait
+                break
         return None if self._wanted.is_set() else check.result()
 
     def apply(self, reports: Sequence[DirectoryReport]) -> None:

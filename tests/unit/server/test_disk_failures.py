@@ -17,12 +17,14 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
-from bkctl.server import read_only
+from bkctl.server import disk_checks
 from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index import open_log_metadata
 from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
+
+pytestmark = pytest.mark.simulated
 
 EREADONLY = ResultCode.EREADONLY.rc
 MIB = 1 << 20
@@ -83,11 +85,6 @@ class TroubledFs(OsFs):
             raise OSError(self._number, os.strerror(self._number))
 
 
-@pytest.fixture(autouse=True)
-def _frequent_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(read_only, "_INTERVAL_S_MIN", 0.01)
-
-
 async def registered(server: BookieServer) -> tuple[list[str], list[str]]:
     registration = server.store.registration
     return list(await registration.writable()), list(await registration.readonly())
@@ -109,6 +106,7 @@ def the_reason(server: BookieServer) -> str:
 # -- the journal ----------------------------------------------------------------------------------
 
 
+@pytest.mark.real_machine
 @pytest.mark.parametrize("trouble", ["write", "sync"])
 async def test_a_journal_that_fails_acknowledges_nothing_and_stops_the_bookie(
     tmp_path: Path, trouble: str, caplog: pytest.LogCaptureFixture
@@ -138,6 +136,7 @@ async def test_a_journal_that_fails_acknowledges_nothing_and_stops_the_bookie(
 BIG = bytes(2 * MIB)  # more than was preallocated
 
 
+@pytest.mark.real_machine
 async def test_adds_that_a_full_journal_disk_cannot_take_are_refused_and_reads_are_served(
     tmp_path: Path,
 ) -> None:
@@ -170,6 +169,7 @@ async def test_adds_that_a_full_journal_disk_cannot_take_are_refused_and_reads_a
             assert (await wire.ask(read(7, n))).entry == entry(7, n)
 
 
+@pytest.mark.real_machine
 async def test_a_version_3_add_that_waits_for_a_full_journal_is_refused_as_read_only(tmp_path: Path) -> None:
     fs = TroubledFs(".txn")
     async with running_bookie(tmp_path, fs=fs) as server:
@@ -180,6 +180,7 @@ async def test_a_version_3_add_that_waits_for_a_full_journal_is_refused_as_read_
         assert (answer.header.txnId, answer.addResponse.ledgerId, answer.addResponse.entryId) == (1, 7, 3)
 
 
+@pytest.mark.real_machine
 async def test_a_fence_gets_its_response_once_the_full_journal_has_space_again(tmp_path: Path) -> None:
     metadata, fs = MemoryStore(), TroubledFs(".txn")
     async with running_bookie(tmp_path, metadata=metadata, fs=fs) as server:
@@ -197,6 +198,7 @@ async def test_a_fence_gets_its_response_once_the_full_journal_has_space_again(t
         assert (await wire.ask(add(7, 2))).rc == ResultCode.EFENCED.rc
 
 
+@pytest.mark.real_machine
 async def test_a_bookie_starts_read_only_when_the_journal_disk_is_full(tmp_path: Path) -> None:
     metadata, fs = MemoryStore(), TroubledFs(".txn")
     async with running_bookie(tmp_path, metadata=metadata) as server:
@@ -219,7 +221,7 @@ async def test_old_journal_files_are_deleted_when_their_disk_lacks_space(tmp_pat
 
     fs = TroubledFs()
     async with running_bookie(
-        tmp_path, fs=fs, journalMaxSizeMB="1", flushInterval="20", diskCheckInterval="10", **OWN_DISK
+        tmp_path, fs=fs, journalMaxSizeMB="1", flushInterval="20", **OWN_DISK
     ) as server:
         wire = await Wire.to(server)
         journals = lambda: sorted((tmp_path / "journal/current").glob("*.txn"))  # noqa: E731
@@ -259,6 +261,7 @@ async def test_a_full_entry_log_disk_makes_the_bookie_read_only_until_there_is_s
             assert (await wire.ask(read(7, n))).entry == entry(7, n)
 
 
+@pytest.mark.real_machine
 async def test_an_add_that_waits_for_the_cache_is_rejected_on_a_full_disk_and_reads_continue(
     tmp_path: Path,
 ) -> None:
@@ -285,6 +288,7 @@ def full(server: BookieServer) -> bool:
     return bool(server.bookie._paused) and directory.flushing is not None and not has_capacity
 
 
+@pytest.mark.real_machine
 @pytest.mark.parametrize("cache_mib", ["8", "4"], ids=["as before", "half as large"])
 async def test_a_bookie_starts_read_only_when_what_its_journal_holds_cannot_be_flushed(
     tmp_path: Path, cache_mib: str
@@ -352,7 +356,6 @@ async def test_a_full_disk_is_noticed_before_the_bookie_registers(tmp_path: Path
 def two(directory: Path) -> dict[str, str]:
     return {
         "ledgerDirectories": f"{directory}/ledgers-0,{directory}/ledgers-1",
-        "diskCheckInterval": "10",
         **THRESHOLDS,
     }
 
@@ -414,7 +417,7 @@ async def test_a_bookie_becomes_read_only_at_its_reserve_even_below_the_usage_th
     tmp_path: Path,
 ) -> None:
     fs = TroubledFs()
-    settings = {"bkctl.ledgerReserveBytes": str(1 << 38), "diskCheckInterval": "10"}
+    settings = {"bkctl.ledgerReserveBytes": str(1 << 38)}
     async with running_bookie(tmp_path, fs=fs, **settings) as server:
         fs.usage["ledgers"] = 0.76  # a quarter of the disk is more than that
         await eventually_async(lambda: server.bookie.read_only)
@@ -428,7 +431,7 @@ async def test_a_bookie_becomes_read_only_at_its_reserve_even_below_the_usage_th
 
 async def test_a_full_bookie_accepts_recovery_adds_down_to_their_own_limit(tmp_path: Path) -> None:
     fs = TroubledFs()
-    settings = {"minUsableSizeForHighPriorityWrites": str(1 << 35), "diskCheckInterval": "10"}
+    settings = {"minUsableSizeForHighPriorityWrites": str(1 << 35)}
     async with running_bookie(tmp_path, fs=fs, **settings, **THRESHOLDS) as server:
         fs.usage["ledgers"] = 0.96  # 1/32 is the limit
         await eventually_async(lambda: server.bookie.read_only)
@@ -473,7 +476,7 @@ async def test_the_only_directory_that_is_gone_makes_the_bookie_read_only(
     """Nothing is written to what lies beneath, and it is not taken for the disk that comes back."""
 
     metadata = MemoryStore()
-    async with running_bookie(tmp_path, metadata=metadata, diskCheckInterval="10") as server:
+    async with running_bookie(tmp_path, metadata=metadata) as server:
         wire = await Wire.to(server)
         assert (await wire.ask(add(2, 0))).rc == 0
         await server.guard.advance()  # so that no write of its record is in flight
@@ -514,8 +517,25 @@ async def test_one_directory_of_two_that_is_gone_goes_offline(
     assert files_of(tmp_path / "ledgers-1") == before
 
 
+async def test_a_check_that_finishes_before_it_is_awaited_still_isolates_a_failed_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In Python 3.14, `run_in_executor` returns a finished future if the thread is fast enough."""
+
+    def finish_at_once(_pool: object, check: Callable[[], object]) -> asyncio.Future[object]:
+        future = asyncio.Future[object]()
+        future.set_result(check())
+        return future
+
+    monkeypatch.setattr(disk_checks, "start_in", finish_at_once)
+    async with running_bookie(tmp_path, **two(tmp_path)) as server:
+        _unmount(tmp_path / "ledgers-1")
+        await some_disk_checks(server)
+        assert (server.storage.directories[1].offline, server.bookie.read_only) == (True, False)
+
+
 async def test_a_directory_without_its_cookie_has_failed_until_it_is_back(tmp_path: Path) -> None:
-    async with running_bookie(tmp_path, diskCheckInterval="10") as server:
+    async with running_bookie(tmp_path) as server:
         version = tmp_path / "ledgers/current/VERSION"
         cookie = version.read_bytes()
         version.unlink()
@@ -527,13 +547,14 @@ async def test_a_directory_without_its_cookie_has_failed_until_it_is_back(tmp_pa
 
 async def test_a_bookie_that_must_not_be_read_only_stops_instead(tmp_path: Path) -> None:
     fs = TroubledFs()
-    settings = {"readOnlyModeEnabled": "false", "diskCheckInterval": "10"}
+    settings = {"readOnlyModeEnabled": "false"}
     async with running_bookie(tmp_path, fs=fs, **settings, **THRESHOLDS) as server:
         fs.usage["ledgers"] = 0.96
         error = await asyncio.wait_for(server.failed, 60)
         assert str(error).endswith("and readOnlyModeEnabled=false")
 
 
+@pytest.mark.real_machine
 async def test_a_journal_that_fails_while_the_bookie_stops_does_not_hold_it_up(tmp_path: Path) -> None:
     """The last checkpoint waits for what was appended, which that journal will never have written."""
     fs = TroubledFs(".txn", errno.EIO)
