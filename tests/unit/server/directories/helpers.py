@@ -1,5 +1,6 @@
 """Bookies with several ledger directories, on a file system whose disks fail on request."""
 
+import asyncio
 import errno
 import os
 import shutil
@@ -17,6 +18,7 @@ from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import running_bookie
+from tests.support.polling import eventually_async
 
 ME = BookieId("bookie-1")
 ONLINE, OFFLINE, RESTORING = ServiceState.ONLINE, ServiceState.OFFLINE, ServiceState.RESTORING
@@ -30,7 +32,7 @@ class FailingFs(OsFs):
     Attributes:
         dead: Every call fails for the files whose path contains one of these texts.
         unwritable: Likewise, but only writes fail.
-        hung: Writes to these files wait for `resumed`.
+        hung: Writes to these files set `blocked`, and wait for `resumed`.
         steps_left: If set, the number of changes after which every change fails.
     """
 
@@ -39,12 +41,15 @@ class FailingFs(OsFs):
         self.unwritable: set[str] = set()
         self.hung: set[str] = set()
         self.number = errno.EIO
+        self.blocked = threading.Event()
         self.resumed = threading.Event()
         self.steps_left: int | None = None
         self._paths: dict[int, str] = {}
 
     def _check(self, path: object, *, writes: bool = False) -> None:
         if writes and any(text in str(path) for text in self.hung):
+            assert threading.current_thread() is not threading.main_thread(), "the event loop would hang"
+            self.blocked.set()
             assert self.resumed.wait(600)
         if any(text in str(path) for text in (*self.dead, *(self.unwritable if writes else ()))):
             raise OSError(self.number, os.strerror(self.number))
@@ -110,6 +115,18 @@ class Site:
             )
             for name in (f"bookie-{first + number}" for number in range(count))
         ]
+
+    async def flush_past_timeout(self, server: BookieServer, number: int) -> None:
+        """Flush, and let the timeout of a directory expire as soon as a write hangs.
+
+        Only the calls of that directory age, because a short timeout could also expire for a healthy one.
+        """
+        flushing = asyncio.create_task(server.flush())
+        await eventually_async(self.fs.blocked.is_set)
+        for _ in range(server.settings.directory_timeout_s + 1):
+            server.view.threads._disks[number].executor.tick()
+            server.directories.slots[number].tick()
+        await flushing
 
     def replace_disk(self, number: int) -> Path:
         """Install an empty disk, and return where the old one is now."""

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import AsyncExitStack, suppress
+from copy import deepcopy
 from itertools import combinations, count
 from pathlib import Path
 from unittest.mock import AsyncMock, patch
@@ -35,7 +36,10 @@ from tests.support.embedded_bookie import (
     settings_for,
 )
 from tests.support.polling import eventually_async
+from tests.support.sweeps import sweep
 from tests.unit.server.directories.helpers import ME, OFFLINE, ONLINE, UNKNOWN, Site, create_ledger, states
+
+pytestmark = pytest.mark.simulated
 
 ACCEPT_EMPTY = {"dataIntegrityChecking": "true", "dataIntegrityStampMissingCookies": "true"}
 VOLUMES = ("journal-0", "journal-1", "disk-0", "disk-1", "index-0", "index-1")
@@ -125,7 +129,7 @@ async def test_the_disk_of_another_position_does_not_come_online(tmp_path):
 
 
 @pytest.mark.fault("F54")
-@pytest.mark.parametrize("names", SUBSETS, ids="+".join)
+@sweep("names", SUBSETS, every=6)
 async def test_the_entries_of_any_volumes_that_have_gone_back_are_restored(tmp_path, names):
     site = three_volumes(tmp_path)
     async with AsyncExitStack() as stack:
@@ -148,7 +152,7 @@ async def test_the_entries_of_any_volumes_that_have_gone_back_are_restored(tmp_p
 
 
 @pytest.mark.fault("F54")
-@pytest.mark.parametrize("names", SUBSETS, ids="+".join)
+@sweep("names", SUBSETS, every=6)
 async def test_a_stale_bookie_denies_nothing_and_keeps_what_it_acknowledges_next(tmp_path, names):
     site = three_volumes(tmp_path)
     await write(site, 1)
@@ -164,6 +168,7 @@ async def test_a_stale_bookie_denies_nothing_and_keeps_what_it_acknowledges_next
     await assert_trusted(site, 3)
 
 
+@pytest.mark.real_machine
 @pytest.mark.fault("F54")
 async def test_one_stale_volume_is_found_without_the_store_and_affects_only_its_ledgers(tmp_path):
     site = Site(tmp_path)
@@ -190,8 +195,7 @@ async def test_a_snapshot_from_before_the_first_label_is_stale(tmp_path):
 
 
 @pytest.mark.fault("F54")
-async def test_adds_to_a_known_ledger_advance_the_published_generation(tmp_path, monkeypatch):
-    monkeypatch.setattr(labels, "INTERVAL_S", 0.01)
+async def test_adds_to_a_known_ledger_advance_the_published_generation(tmp_path):
     site = Site(tmp_path, 1)
     await write(site, 2)
     async with site.bookie() as server:
@@ -272,6 +276,7 @@ async def test_the_older_disk_of_another_bookie_is_rejected_and_not_taken_offlin
     await assert_trusted(site, 3)
 
 
+@pytest.mark.real_machine
 async def test_a_faithful_copy_is_trusted(tmp_path):
     site = six_volumes(tmp_path)
     await write(site, 2, 3)
@@ -289,18 +294,22 @@ async def test_a_directory_with_two_paths_has_one_label(tmp_path):
 
 
 @pytest.mark.fault("F55")
+@sweep("stride", [7, 1])
 @pytest.mark.parametrize("before", ["labelled", "unlabelled", "stale"])
-async def test_a_crash_at_any_step_does_not_change_the_verdict(tmp_path, before):
+async def test_a_crash_at_any_step_does_not_change_the_verdict(tmp_path, before, stride):
     """After `steps` changes, no further one reaches a disk."""
-    for steps in count():
-        site = Site(tmp_path / str(steps), 1)
-        await write(site, 2)
-        if before == "unlabelled":
-            remove_labels(site.root, site.metadata)
-        elif before == "stale":
-            snapshot(site.root, ["journal"])
-            await write(site)
-            roll_back(site.root, ["journal"])
+    site = Site(tmp_path / "site", 1)
+    await write(site, 2)
+    if before == "unlabelled":
+        remove_labels(site.root, site.metadata)
+    elif before == "stale":
+        snapshot(site.root, ["journal"])
+        await write(site)
+        roll_back(site.root, ["journal"])
+    files, nodes = site.root.rename(tmp_path / "prepared"), site.metadata._nodes
+    for steps in count(stride // 2, stride):
+        shutil.copytree(files, site.root)
+        site.metadata._nodes = deepcopy(nodes)
         site.fs.steps_left = steps
         with suppress(OSError, BookieStartError):
             await write(site)
@@ -308,6 +317,7 @@ async def test_a_crash_at_any_step_does_not_change_the_verdict(tmp_path, before)
         await (assert_denies_nothing if before == "stale" else assert_trusted)(site, 2)
         if finished:
             break
+        shutil.rmtree(site.root)
     assert steps > 8
 
 
@@ -318,6 +328,7 @@ def rebuild_index(site, name):
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.real_machine
 async def test_a_bookie_starts_after_its_index_was_rebuilt_on_a_new_volume(tmp_path):
     site = three_volumes(tmp_path)
     await write(site, 2)
@@ -329,6 +340,7 @@ async def test_a_bookie_starts_after_its_index_was_rebuilt_on_a_new_volume(tmp_p
         assert (await (await Wire.to(server)).ask(read(2, 0))).entry == entry(2, 0)
 
 
+@pytest.mark.real_machine
 @pytest.mark.fault("F53")
 async def test_an_offline_repair_rejects_swapped_volumes(tmp_path):
     site = three_volumes(tmp_path)
@@ -541,8 +553,7 @@ async def test_an_idle_checkpoint_or_collection_writes_no_label_and_a_busy_one_n
 
 
 @pytest.mark.fault("F54")
-async def test_a_generation_is_published_after_a_change_without_journal_writes(tmp_path, monkeypatch):
-    monkeypatch.setattr(labels, "INTERVAL_S", 0.01)
+async def test_a_generation_is_published_after_a_change_without_journal_writes(tmp_path):
     site = Site(tmp_path, 1)
     await write(site, 2)
     async with site.bookie() as server:
@@ -557,15 +568,15 @@ async def test_a_generation_is_published_after_a_change_without_journal_writes(t
 
 
 @pytest.mark.usefixtures("no_periodic_update")
-@pytest.mark.parametrize("fault", ["unwritable", "hung"])
+@pytest.mark.parametrize("fault", ["unwritable", pytest.param("hung", marks=pytest.mark.real_machine)])
 async def test_a_directory_whose_label_fails_goes_offline_and_loses_nothing(tmp_path, fault):
-    site = Site(tmp_path, **{"bkctl.directoryTimeoutSeconds": "2" if fault == "hung" else "120"})
+    site = Site(tmp_path)
     async with site.bookie() as server:
         for ledger_id in (6, 7):
             await add_entries(server, ledger_id)
         getattr(site.fs, fault).add(f"disk-1/current/{LABEL_NAME}")
         try:
-            await server.flush()
+            await (site.flush_past_timeout(server, 1) if fault == "hung" else server.flush())
         finally:
             getattr(site.fs, fault).clear()
             site.fs.resumed.set()
@@ -612,3 +623,30 @@ async def test_a_commit_during_the_start_leaves_a_stale_label_alone(tmp_path):
     assert label_of(site, "disk-1") == before
     await write(site)
     assert label_of(site, "disk-1") != before
+
+
+@pytest.mark.usefixtures("no_periodic_update")
+async def test_a_commit_fails_at_the_timeout_if_a_label_write_never_ends(tmp_path):
+    loop = asyncio.get_running_loop()
+    async with Site(tmp_path, 1).bookie() as server:
+        hung, started_s = loop.create_future(), loop.time()
+        with (
+            patch.object(server.view.threads, "start", return_value=hung),
+            pytest.raises(TimeoutError, match="does not respond"),
+        ):
+            await server.labels.commit()
+        hung.set_result(None)
+        assert loop.time() - started_s == pytest.approx(server.settings.directory_timeout_s, abs=1)
+
+
+@pytest.mark.usefixtures("no_periodic_update")
+async def test_write_caches_are_flushed_while_a_checkpoint_waits_for_the_labels(tmp_path):
+    async with Site(tmp_path, dbStorage_writeCacheMaxSizeMb="4").bookie() as server:
+        await add_entries(server, 6)
+        wire = await Wire.to(server)
+        async with server.labels._lock:
+            flushing = asyncio.create_task(server.flush())
+            for entry_id in range(1, 13):  # three times as much as both write caches hold
+                assert (await wire.ask(add(6, entry_id, bytes(500_000)))).rc == 0
+            assert not flushing.done()
+        await flushing

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import shutil
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -27,6 +28,8 @@ from tests.unit.server.directories.helpers import (
     create_ledger,
     states,
 )
+
+pytestmark = pytest.mark.simulated
 
 
 async def write_both(server: BookieServer, entry_id: int = 0) -> Wire:
@@ -144,14 +147,11 @@ async def test_no_directory_goes_offline_if_all_fail_or_space_or_descriptors_run
     async with site.bookie() as server:
         wire = await write_both(server)
         site.fs.number = number
-        # Otherwise a label update could succeed on one disk only, so that they would not fail together.
-        async with server.labels._lock:
-            site.fs.unwritable.add(failing)
+        site.fs.unwritable.add(failing)
         for _ in range(2):
             with pytest.raises(OSError, match=f"Errno {number}"):
                 await server.flush()
-        async with server.labels._lock:
-            site.fs.unwritable.clear()
+        site.fs.unwritable.clear()
         await server.flush()
         assert states(server) == [ONLINE, ONLINE]
         assert (await wire.ask(read(3, 0))).entry == entry(3, 0)
@@ -166,6 +166,16 @@ async def test_an_unreadable_entry_log_does_not_take_a_directory_offline(tmp_pat
         await server.isolation.isolate_failures()
         assert states(server) == [ONLINE, ONLINE]
         site.fs.dead.clear()
+
+
+async def test_a_burst_of_errors_causes_one_probe(tmp_path: Path) -> None:
+    async with Site(tmp_path).bookie() as server:
+        slot = server.directories.slots[0]
+        with patch.object(slot, "probe", wraps=slot.probe) as probe:
+            for _ in range(3):
+                server.isolation.suspect()
+            await asyncio.sleep(30)
+        assert probe.call_count == 1
 
 
 async def test_the_last_directory_stays_in_service(tmp_path: Path) -> None:
@@ -187,6 +197,7 @@ async def test_a_directory_that_holds_the_journal_stays_in_service(tmp_path: Pat
             await server.directory_manager.take_offline(0, "test")
 
 
+@pytest.mark.real_machine
 async def test_other_directories_accept_adds_while_one_hangs(tmp_path: Path) -> None:
     site = Site(tmp_path, dbStorage_writeCacheMaxSizeMb="4", **{"bkctl.directoryTimeoutSeconds": "3600"})
     async with site.bookie() as server:
@@ -202,15 +213,15 @@ async def test_other_directories_accept_adds_while_one_hangs(tmp_path: Path) -> 
         assert (await wire.ask(read(2, 1))).entry == entry(2, 1, bytes(500_000))
 
 
-@pytest.mark.long
+@pytest.mark.real_machine
 @pytest.mark.fault("F50")
 async def test_a_hung_directory_goes_offline_and_does_not_block_the_shutdown(tmp_path: Path) -> None:
-    site = Site(tmp_path, **{"bkctl.directoryTimeoutSeconds": "15"})
+    site = Site(tmp_path)
     try:
         async with site.bookie() as server:
             await write_both(server)
             site.fs.hung.add("disk-1/current/0.log")
-            await server.flush()
+            await site.flush_past_timeout(server, 1)
             await check_only_one_serves(server, 1, 1)
             assert not server.directories.statuses[1].released
         assert server.abandoned
@@ -273,6 +284,7 @@ async def test_a_bookie_does_not_start_without_knowing_which_directory_is_offlin
         await site.bookie().__aenter__()
 
 
+@pytest.mark.real_machine
 @pytest.mark.fault("F50")
 async def test_a_stop_unregisters_before_it_waits_for_a_hung_directory(tmp_path: Path) -> None:
     site = Site(tmp_path, **{"bkctl.directoryTimeoutSeconds": "600"})

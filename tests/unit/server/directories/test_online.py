@@ -32,6 +32,8 @@ from tests.unit.server.directories.helpers import (
     states,
 )
 
+pytestmark = pytest.mark.simulated
+
 PATIENT = ClientSettings(add_timeout_ms=600_000, read_timeout_ms=600_000, connect_timeout_ms=600_000)
 PAYLOADS = [b"entry %d" % number for number in range(20)]
 
@@ -72,7 +74,7 @@ async def test_clients_continue_and_autorecovery_moves_the_replicas(tmp_path: Pa
             assert (await parts.checker.check(ledger_id, metadata, registered)).fragments == []
 
 
-@pytest.mark.parametrize("number", [0, 1])
+@pytest.mark.parametrize("number", [0, pytest.param(1, marks=pytest.mark.real_machine)])
 async def test_an_empty_directory_gets_its_entries_back(tmp_path: Path, number: int) -> None:
     site, guard = Site(tmp_path), tmp_path / "journal/current" / GUARD_NAME
     async with AsyncExitStack() as stack:

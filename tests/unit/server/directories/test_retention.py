@@ -24,12 +24,12 @@ from bkctl.storage.retained_journals import list_retained
 from bkctl.types import DigestType, LedgerMetadata, Segment
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, metadata_store, read
 from tests.support.polling import eventually_async
+from tests.support.sweeps import sweep
 from tests.unit.server.directories.helpers import EFENCED, ME, OFFLINE, ONLINE, UNKNOWN, Site, states
 from tests.unit.server.scrub.cluster import flip
 
-pytestmark = pytest.mark.fault("F56")
+pytestmark = [pytest.mark.fault("F56"), pytest.mark.simulated]
 
-PATIENT = ClientSettings(add_timeout_ms=600_000, read_timeout_ms=600_000, connect_timeout_ms=600_000)
 OPEN = LedgerMetadata(1, 1, 1, (Segment(0, (ME,)),), digest_type=DigestType.DUMMY)
 CLOSED = OPEN.with_closed(1, 14)
 ENTRIES = [entry(7, 0), entry(7, 1)]
@@ -73,7 +73,7 @@ def reject_links(monkeypatch, site, number):
     monkeypatch.setattr(site.fs, "link", link)
 
 
-@pytest.mark.parametrize("keep_data", [True, False])
+@sweep("keep_data", [False, True])
 @pytest.mark.parametrize("cause", ["failure", "command", "crash", "start", "no links"])
 async def test_the_next_disk_receives_the_unflushed_entries_of_an_offline_directory(
     site, monkeypatch, cause, keep_data
@@ -103,13 +103,13 @@ async def test_the_next_disk_receives_the_unflushed_entries_of_an_offline_direct
         await eventually_async(lambda: not retained(site))
 
 
+@pytest.mark.real_machine
 async def test_the_entries_of_a_hung_flush_are_retained(site):
     async with site.bookie() as server:
         await write(server)
         site.fs.hung.add("disk-1/current/0.log")
-        server.view.threads._timeout_s = 2
         try:
-            await server.flush()
+            await site.flush_past_timeout(server, 1)
         finally:
             site.fs.resumed.set()
         await eventually_async(lambda: server.directories.statuses[1].released)
@@ -232,7 +232,10 @@ async def test_a_jump_of_the_bookies_clock_is_not_mistaken_for_a_reused_id(site,
 
 @pytest.mark.parametrize("metadata", [OPEN, CLOSED], ids=["open", "closed"])
 async def test_an_offline_directory_counts_as_lost_only_if_the_operator_names_its_bookie(site, metadata):
-    async with site.bookie() as server, client_over(await metadata_store(site.metadata), PATIENT) as client:
+    async with (
+        site.bookie() as server,
+        client_over(await metadata_store(site.metadata), ClientSettings()) as client,
+    ):
         await write(server, metadata)
         await fail(site, server)
         with pytest.raises(RefusedError, match=r"directory that is offline.*--lost-bookie bookie-1"):

@@ -1,8 +1,9 @@
 """A disk that returns serves a ledger only if its id has not been reused, whatever a client's clock says."""
 
+import asyncio
 import shutil
 from dataclasses import replace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -15,7 +16,7 @@ from tests.support.embedded_bookie import Wire, add, entry, read
 from tests.support.polling import eventually_async
 from tests.unit.server.directories.helpers import ME, UNKNOWN, Site
 
-pytestmark = pytest.mark.fault("F56")
+pytestmark = [pytest.mark.fault("F56"), pytest.mark.simulated]
 
 CLOSED = LedgerMetadata(1, 1, 1, (Segment(0, (ME,)),), digest_type=DigestType.DUMMY).with_closed(0, 7)
 SLOW_CLOCK = replace(CLOSED, ctime_ms=1)
@@ -166,3 +167,16 @@ async def test_a_ledger_that_replaces_a_stored_one_gives_it_its_identity(site, f
         await store_entry(server)
         await server.flush()
         await identified(server)
+
+
+async def test_a_ledger_that_is_deleted_during_its_lookup_gets_no_identity(site):
+    async with site.bookie() as server:
+        await create(server, CLOSED, 1)
+        with patch.object(server.guard, "verify", lambda: asyncio.sleep(5)):
+            await store_entry(server)
+            descriptor = server.storage.ledger(7)
+            provisional = descriptor.identity
+            await asyncio.sleep(2)
+            server.bookie.delete_ledger(7)
+            await asyncio.sleep(10)
+        assert (server.storage.ledger(7), descriptor.identity) == (None, provisional)
