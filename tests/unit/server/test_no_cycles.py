@@ -16,6 +16,7 @@ from bkctl.formats.result_code import ResultCode as E
 from bkctl.types import LedgerMetadata, Segment
 from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
 from tests.support.reference_cycles import cyclic_garbage
+from tests.support.sweeps import sweep
 
 OPEN, FENCED, UNKNOWN = 7, 8, 9
 POLL = {"entryId": -1, "timeOut": 1, "flag": pb.ReadRequest.ENTRY_PIGGYBACK}
@@ -58,7 +59,7 @@ REQUESTS = {
 }
 
 
-@pytest.mark.parametrize("checked", ["true", "false"])
+@sweep("checked", ["false", "true"])
 @pytest.mark.parametrize("name", REQUESTS)
 async def test_a_request_leaves_no_cycle(tmp_path: Path, name: str, checked: str) -> None:
     ask, expected = REQUESTS[name]

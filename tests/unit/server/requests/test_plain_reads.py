@@ -28,6 +28,7 @@ from bkctl.types import DigestType
 from tests.support.embedded_bookie import Wire, add, entry, read, running_bookie
 from tests.support.ledger_directory import Disk, entry_of
 from tests.support.polling import eventually_async
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.skipif(native.compiled is None, reason="the fast path needs the C extension")
 needs_compiled_jobs = pytest.mark.skipif(sys.platform != "linux", reason="compiled jobs need Linux")
@@ -223,7 +224,7 @@ class History:
 
 
 @pytest.mark.parametrize("fs", [OsFs, pytest.param(NativeFs, marks=needs_compiled_jobs)])
-@pytest.mark.parametrize("seed", range(4))
+@sweep("seed", range(4))
 async def test_random_histories_give_the_responses_of_the_general_path(tmp_path, seed, fs):
     settings = {
         "ledgerDirectories": f"{tmp_path}/a,{tmp_path}/b",
