@@ -10,12 +10,12 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats.bookie_identity import BookieIdentity, encode_request
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.server import denial_check, recent_deletions
+from bkctl.server import recent_deletions
 from bkctl.server.denial_check import is_named_for
 from bkctl.types import LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
 
-pytestmark = pytest.mark.fault("F71")
+pytestmark = [pytest.mark.fault("F71"), pytest.mark.simulated]
 
 ME = "bookie-1"
 DENIED, DELETED, UNKNOWN = "denied", "deleted", "unknown"
@@ -105,7 +105,6 @@ async def test_entries_that_a_recovery_has_sent_here_do_not_entitle_the_bookie_t
 async def test_a_deleted_ledger_is_denied_only_briefly_and_only_with_its_password(
     tmp_path, monkeypatch, case, expected
 ):
-    monkeypatch.setattr(recent_deletions, "_KEPT_NS", 0 if case == "deleted long ago" else 1 << 62)
     monkeypatch.setattr(recent_deletions, "_KEPT_MAX", 1 if case == "many deleted since" else 2)
     metadata = in_recovery(["a", "b"]) if case == "created again elsewhere" else None
     async with bookie_with(tmp_path, metadata) as server:
@@ -113,13 +112,11 @@ async def test_a_deleted_ledger_is_denied_only_briefly_and_only_with_its_passwor
         for ledger_id in (7, 8):
             await wire.ask(fence(ledger_id, key=OTHER_KEY if case == "another password" else KEY))
             server.bookie.delete_ledger(ledger_id)
+        await asyncio.sleep(61 if case == "deleted long ago" else 59)
         assert await outcomes(server, 0) == {expected}
 
 
-async def test_without_the_store_only_a_client_that_verified_the_identity_gets_a_denial(
-    tmp_path, monkeypatch
-):
-    monkeypatch.setattr(denial_check, "_TIMEOUT_S", 0.01)
+async def test_without_the_store_only_a_client_that_verified_the_identity_gets_a_denial(tmp_path):
     async with bookie_with(tmp_path, in_recovery([ME])) as server:
         server.store.tree.suspend()
         assert await outcomes(server, 0) == {UNKNOWN}
@@ -133,26 +130,21 @@ async def test_without_the_store_only_a_client_that_verified_the_identity_gets_a
 @pytest.mark.parametrize(
     ("state", "second"), [(MetadataState.IN_RECOVERY, DENIED), (MetadataState.OPEN, UNKNOWN)]
 )
-async def test_one_lookup_serves_a_recovery_unless_the_ensemble_can_change(
-    tmp_path, monkeypatch, state, second
-):
-    monkeypatch.setattr(denial_check, "_KEPT_S", 600)
+async def test_one_lookup_serves_a_recovery_unless_the_ensemble_can_change(tmp_path, state, second):
     async with bookie_with(tmp_path, replace(in_recovery([ME]), state=state)) as server:
         assert await outcomes(server, -1) == {DENIED}
-        monkeypatch.setattr(denial_check, "_TIMEOUT_S", 0.01)
         server.store.tree.suspend()
         assert await outcomes(server, 0) == {second}
         server.store.tree.resume()
 
 
-async def test_waiting_denials_block_no_other_request_and_survive_a_short_outage(tmp_path, monkeypatch):
-    monkeypatch.setattr(denial_check, "_TIMEOUT_S", 600)
+async def test_waiting_denials_block_no_other_request_and_survive_a_short_outage(tmp_path):
     async with bookie_with(tmp_path, in_recovery([ME])) as server:
         server.store.tree.suspend()
         wire = await Wire.to(server)
         wire.send(b"".join(fence(7, entry_id).encode() for entry_id in range(100)))
         assert (await wire.ask(add(8, 0, flags=v2.RECOVERY_ADD))).ledger_id == 8
+        await asyncio.sleep(3)
         server.store.tree.resume()
-        async with asyncio.timeout(60):
-            responses = [v2.decode_response(await wire.frame()) for _ in range(100)]
+        responses = [v2.decode_response(await wire.frame()) for _ in range(100)]
         assert {response.rc for response in responses} == {ResultCode.ENOENTRY.rc}

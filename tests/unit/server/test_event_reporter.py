@@ -6,7 +6,6 @@ import pytest
 
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
-from bkctl.server import disk_watchdog, read_only
 from bkctl.server.disk_monitor import DirectoryRole
 from bkctl.server.event_reporter import EventReporter
 from bkctl.storage.fs import OsFs
@@ -14,10 +13,7 @@ from tests.support.embedded_bookie import KEY, Wire, add, entry, running_bookie
 from tests.support.polling import eventually_async
 from tests.unit.server.scrub.cluster import running_pair
 
-
-@pytest.fixture(autouse=True)
-def _no_real_latencies(monkeypatch):
-    monkeypatch.setattr(disk_watchdog, "_SAMPLE_S", 86_400)
+pytestmark = pytest.mark.simulated
 
 
 def watch(server, prefix):
@@ -65,15 +61,14 @@ async def test_a_stuck_journal_is_reported_and_so_is_its_recovery(tmp_path):
         assert news() == [f"journal_stuck_over: {path} syncs again"]
 
 
-async def test_a_full_directory_is_reported_and_so_is_its_recovery(tmp_path, monkeypatch):
+async def test_a_full_directory_is_reported_and_so_is_its_recovery(tmp_path):
     class FillingFs(OsFs):
         full = False
 
         def usable_bytes(self, path):
             return 0 if self.full and path.name == "ledgers" else self.total_bytes(path)
 
-    monkeypatch.setattr(read_only, "_INTERVAL_S_MIN", 0.01)
-    async with running_bookie(tmp_path, fs=(fs := FillingFs()), diskCheckInterval="10") as server:
+    async with running_bookie(tmp_path, fs=(fs := FillingFs())) as server:
         news = watch(server, "directory_")
         fs.full = True
         await eventually_async(lambda: server.bookie.read_only)

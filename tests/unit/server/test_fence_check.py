@@ -50,18 +50,14 @@ from tests.support.embedded_bookie import (
 )
 from tests.support.polling import eventually_async
 
+pytestmark = pytest.mark.simulated
+
 ME = BookieId("bookie-1")
 OTHER, THIRD, FOURTH = BookieId("bookie-2"), BookieId("bookie-3"), BookieId("bookie-4")
 OPEN = LedgerMetadata(1, 1, 1, (Segment(EntryId(0), (ME,)),))
 IN_RECOVERY = replace(OPEN, state=MetadataState.IN_RECOVERY)
 CLOSED = OPEN.with_closed(EntryId(3), 30)
 MOVED_AWAY = OPEN.with_segments((Segment(EntryId(0), (ME,)), Segment(EntryId(2), (OTHER,))))
-
-
-@pytest.fixture(autouse=True)
-def _no_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Wait for every lookup, because a stall of the machine would otherwise look like a slow store."""
-    monkeypatch.setattr(fence_lookup, "_SHORT_WAIT_S", 1e6)
 
 
 def test_only_the_announced_spare_of_an_open_ledger_accepts_adds_outside_the_ensemble():
@@ -273,9 +269,11 @@ async def test_pipelined_adds_that_waited_are_journaled_as_a_run(tmp_path: Path,
         assert journal.appended <= 5
 
 
+@pytest.mark.real_machine
 async def test_held_adds_that_exceed_the_write_cache_are_all_stored(tmp_path: Path) -> None:
     payload = bytes(200_000)
     async with cluster(tmp_path, dbStorage_writeCacheMaxSizeMb="4") as c:
+        await old_ledgers_known(c)  # so that the adds are accepted even if the lookup times out
         await c.make(7)
         c.wire.send(b"".join(add(7, entry_id, payload).encode() for entry_id in range(40)))
         answers = [v2.decode_response(await c.wire.frame()) for _ in range(40)]
@@ -410,13 +408,6 @@ async def old_ledgers_known(c: Cluster) -> None:
     await eventually_async(lambda: c.server.fence_lookup.old_ledgers.known)
 
 
-@pytest.fixture
-def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fence_lookup, "_SHORT_WAIT_S", 0.01)
-    monkeypatch.setattr(fence_lookup, "_LONG_WAIT_S", 0.05)
-
-
-@pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize("trouble", [None, MetadataUnreachableError("away")], ids=["slow", "away"])
 async def test_a_new_ledger_accepts_adds_although_the_store_does_not_respond(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: BookKeeperError | None
@@ -433,7 +424,6 @@ async def test_a_new_ledger_accepts_adds_although_the_store_does_not_respond(
         assert await c.add(7, 3) == ResultCode.EFENCED.rc
 
 
-@pytest.mark.usefixtures("short_waits")
 @pytest.mark.parametrize("why", ["listed", "not listed yet", "its fence may be forgotten"])
 async def test_an_old_ledger_rejects_adds_without_the_store_and_is_checked_again_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, why: str
@@ -513,7 +503,6 @@ async def test_a_slow_lookup_of_one_ledger_delays_no_other(
         assert v2.decode_response(await c.wire.frame()).rc == 0
 
 
-@pytest.mark.usefixtures("short_waits")
 async def test_an_add_to_a_fenced_ledger_waits_for_the_store_and_is_stored_if_it_belongs_here(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -525,9 +514,8 @@ async def test_an_add_to_a_fenced_ledger_waits_for_the_store_and_is_stored_if_it
         store = SlowStore(c, monkeypatch)
         assert (await c.wire.ask(fence(7))).rc == ResultCode.ENOENTRY.rc
         assert await c.add(7, 0) == ResultCode.EFENCED.rc, "no answer in time"
-        monkeypatch.setattr(fence_lookup, "_LONG_WAIT_S", 1e6)
         c.wire.send(add(7, 0).encode() + add(7, 4).encode())
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(1)  # the adds of an unfenced ledger would no longer wait
         await c.store.ledgers.write(LedgerId(7), CLOSED, 0)
         store.go_on.set()
         answers = [v2.decode_response(await c.wire.frame()) for _ in range(2)]
@@ -538,7 +526,6 @@ async def test_only_ledgers_outside_a_complete_listing_after_the_start_count_as_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where the session was lost while they were listed: the next server may lag behind."""
-    monkeypatch.setattr(fence_lookup, "_LIST_RETRY_S", 0.01)
     memory = MemoryStore()
     store = await metadata_store(memory)
     there = [5000, 5001, 5900, 1 << 20, (1 << 62) + 3]  # the last one with an id of its caller's

@@ -2,14 +2,18 @@
 
 from pathlib import Path
 
+import pytest
+
 from bkctl.metadata.api import Node, Watcher
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
-from bkctl.server.environment import Environment
 from bkctl.server.lifecycle import start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import Wire, add, metadata_store, settings_for
+from tests.support.simulated_machine import SimulatedEnvironment
+
+pytestmark = pytest.mark.simulated
 
 OPEN = LedgerMetadata(1, 1, 1, (Segment(EntryId(0), (BookieId("bookie-1"),)),))
 EFENCED = 104
@@ -39,7 +43,7 @@ async def test_a_writer_of_a_closed_ledger_is_refused_although_the_bookies_serve
     rival = await metadata_store(memory)
     store = await MetadataStore.open("memory://", create=True, tree=LaggingTree(memory))
     server = await start_bookie(
-        settings_for(tmp_path, **{"bkctl.checkFirstAdds": "true"}), store, Environment(OsFs())
+        settings_for(tmp_path, **{"bkctl.checkFirstAdds": "true"}), store, SimulatedEnvironment(OsFs())
     )
     try:
         ledger_id, created = await rival.ledgers.create(OPEN, LedgerId(7), creator_token=1)

@@ -26,6 +26,8 @@ from tests.support.embedded_bookie import KEY
 from tests.support.polling import eventually_async
 from tests.unit.server.gc_world import ME, World, body, described, world
 
+pytestmark = pytest.mark.simulated
+
 UNKNOWN = "EUNKNOWNLEDGERSTATE"
 OPEN_HERE = described([ME, "b"])
 
@@ -160,7 +162,6 @@ async def test_the_generation_is_written_rarely_and_once_more_at_the_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(store_guard, "_RAISE_BURST", 2)
-    monkeypatch.setattr(store_guard, "_RAISE_INTERVAL_S", 3600)
     async with world(tmp_path) as w:
         for _ in range(60):
             await w.written(OPEN_HERE, 1)
@@ -192,6 +193,7 @@ async def test_a_stop_records_a_generation_that_still_waits_for_a_thread(
             await w.start()
 
 
+@pytest.mark.real_machine
 async def test_a_cancelled_update_holds_the_lock_until_its_write_ends(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         guard, writing, proceed = w.server.guard, threading.Event(), threading.Event()
@@ -200,7 +202,9 @@ async def test_a_cancelled_update_holds_the_lock_until_its_write_ends(tmp_path: 
                 update = asyncio.create_task(guard.advance())
                 await eventually_async(writing.is_set)
                 update.cancel()
-                assert not (await asyncio.wait([update], timeout=0.05))[0]
+                for _ in range(20):  # a cancellation needs only a few iterations
+                    await asyncio.sleep(0)
+                assert not update.done()
                 assert guard._lock.locked()
             finally:
                 proceed.set()

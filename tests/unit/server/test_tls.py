@@ -94,20 +94,17 @@ def _read_of_v3() -> pb.Request:
     return request
 
 
-def test_a_peer_that_is_not_let_in_is_closed_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.simulated
+async def test_a_peer_that_is_not_let_in_is_closed_in_time(tmp_path: Path) -> None:
     """Whether it says nothing, or stops in the middle of the handshake."""
-    monkeypatch.setattr("bkctl.server.requests.connection._OUTSIDE_S_MAX", 0)
     texts = authority().write_pem(tmp_path / "keys")
 
-    async def scenario() -> None:
-        async with running_bookie(tmp_path / "1", **texts | {"bkctl.tlsRequired": "true"}) as server:
-            assert await (await Wire.to(server)).closed_by_peer()
-        async with running_bookie(tmp_path / "2", **texts) as server:
-            wire = await Wire.to(server)
-            assert (await wire.ask_v3(pb.START_TLS)).status == pb.EOK
-            assert await wire.closed_by_peer()
-
-    asyncio.run(scenario())
+    async with running_bookie(tmp_path / "1", **texts | {"bkctl.tlsRequired": "true"}) as server:
+        assert await (await Wire.to(server)).closed_by_peer()
+    async with running_bookie(tmp_path / "2", **texts) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask_v3(pb.START_TLS)).status == pb.EOK
+        assert await wire.closed_by_peer()
 
 
 def test_requests_in_plaintext_behind_start_tls_are_never_taken(tmp_path: Path) -> None:

@@ -18,6 +18,8 @@ from bkctl.storage.fs import OsFs
 from tests.support.bookie_health import problems_of
 from tests.unit.server.gc_world import ME, body, described, world
 
+pytestmark = pytest.mark.simulated
+
 
 def directory_of(w):
     return w.server.storage.directories[0]

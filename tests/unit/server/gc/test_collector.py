@@ -18,7 +18,6 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.ledgers import LedgerManager
-from bkctl.server.gc import collector
 from bkctl.server.gc.collector import CompactionType, GarbageCollector, GcPhase
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
 from bkctl.server.lifecycle import BookieServer
@@ -27,6 +26,8 @@ from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import Wire, add, entry, fence, metadata_store, read, running_bookie
 from tests.support.polling import eventually_async
+
+pytestmark = pytest.mark.simulated
 
 BOOKIE = BookieId("bookie-1")
 
@@ -102,10 +103,7 @@ async def test_a_collection_removes_a_deleted_ledger_and_reclaims_its_logs(tmp_p
         assert await w.wire.ask(read(2, 2)) == v2.ReadResponse(0, 2, 2, entry(2, 2, b"x" * 1000))
 
 
-async def test_requests_are_served_between_the_deletions_of_cached_ledgers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(collector, "_AFTER_CACHE_S", 3600)
+async def test_requests_are_served_between_the_deletions_of_cached_ledgers(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         await w.write(1)
         for ledger_id in (2, 3):
@@ -182,6 +180,7 @@ async def test_nothing_is_deleted_on_a_disk_that_is_mounted_while_the_logs_are_r
         assert log_ids(current, OsFs()) == held != []
 
 
+@pytest.mark.real_machine
 async def test_a_major_compaction_copies_only_the_live_entries(tmp_path: Path) -> None:
     async with world(tmp_path, compactionRate="100000") as w:
         await w.create(1)
@@ -411,8 +410,10 @@ async def test_a_requested_compaction_that_does_not_fit_is_reported(tmp_path, mo
         assert "too little free space to compact 1 entry log" in w.collector.status().skipped
 
 
+@pytest.mark.real_machine
 async def test_a_pause_ends_a_compaction_that_runs_and_loses_nothing(tmp_path: Path) -> None:
-    async with world(tmp_path, compactionRate="1") as w:
+    # At one byte per second, the compaction cannot finish before the pause.
+    async with world(tmp_path, isThrottleByBytes="true", compactionRateByBytes="1") as w:
         for entry_id in range(8):
             for ledger_id in (1, 2):
                 if not entry_id:
@@ -449,11 +450,10 @@ async def test_a_second_run_is_rejected_while_one_is_in_progress(tmp_path: Path)
 
 
 async def test_collections_run_periodically_without_a_request(tmp_path: Path) -> None:
-    async with world(tmp_path, gcWaitTime="20") as w:
+    async with world(tmp_path) as w:
         await w.write(1, listed=False)
-        async with asyncio.timeout(60):
-            while w.held() or not w.collector.status().counters.runs:
-                await asyncio.sleep(0.01)
+        await asyncio.sleep(w.server.settings.gc_wait_ms / 1000 + 1)
+        assert (w.held(), w.collector.status().counters.runs) == (set(), 1)
 
 
 async def test_a_run_that_the_metadata_store_failed_is_repeated_soon(
@@ -463,15 +463,13 @@ async def test_a_run_that_the_metadata_store_failed_is_repeated_soon(
         raise MetadataUnreachableError("no answer")
         yield []
 
-    monkeypatch.setattr(collector, "_RETRY_S", 0.01)
     async with world(tmp_path, gcWaitTime="600000") as w:
         with monkeypatch.context() as patch:
             patch.setattr(GarbageLedgerFinder, "deleted", paused)
             await w.collector.run_now()
             assert w.collector.status().error == "ledgers: no answer"
-        async with asyncio.timeout(60):
-            while w.collector.status().error is not None or w.collector.status().counters.runs < 2:
-                await asyncio.sleep(0.01)
+        await asyncio.sleep(6)
+        assert (w.collector.status().error, w.collector.status().counters.runs) == (None, 2)
 
 
 async def test_a_corrupt_log_is_named_in_the_status(tmp_path: Path) -> None:

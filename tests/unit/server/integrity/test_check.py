@@ -19,12 +19,10 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.bookie import Bookie
-from bkctl.server.environment import Environment
 from bkctl.server.integrity import check as integrity_check
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.integrity.preboot_check import LossAction, apply_loss_action
-from bkctl.server.lifecycle import BookieServer, start_bookie
-from bkctl.storage.fs import OsFs
+from bkctl.server.lifecycle import BookieServer
 from bkctl.types import (
     BookieId,
     DigestType,
@@ -35,8 +33,10 @@ from bkctl.types import (
     Segment,
     Versioned,
 )
-from tests.support.embedded_bookie import metadata_store, settings_for
+from tests.support.embedded_bookie import metadata_store, running_bookie
 from tests.support.polling import eventually_async
+
+pytestmark = pytest.mark.simulated
 
 ME, A, B, C = (BookieId(name) for name in ("bookie-1", "a:1", "b:1", "c:1"))
 OPEN, IN_RECOVERY, CLOSED = MetadataState.OPEN, MetadataState.IN_RECOVERY, MetadataState.CLOSED
@@ -122,24 +122,15 @@ async def checked_bookie(
     for ledger_id, described in (ledgers or {}).items():
         await store.ledgers.create(described, LedgerId(ledger_id), creator_token=1)
     try:
-        server = await start_bookie(
-            settings_for(directory, **overrides), store, Environment(OsFs()), peers=peers
-        )
-        assert server.integrity is not None
-        try:
+        async with running_bookie(directory, metadata=metadata, peers=lambda _: peers, **overrides) as server:
+            assert server.integrity is not None
             yield server, server.integrity
-        finally:
-            await server.stop()
     finally:
         await store.close()
 
 
 async def whole(server: BookieServer, check: IntegrityCheck) -> None:
-    loop = asyncio.get_running_loop()
-    needed = server.storage.needs_integrity_check
-    async with asyncio.timeout(60):
-        while await loop.run_in_executor(None, needed):
-            await asyncio.sleep(0.01)
+    await eventually_async(lambda: not server.storage.needs_integrity_check())
     # This wait comes last, because the check is also not running before it has started.
     await eventually_async(lambda: not check.status.running)
 
@@ -156,12 +147,6 @@ async def entries(server: BookieServer, ledger_id: int) -> dict[int, bytes]:
     cached = [server.reads.cached(descriptor, entry_id) for entry_id in ids]  # first: a flush may follow
     found = await server.reads.load([(ledger_id, entry_id) for entry_id in ids])
     return {n: c or f for n, c, f in zip(ids, cached, found, strict=True)}  # type: ignore[misc]
-
-
-@pytest.fixture(autouse=True)
-def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(integrity_check, "_RETRY_S_MIN", 0.02)
-    monkeypatch.setattr(integrity_check, "_RETRY_S_MAX", 0.1)
 
 
 async def test_the_check_copies_the_missing_entries_unchanged_and_ends_limbo(tmp_path: Path) -> None:
@@ -357,6 +342,7 @@ async def test_a_check_that_another_implementation_began_is_completed(tmp_path: 
         assert await entries(server, 1) == {n: stored(1, n) for n in range(10)}
 
 
+@pytest.mark.real_machine
 async def test_a_ledger_that_exceeds_the_write_cache_is_copied_completely(tmp_path: Path) -> None:
     metadata, peers = MemoryStore(), FakePeers(size=200_000)
     described = ledger(CLOSED, (ME, A, B), last=49)
@@ -406,26 +392,23 @@ async def test_the_check_retries_while_the_metadata_store_fails(
         assert calls == 3
 
 
-def test_a_ledger_leaves_limbo_only_when_its_replicas_are_synced(
+async def test_a_ledger_leaves_limbo_only_when_its_replicas_are_synced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held: list[Any] = []
     completed = Bookie.completed
     monkeypatch.setattr(Bookie, "completed", lambda _bookie, tokens: held.extend(tokens))
 
-    async def scenario() -> None:
-        metadata, peers = MemoryStore(), FakePeers()
-        described = ledger(CLOSED, (ME, A, B), last=9)
-        async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
-            await eventually_async(lambda: len(held) == 10)
-            await asyncio.sleep(0.1)
-            assert in_limbo(server) == [1]
-            monkeypatch.setattr(Bookie, "completed", completed)
-            server.bookie.completed(held)
-            await whole(server, check)
-            assert in_limbo(server) == []
-
-    asyncio.run(scenario())
+    metadata, peers = MemoryStore(), FakePeers()
+    described = ledger(CLOSED, (ME, A, B), last=9)
+    async with checked_bookie(tmp_path, metadata, peers, {1: described}) as (server, check):
+        await eventually_async(lambda: len(held) == 10)
+        await asyncio.sleep(60)
+        assert in_limbo(server) == [1]
+        monkeypatch.setattr(Bookie, "completed", completed)
+        server.bookie.completed(held)
+        await whole(server, check)
+        assert in_limbo(server) == []
 
 
 async def test_a_check_remains_required_until_its_result_is_flushed(

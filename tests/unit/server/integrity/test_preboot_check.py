@@ -41,6 +41,8 @@ from tests.support.embedded_bookie import (
     running_bookie,
 )
 
+pytestmark = pytest.mark.simulated
+
 ME, A, B, C = (BookieId(name) for name in ("bookie-1", "a:1", "b:1", "c:1"))
 OPEN, IN_RECOVERY, CLOSED = MetadataState.OPEN, MetadataState.IN_RECOVERY, MetadataState.CLOSED
 ACCEPT = {"dataIntegrityChecking": "true", "dataIntegrityStampMissingCookies": "true"}

@@ -16,6 +16,8 @@ from tests.support.embedded_bookie import KEY, Wire, add, entry, read, running_b
 from tests.support.tls import settings_of
 from tests.unit.server.auth_helpers import JAAS, log_in_v2, log_in_v3, with_logins
 
+pytestmark = pytest.mark.simulated
+
 
 async def test_an_authenticated_client_may_do_everything(tmp_path: Path) -> None:
     async with running_bookie(tmp_path, **with_logins(tmp_path)) as server:

@@ -13,6 +13,8 @@ from tests.support.embedded_bookie import KEY, Wire, add, entry, read, running_b
 from tests.unit.server.auth_helpers import log_in_v2, log_in_v3, with_logins
 from tests.unit.server.permissions_table import OPERATIONS, table
 
+pytestmark = pytest.mark.simulated
+
 PAGE = Path(__file__).parents[4] / "docs/admin/security.md"
 
 

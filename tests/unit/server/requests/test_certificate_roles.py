@@ -11,11 +11,12 @@ from bkctl.errors import NoSuchLedgerError, UnauthorizedAccessError
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.security.digest_md5 import DigestClient
-from bkctl.server.requests import auth_handler
 from bkctl.types import BookieId
 from tests.support.certificates import authority
 from tests.support.embedded_bookie import Wire, running_bookie
 from tests.unit.server.auth_helpers import client_keys, pool_to, with_logins
+
+pytestmark = pytest.mark.simulated
 
 ROLES = {
     "bookieAuthProviderFactoryClass": "org.apache.bookkeeper.tls.BookieAuthZFactory",
@@ -108,10 +109,7 @@ async def test_a_login_that_began_in_plaintext_continues_encrypted(tmp_path: Pat
         await wire.close()
 
 
-async def test_passwords_go_over_tls_where_it_is_required(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(auth_handler, "_START_TLS_S", 0)
+async def test_passwords_go_over_tls_where_it_is_required(tmp_path: Path) -> None:
     keys = authority().write_pem(tmp_path / "bookie") | {"bkctl.tlsRequired": "true"}
     async with running_bookie(tmp_path, **with_logins(tmp_path, **keys)) as server:
         pool = pool_to(server, client_keys(tmp_path, keys))

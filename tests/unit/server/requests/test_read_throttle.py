@@ -1,6 +1,5 @@
 """Only readers of old entries are throttled, and only while adds arrive and CPU is short."""
 
-import asyncio
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,6 +14,8 @@ from bkctl.server.statistics import BookieStatistics
 from bkctl.storage import directory_storage
 from bkctl.storage.read_cache import ReadCache
 from tests.support.embedded_bookie import KEY, Wire, add, entry, read, running_bookie
+
+pytestmark = pytest.mark.simulated
 
 MS = 1_000_000
 
@@ -198,49 +199,54 @@ async def rests(tmp_path, monkeypatch, reading, *, flushed=True, adding=None, pl
 
 @pytest.mark.parametrize("where", ["write cache", "read cache", "disk"])
 @pytest.mark.parametrize("reading", [two_reads, batch_read, v3_reads])
-def test_reads_of_old_entries_are_throttled_and_all_served(tmp_path, monkeypatch, reading, where):
+async def test_reads_of_old_entries_are_throttled_and_all_served(tmp_path, monkeypatch, reading, where):
     if where == "disk":
         monkeypatch.setattr(directory_storage, "ReadCache", lambda _: ReadCache(0))
-    count = asyncio.run(rests(tmp_path, monkeypatch, reading, flushed=where != "write cache"))
+    count = await rests(tmp_path, monkeypatch, reading, flushed=where != "write cache")
     assert count == 0 if where == "write cache" else count >= 3
 
 
 @pytest.mark.parametrize(
     ("adding", "reading"),
-    [(v2_add, two_reads), (v2_add, batch_read), (v3_add, v3_reads), (deferred_add, v3_reads)],
+    [
+        pytest.param(v2_add, two_reads, marks=pytest.mark.real_machine),
+        (v2_add, batch_read),
+        (v3_add, v3_reads),
+        (deferred_add, v3_reads),
+    ],
 )
-def test_a_connection_with_adds_is_never_paused(tmp_path, monkeypatch, adding, reading):
-    assert asyncio.run(rests(tmp_path, monkeypatch, reading, adding=adding)) == 0
+async def test_a_connection_with_adds_is_never_paused(tmp_path, monkeypatch, adding, reading):
+    assert await rests(tmp_path, monkeypatch, reading, adding=adding) == 0
 
 
 @pytest.mark.parametrize("where", ["read cache", "disk"])
 @pytest.mark.parametrize("reading", [one_read, one_v3_read])
-def test_a_client_that_waits_for_each_response_is_never_paused(tmp_path, monkeypatch, reading, where):
+async def test_a_client_that_waits_for_each_response_is_never_paused(tmp_path, monkeypatch, reading, where):
     if where == "disk":
         monkeypatch.setattr(directory_storage, "ReadCache", lambda _: ReadCache(0))
-    assert asyncio.run(rests(tmp_path, monkeypatch, reading)) == 0
+    assert await rests(tmp_path, monkeypatch, reading) == 0
 
 
-def test_the_throttle_can_be_turned_off(tmp_path, monkeypatch):
-    assert asyncio.run(rests(tmp_path, monkeypatch, two_reads, **{"bkctl.readShareMin": "1"})) == 0
+async def test_the_throttle_can_be_turned_off(tmp_path, monkeypatch):
+    assert await rests(tmp_path, monkeypatch, two_reads, **{"bkctl.readShareMin": "1"}) == 0
 
 
-def test_no_reader_is_paused_while_the_bookie_reads_sockets_in_small_pieces(tmp_path, monkeypatch):
-    assert asyncio.run(rests(tmp_path, monkeypatch, two_reads, plenty=False)) == 0
+async def test_no_reader_is_paused_while_the_bookie_reads_sockets_in_small_pieces(tmp_path, monkeypatch):
+    assert await rests(tmp_path, monkeypatch, two_reads, plenty=False) == 0
 
 
-def test_a_long_sequence_of_reads_costs_no_pause(tmp_path, monkeypatch):
+async def test_a_long_sequence_of_reads_costs_no_pause(tmp_path, monkeypatch):
     async def many_reads(wire):
         wire.send(read(7, 0).encode() * 1_100)
         return [v2.decode_response(await wire.frame()).entry for _ in range(1_100)][-1]
 
-    assert asyncio.run(rests(tmp_path, monkeypatch, many_reads)) == 0
+    assert await rests(tmp_path, monkeypatch, many_reads) == 0
 
 
-def test_each_sequence_has_its_own_pauses_and_no_more(tmp_path, monkeypatch):
+async def test_each_sequence_has_its_own_pauses_and_no_more(tmp_path, monkeypatch):
     async def some_reads(wire):
         wire.send(read(7, 0).encode() * 1000)  # served in several iterations
         return [v2.decode_response(await wire.frame()).entry for _ in range(1000)][-1]
 
     monkeypatch.setattr(read_throttle, "_BATCH_PAUSE_NS_MAX", 1)
-    assert 3 <= asyncio.run(rests(tmp_path, monkeypatch, some_reads)) <= 5
+    assert 3 <= await rests(tmp_path, monkeypatch, some_reads) <= 5

@@ -11,7 +11,7 @@ from tests.support.bookie_health import problems_of
 from tests.support.polling import eventually_async
 from tests.unit.server.scrub.cluster import running_pair
 
-pytestmark = pytest.mark.fault("F69")
+pytestmark = [pytest.mark.fault("F69"), pytest.mark.simulated]
 
 
 async def test_incidents_add_up_across_restarts_until_the_disk_is_replaced(tmp_path):

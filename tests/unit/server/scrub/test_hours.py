@@ -16,6 +16,8 @@ from bkctl.server.statistics import BookieStatistics
 from tests.support.polling import eventually_async
 from tests.unit.server.scrub.cluster import running_pair
 
+pytestmark = pytest.mark.simulated
+
 HOUR_MS = 3_600_000
 NIGHTS = {"bkctl.scrubHours": "22-6", "bkctl.scrubPeriodSeconds": "1"}
 
@@ -28,8 +30,7 @@ def clock(monkeypatch):
     return clock
 
 
-async def test_a_periodic_pass_waits_for_its_hours(tmp_path, clock, monkeypatch):
-    monkeypatch.setattr(throttle, "_HOURS_POLL_S", 0.01)
+async def test_a_periodic_pass_waits_for_its_hours(tmp_path, clock):
     async with running_pair(tmp_path, **NIGHTS) as pair:
         await pair.write(1)
         pair.one.flip(1, 3)
@@ -60,7 +61,6 @@ async def test_repairs_and_requested_passes_ignore_the_hours(tmp_path):
         await eventually_async(lambda: status().passes == 1 and status().state == "waiting")
 
 
-@pytest.mark.instant
 async def test_a_step_waits_when_the_hours_end():
     resumed, loop = asyncio.Event(), asyncio.get_running_loop()
     resumed.set()

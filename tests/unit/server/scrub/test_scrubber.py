@@ -1,5 +1,6 @@
 """A bookie finds corrupt and missing replicas, repairs them from another bookie, and reclaims their logs."""
 
+import errno
 import os
 from dataclasses import replace
 from pathlib import Path
@@ -15,20 +16,14 @@ from bkctl.formats.index import entry_key
 from bkctl.formats.loss_record import LossRecord
 from bkctl.formats.result_code import ResultCode
 from bkctl.formats.scrub import UnrepairedEntries
-from bkctl.server.scrub import directory as directory_scrubber
 from bkctl.server.scrub import repair
 from bkctl.types import DigestType, LedgerId
 from tests.support.polling import eventually_async
 from tests.unit.server.scrub.cluster import PASSWORD, Node, flip, running_pair
 
+pytestmark = pytest.mark.simulated
+
 SIZE_FIELD, LEDGER_ID, ENTRY_ID, PAYLOAD = -2, 7, 15, 60  # offsets in an entry
-
-
-@pytest.fixture(autouse=True)
-def quick_retries(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(directory_scrubber, "_RETRY_S_MIN", 0.05)
-    monkeypatch.setattr(directory_scrubber, "_RETRY_S_MAX", 0.05)
-    monkeypatch.setattr(directory_scrubber, "_REPORTS_INTERVAL_S", 0.01)
 
 
 async def reclaimed(node: Node, path: Path) -> None:
@@ -73,7 +68,10 @@ async def test_intact_ledgers_of_every_digest_type_need_no_repair(tmp_path: Path
         assert (await pair.one.scrub()).repaired_entries == 2
 
 
-@pytest.mark.parametrize("digest", [DigestType.CRC32C, DigestType.CRC32, DigestType.MAC])
+@pytest.mark.parametrize(
+    "digest",
+    [pytest.param(DigestType.CRC32C, marks=pytest.mark.real_machine), DigestType.CRC32, DigestType.MAC],
+)
 async def test_corruption_in_any_field_is_repaired_and_the_log_is_reclaimed(
     tmp_path: Path, digest: DigestType
 ) -> None:
@@ -139,6 +137,7 @@ async def test_the_entries_of_a_missing_or_truncated_log_are_restored(
         assert await pair.one.entries(1, 400) == entries
 
 
+@pytest.mark.real_machine
 async def test_a_wrong_location_and_a_lost_index_entry_are_repaired(tmp_path: Path) -> None:
     async with running_pair(tmp_path) as pair:
         entries, directory = await pair.write(1), pair.one.server.storage.directories[0]
@@ -186,6 +185,23 @@ async def test_a_bad_sector_costs_only_the_entries_in_it(tmp_path: Path) -> None
         node.server.storage.directories[0].corruption.forget_log = lambda _log_id: node.fs.bad.clear()  # type: ignore[method-assign,assignment]
         await reclaimed(node, path)
         assert await node.entries(1, 400) == entries
+
+
+async def test_a_pass_skips_the_logs_that_it_cannot_open_and_does_not_count(tmp_path, monkeypatch, caplog):
+    def open_except_logs(path: Path, flags: int) -> int:
+        if path.suffix == ".log":
+            raise OSError(errno.EACCES, "Permission denied")
+        return os.open(path, flags)
+
+    async with running_pair(tmp_path) as pair:
+        await pair.write(1, 400)
+        with monkeypatch.context() as fault:
+            fault.setattr(pair.one.fs, "open", open_except_logs)
+            status = await pair.one.scrub()
+        assert status.passes == 0
+        assert "Permission denied" in status.error
+        assert caplog.text.count("skips what it cannot read") == 1
+        assert (await pair.one.scrub()).passes == 1
 
 
 async def test_dead_entries_need_no_repair(tmp_path: Path) -> None:
