@@ -79,7 +79,7 @@ class _Pool(InlineExecutor):
 
 
 class _Journal(SimEnvironment.journal_class):
-    """Also supports coalesced adds and a clean shutdown."""
+    """A simulated journal that supports coalesced adds and a clean shutdown."""
 
     def release_appends(self) -> None:
         super().release_appends()
