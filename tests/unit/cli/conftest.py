@@ -1,7 +1,9 @@
 """Running `bkctl` inside the test process, with a configuration directory of its own."""
 
+import signal
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -9,6 +11,8 @@ import pytest
 from bkctl.__main__ import main
 from tests.support.filter_check import all_columns_filterable
 from tests.support.undo_check import all_changes_kept
+from tests.support.virtual_time import steady_loops  # noqa: F401 # a fixture
+from tests.unit.cli.quick_store import quick_store  # noqa: F401 # a fixture
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +23,9 @@ class Result:
 
 
 Bkctl = Callable[..., Result]
+
+# asyncio builds this set for each signal handler, which takes a twentieth of a short command's time.
+signal.valid_signals = cache(signal.valid_signals)
 
 
 @pytest.fixture(autouse=True)

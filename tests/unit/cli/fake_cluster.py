@@ -1,6 +1,5 @@
 """A fake cluster for the commands that use the cluster poller."""
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -11,9 +10,8 @@ from bkctl.errors import MetadataUnreachableError
 from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.settings import PollerSettings
+from tests.support.virtual_time import InstantLoop
 from tests.unit.monitoring.fake_source import FakeClock, FakeSource
-
-_ITERATIONS_PER_READ = 20  # of the event loop; a read of the fake source needs fewer
 
 
 @dataclass(slots=True)
@@ -69,16 +67,6 @@ class FakeMonitoredCluster:
         quick = {"refresh_wait_ms": 200, "slice_pause_ms": 0} | settings
         collector = Stepping(self.source, PollerSettings(**quick), self.clock)
 
-        wait_for_reads = collector._readings.wait_for_reads
-
-        async def wait_after_fake_reads(wait_ms: int) -> None:
-            """Let the reads that do not hang finish first, so that a stalled machine cannot hide them."""
-            for _ in range(_ITERATIONS_PER_READ):
-                await asyncio.sleep(0)
-            await wait_for_reads(wait_ms)
-
-        collector._readings.wait_for_reads = wait_after_fake_reads  # type: ignore[method-assign]
-
         def begin() -> None:
             collector.following = True  # no background: one whole pass before each snapshot
 
@@ -87,11 +75,12 @@ class FakeMonitoredCluster:
 
 
 def put_in_place(monkeypatch: pytest.MonkeyPatch) -> FakeMonitoredCluster:
-    """Three bookies; every command sees them, whatever its metadata URI."""
+    """Show three bookies to every command, whatever its metadata URI, and run it in virtual time."""
     source = FakeSource()
     source.add_bookies(3)
     cluster = FakeMonitoredCluster(source, FakeClock(), FakeStore())
     monkeypatch.setattr("bkctl.cli.shared.snapshots.open_store", cluster.open)
     monkeypatch.setattr("bkctl.cli.shared.snapshots.create_poller", cluster.collector)
+    monkeypatch.setattr("asyncio.events.new_event_loop", InstantLoop)
     monkeypatch.setenv("BKCTL_METADATA_URI", "memory:///ledgers")
     return cluster

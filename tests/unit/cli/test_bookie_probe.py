@@ -3,6 +3,7 @@
 import asyncio
 import json
 import socket
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -43,6 +44,13 @@ def ledgers(bkctl: Bkctl, uri: str) -> int:
     return int(item(bkctl("ledger", "list", "--count", "-u", uri, "-o", "json"))["count"])
 
 
+def advance_clock(seconds: float) -> None:
+    """Let time pass at once for the running event loop."""
+    loop = asyncio.get_running_loop()
+    clock = loop.time
+    loop.time = lambda: clock() + seconds  # type: ignore[method-assign]
+
+
 Probe = Callable[..., Result]
 
 
@@ -52,10 +60,12 @@ def probe(bkctl: Bkctl, uri: str) -> Probe:
 
 
 def test_the_whole_document(probe: Probe, bookie: ThreadedBookie) -> None:
+    started_s = time.monotonic()
     row = item(probe("bookie-1"))
+    command_ms = (time.monotonic() - started_s) * 1000
     measured = times(row)
     assert measured.pop("write_ms") is None
-    assert all(0 < value < 3_000 for value in measured.values())
+    assert all(0 < value < command_ms for value in measured.values())
     assert row == {
         "bookie_id": "bookie-1",
         "state": "ok",
@@ -177,10 +187,7 @@ def test_loading_what_asks_the_bookie_is_not_held_against_it(
     load = probe_module._prepare_serving_request
 
     def slowly(*arguments: Any) -> Any:
-        """A minute passes meanwhile, by the clock of the loop."""
-        loop = asyncio.get_running_loop()
-        clock = loop.time
-        loop.time = lambda: clock() + 60  # type: ignore[method-assign]
+        advance_clock(60)
         return load(*arguments)
 
     monkeypatch.setattr(probe_module, "_prepare_serving_request", slowly)
@@ -231,22 +238,21 @@ def test_a_write_probe_that_is_called_off_leaves_no_ledger(
             self, metadata, creator_token=creator_token
         )
         made.append(found[0])
-        await asyncio.sleep(within_s + 0.2)
+        advance_clock(2)
+        await asyncio.sleep(0.2)
         return found
 
     async def forever(self: scratch_ledger.ScratchLedger, payload: bytes) -> None:
         made.append(self.ledger_id)
+        advance_clock(2)
         await asyncio.Event().wait()
 
     if wait_for == "create":
         monkeypatch.setattr(LedgerManager, "create", slow)
     else:
         monkeypatch.setattr(scratch_ledger.ScratchLedger, "add", forever)
-    for within_s in (2, 10, 50):  # on a busy machine the first time may be over before the ledger is made
-        row = item(probe("bookie-1", "--write", "--within", str(within_s)), 6)
-        assert row["reason"] == f"no response within {within_s} s"
-        if made:
-            break
+    row = item(probe("bookie-1", "--write", "--within", "2"), 6)
+    assert row["reason"] == "no response within 2 s"
     assert len(made) == 1
     assert ledgers(bkctl, uri) == 0
 

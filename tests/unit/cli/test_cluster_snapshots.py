@@ -327,11 +327,8 @@ def test_a_problem_to_fail_on_ends_it_with_10(bkctl: Bkctl, cluster: FakeMonitor
 
 @pytest.mark.parametrize("what", ["space", "statistics"])
 def test_a_bookie_that_did_not_answer_yet_is_awaited(
-    bkctl: Bkctl, cluster: FakeMonitoredCluster, monkeypatch: pytest.MonkeyPatch, what: str
+    bkctl: Bkctl, cluster: FakeMonitoredCluster, what: str
 ) -> None:
-    monkeypatch.setattr(
-        "bkctl.monitoring.settings.RESPONSE_MS", 600_000
-    )  # the answer is never late, also after a halt
     cluster.source.fails[what, TWO] = True
     assert wait(bkctl, "--timeout", "1") == (124, [])
 

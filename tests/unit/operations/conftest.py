@@ -7,13 +7,20 @@ import pytest
 
 from bkctl.operations.metadata import steps
 from tests.conformance.tree_drivers import Driver, MemoryDriver, SqliteDriver, ZooKeeperDriver
+from tests.support.virtual_time import steady_loops  # noqa: F401 # a fixture
 from tests.unit.operations.site import Site
 from tests.unit.operations.sqlite_cluster import uri_in
 
 _chroots = (f"/operations-{number}" for number in itertools.count())
 
 
-@pytest.fixture(params=["memory", "sqlite", pytest.param("zookeeper", marks=pytest.mark.zookeeper)])
+@pytest.fixture(
+    params=[
+        "memory",
+        pytest.param("sqlite", marks=pytest.mark.system),
+        pytest.param("zookeeper", marks=pytest.mark.zookeeper),
+    ]
+)
 def driver(request: pytest.FixtureRequest, tmp_path: Path) -> Driver:
     if request.param == "memory":
         return MemoryDriver()

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from pathlib import Path
 from typing import Any
 
@@ -73,6 +74,7 @@ def test_the_origin_of_a_setting_is_its_line_in_the_file(tmp_path: Path) -> None
 
 
 async def test_statistics_count_every_entry_and_separate_the_intervals(tmp_path: Path) -> None:
+    started_s = time.monotonic()
     async with administered_bookie(tmp_path) as server, client_of(server) as client:
         wire = await Wire.to(server)
         wire.send(b"".join(add(7, n, b"x" * 100).encode() for n in range(50)))
@@ -96,7 +98,7 @@ async def test_statistics_count_every_entry_and_separate_the_intervals(tmp_path:
         assert first.rss_bytes > 1 << 20
         second = await anext(watching)
         assert (second.adds.total, second.adds.latency.count, second.adds.per_s) == (50, 0, 0)
-        assert 0.15 < second.interval_s < 10
+        assert 0.15 < second.interval_s < time.monotonic() - started_s
         assert (await wire.ask(add(7, 50))).rc == 0
         third = await anext(watching)
         while third.adds.total == 50:  # it was told before the add was synced
@@ -213,6 +215,7 @@ async def test_a_flush_moves_the_mark(tmp_path: Path) -> None:
 
 
 async def test_a_garbage_collection_is_started_once_and_reported(tmp_path: Path) -> None:
+    started_s = time.monotonic()
     async with administered_bookie(tmp_path) as server, client_of(server) as client:
         wire = await Wire.to(server)
         await wire.ask(add(7, 0))  # a ledger that the metadata store does not have
@@ -235,7 +238,7 @@ async def test_a_garbage_collection_is_started_once_and_reported(tmp_path: Path)
         status = await client.gc_status()
         assert (status.deleted_ledgers_total, status.major_compactions_total) == (1, 1)
         assert (status.phase, status.error) == ("idle", "")
-        assert 0 <= status.last_run_ago_s < 10
+        assert 0 <= status.last_run_ago_s < time.monotonic() - started_s
         with pytest.raises(NotFoundError):
             await client.ledger(7)
 
