@@ -3,10 +3,11 @@
 The same numbers at every run: made by the collector from a made-up source and a made-up clock.
 """
 
-import asyncio
 import math
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from bkctl.formats.availability import Availability, Group
 from bkctl.formats.scrub import SCRUBBING, ScrubStatus
@@ -22,6 +23,7 @@ from bkctl.monitoring.snapshot import (
     Space,
 )
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
+from tests.support.virtual_time import run_instantly
 from tests.unit.monitoring.fake_source import (
     GIB,
     START_MS,
@@ -53,7 +55,15 @@ TOPICS = {  # further open ledgers: their topics, ensembles and entries per step
 
 def record(path: Path) -> None:
     """Write the recording to a new file."""
-    asyncio.run(_record(path))
+    path.write_bytes(_recording())
+
+
+@cache
+def _recording() -> bytes:
+    with TemporaryDirectory() as directory:
+        path = Path(directory, "cluster.jsonl")
+        run_instantly(_record(path))
+        return path.read_bytes()
 
 
 @dataclass(slots=True)

@@ -16,6 +16,7 @@ from bkctl.monitoring.recording import Recording
 from bkctl.monitoring.snapshot import LedgerQuery, Snapshot
 from bkctl.tui.app import TopApp
 from bkctl.tui.feed import Publish, ReplayFeed
+from tests.unit.tui.virtual_app import run_app
 
 _KEY_NAMES = {
     " ": "space",
@@ -33,6 +34,7 @@ _KEY_NAMES = {
     "|": "vertical_line",
     ",": "comma",
 }
+_FRAME_S = 0.02  # Textual draws 60 frames per second
 STILL_MS = 3_600_000  # a recording that only moves when it is stepped
 
 
@@ -123,16 +125,12 @@ class Stage:
         await self.handled()
 
     async def handled(self) -> None:
-        """Wait until every message is handled, and what followed from it, and drawn.
-
-        Textual waits until the process needs no processor, and takes one that gets none for idle.
-        """
-        quiet = 0
-        while quiet < 4:
+        """Wait until all messages, including those that they cause, are handled and drawn."""
+        before = None
+        while self.messages != before:
             before = self.messages
             await self.app.keys.handled()
-            await self.pilot.pause(0)  # whatever was queued when it began
-            quiet = quiet + 1 if self.messages == before else 0
+            await asyncio.sleep(_FRAME_S)
 
     async def type(self, text: str) -> None:
         await self.burst(*text)
@@ -200,7 +198,7 @@ def play(app: TopApp, story: Story, size: tuple[int, int] = (100, 30)) -> TopApp
             await stage.handled()
             await story(stage)
 
-    asyncio.run(run())
+    run_app(run())
     return app
 
 

@@ -36,6 +36,7 @@ def test_each_number_shows_its_screen(recording: Path) -> None:
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("width", "keys"), [(80, "1246789"), (100, "123456789")])
 def test_the_tabs_have_the_numbers_of_their_keys(width: int, keys: str) -> None:
     async def story(stage: Stage) -> None:
@@ -51,6 +52,7 @@ def test_the_tabs_have_the_numbers_of_their_keys(width: int, keys: str) -> None:
     play(still()[0], story, (width, 24))
 
 
+@pytest.mark.system
 def test_a_snapshot_that_comes_while_the_view_ends_is_not_drawn(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         assert stage.app.snapshot is not None
@@ -69,6 +71,7 @@ def test_the_state_line_reports_cluster_state_and_bookies(recording: Path) -> No
     play(replayed(recording), story, (80, 24))
 
 
+@pytest.mark.system
 def test_enter_goes_deeper_and_escape_comes_back_to_the_same_row(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.press("2", "down", "down", "enter")
@@ -87,6 +90,7 @@ def test_enter_goes_deeper_and_escape_comes_back_to_the_same_row(recording: Path
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 def test_a_ledger_shows_its_ensembles_lac_and_missing_replicas(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.press("4", "enter")
@@ -103,6 +107,7 @@ def test_a_ledger_shows_its_ensembles_lac_and_missing_replicas(recording: Path) 
     play(replayed(recording), story, (160, 48))
 
 
+@pytest.mark.system
 def test_a_problem_leads_to_its_bookie_and_an_event_to_its_ledger(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.press("shift+tab", "l")
@@ -146,6 +151,7 @@ def test_the_filter_narrows_while_it_is_typed_and_escape_ends_it(recording: Path
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 def test_keys_that_are_commands_can_be_typed_into_the_filter(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.press("2", "slash")
@@ -158,6 +164,7 @@ def test_keys_that_are_commands_can_be_typed_into_the_filter(recording: Path) ->
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 def test_sorting_goes_by_the_next_column_and_turns_around(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.press("2", "S")
@@ -174,6 +181,7 @@ def test_sorting_goes_by_the_next_column_and_turns_around(recording: Path) -> No
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 def test_pausing_a_recording_stops_it(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.press("p")
@@ -186,6 +194,7 @@ def test_pausing_a_recording_stops_it(recording: Path) -> None:
     play(replayed(recording, at=10), story)
 
 
+@pytest.mark.system
 def test_pausing_a_live_view_keeps_the_picture_and_updates_follow_afterwards(last: Snapshot) -> None:
     app, feed = still(last)
 
@@ -201,6 +210,7 @@ def test_pausing_a_live_view_keeps_the_picture_and_updates_follow_afterwards(las
     play(app, story)
 
 
+@pytest.mark.system
 def test_old_data_says_so(last: Snapshot) -> None:
     app, feed = still(last)
 
@@ -214,6 +224,7 @@ def test_old_data_says_so(last: Snapshot) -> None:
     play(app, story)
 
 
+@pytest.mark.system
 def test_a_failing_store_shows_the_old_list_with_its_age(last: Snapshot) -> None:
     membership = last.membership.failed("connection loss", last.taken_ms)
     app, _ = still(later(replace(last, membership=membership), 30_000))
@@ -224,6 +235,7 @@ def test_a_failing_store_shows_the_old_list_with_its_age(last: Snapshot) -> None
     play(app, story)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("size", [(20, 24), (59, 24), (80, 15), (3, 2)])
 def test_a_terminal_that_is_too_small_says_what_it_needs_and_recovers(
     recording: Path, size: tuple[int, int]
@@ -241,6 +253,7 @@ def test_a_terminal_that_is_too_small_says_what_it_needs_and_recovers(
     play(replayed(recording), story, size)
 
 
+@pytest.mark.system
 def test_resizing_keeps_screen_and_row(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.press("2", "down", "down", "down")
@@ -254,6 +267,7 @@ def test_resizing_keeps_screen_and_row(recording: Path) -> None:
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("key", list(KEYS))
 @pytest.mark.parametrize(
     "size", [(60, 16), *(pytest.param(size, marks=pytest.mark.long) for size in ((80, 24), (250, 70)))]
@@ -280,6 +294,7 @@ def test_every_screen_bears_every_size_and_a_cluster_that_reports_nothing(
     play(app, story, size)
 
 
+@pytest.mark.system
 def test_help_reports_the_keys_and_any_key_closes_it(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.press("question_mark")
@@ -298,6 +313,7 @@ def test_help_reports_the_keys_and_any_key_closes_it(recording: Path) -> None:
     play(replayed(recording), story, (80, 24))
 
 
+@pytest.mark.system
 def test_the_command_palette_runs_the_actions_of_keys(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.press("ctrl+p")
@@ -311,6 +327,7 @@ def test_the_command_palette_runs_the_actions_of_keys(recording: Path) -> None:
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 def test_the_command_palette_opens_any_bookie_and_ledger(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         for opening, words, crumbs in (
@@ -329,6 +346,7 @@ def test_the_command_palette_opens_any_bookie_and_ledger(recording: Path) -> Non
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 def test_theme_and_graphs_change(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         seen = {stage.app.theme}
@@ -347,6 +365,7 @@ def test_theme_and_graphs_change(recording: Path) -> None:
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 def test_the_mouse_chooses_tabs_and_rows(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         await stage.pilot.click("TabLine", offset=(18, 0))
@@ -366,6 +385,7 @@ def test_the_mouse_chooses_tabs_and_rows(recording: Path) -> None:
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 def test_tab_goes_round_the_boxes_and_enter_opens_one(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         for keys, crumbs in (
@@ -381,6 +401,7 @@ def test_tab_goes_round_the_boxes_and_enter_opens_one(recording: Path) -> None:
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 def test_ledgers_are_filtered_sorted_and_paged_by_the_collector(last: Snapshot) -> None:
     app, feed = still(last)
 
@@ -411,6 +432,7 @@ def test_ledgers_are_filtered_sorted_and_paged_by_the_collector(last: Snapshot) 
     play(app, story)
 
 
+@pytest.mark.system
 def test_pace_and_refresh_reach_the_feed(last: Snapshot) -> None:
     app, feed = still(last)
 
@@ -423,6 +445,7 @@ def test_pace_and_refresh_reach_the_feed(last: Snapshot) -> None:
     play(app, story)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("keys", "command"),
     [
@@ -444,6 +467,7 @@ def test_x_shows_the_same_as_a_command(recording: Path, keys: str, command: str)
     play(replayed(recording), story)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("key", ["q", "ctrl+c", "ctrl+q"])
 def test_quitting_ends_with_0_and_closes_the_feed(last: Snapshot, key: str) -> None:
     app, feed = still(last)
@@ -456,6 +480,7 @@ def test_quitting_ends_with_0_and_closes_the_feed(last: Snapshot, key: str) -> N
     assert feed.closed
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("key", ["1", "2", "3", "4", "5", "6", "7", "9"])
 def test_a_snapshot_that_comes_while_the_screen_is_taken_down_is_dropped(last: Snapshot, key: str) -> None:
     app, feed = still(last)
@@ -470,6 +495,7 @@ def test_a_snapshot_that_comes_while_the_screen_is_taken_down_is_dropped(last: S
     play(app, story)
 
 
+@pytest.mark.system
 def test_a_redraw_between_two_screens_is_dropped(last: Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:
     app, _ = still(last)
 

@@ -84,6 +84,7 @@ def terminal_of(output):
     return CommandTerminal(57, 20, output.append, asyncio.Queue())
 
 
+@pytest.mark.system
 async def test_a_command_has_a_terminal_and_can_be_interrupted():
     program = "import os; print(os.get_terminal_size().columns, input('sure? ')); input('again: ')"
     output = []
@@ -98,6 +99,7 @@ async def test_a_command_has_a_terminal_and_can_be_interrupted():
     assert "57 é" in "".join(output)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("read_only", "may_change"), [(True, True), (False, False)])
 async def test_the_runner_refuses_a_change_that_was_not_confirmed(tmp_path, read_only, may_change):
     output, commands = [], Subcommands(f"sqlite://{tmp_path}/metadata.db", read_only=read_only)
@@ -137,6 +139,7 @@ def shown(stage, text):
     return stage.until(lambda: text in stage.text)
 
 
+@pytest.mark.system
 def test_a_check_shows_its_output_as_text_and_stops_when_it_is_closed(last):
     commands = FakeCommands(outcome=Outcome(10), output="no: [/bold] \x1b]2;x\x07ledger 7 blocks\r\n")
 
@@ -185,6 +188,7 @@ def test_a_change_shows_its_dry_run_prompts_and_offers_its_undo(last):
     play(app, story)
 
 
+@pytest.mark.system
 def test_escape_interrupts_a_change_and_keeps_its_output(last):
     commands = FakeCommands(prompt="Continue? [y/N] ", outcome=Outcome(130))
 
@@ -199,6 +203,7 @@ def test_escape_interrupts_a_change_and_keeps_its_output(last):
     play(still(last, commands=commands)[0], story)
 
 
+@pytest.mark.system
 def test_a_command_that_cannot_start_says_why(last):
     async def story(stage):
         await stage.press("d")
@@ -207,6 +212,7 @@ def test_a_command_that_cannot_start_says_why(last):
     play(still(last, commands=FakeCommands(outcome=OSError(12, "Cannot allocate memory")))[0], story)
 
 
+@pytest.mark.system
 def test_a_read_only_view_offers_and_runs_no_change(last):
     commands = FakeCommands(read_only=True)
     app, _ = still(last, commands=commands)
@@ -222,6 +228,7 @@ def test_a_read_only_view_offers_and_runs_no_change(last):
     play(app, story)
 
 
+@pytest.mark.system
 def test_a_directory_has_its_own_actions(last):
     commands = FakeCommands()
 
@@ -233,6 +240,7 @@ def test_a_directory_has_its_own_actions(last):
     play(still(last, commands=commands)[0], story)
 
 
+@pytest.mark.system
 def test_the_command_line_completes_recalls_and_opens_screens(last):
     commands = FakeCommands()
     app, _ = still(last, commands=commands)
@@ -258,6 +266,7 @@ def test_the_command_line_completes_recalls_and_opens_screens(last):
     play(app, story)
 
 
+@pytest.mark.system
 def test_keys_that_arrive_together_are_handled_in_order(last, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     app, feed = still(last)
@@ -271,6 +280,7 @@ def test_keys_that_arrive_together_are_handled_in_order(last, tmp_path, monkeypa
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.system
 def test_a_key_waits_until_a_new_screen_has_its_size(last, monkeypatch):
     monkeypatch.setattr("textual.screen.UPDATE_PERIOD", 0.3)  # the keys are faster than the next frame
     app, _ = still(last)

@@ -1,10 +1,14 @@
 """The switch to another context."""
 
+import pytest
+
 from bkctl.monitoring.snapshot import Snapshot
 from bkctl.tui.app import TopApp
 from bkctl.tui.contexts import ContextChoice
 from bkctl.tui.dialogs import ContextMenu, Question
 from tests.unit.tui.stage import Stage, StillFeed, play
+
+pytestmark = pytest.mark.system  # each test draws the whole view
 
 
 class ThreeContexts:

@@ -65,6 +65,7 @@ def at(stage, entry_id):
     )
 
 
+@pytest.mark.system
 def test_it_pages_in_both_directions_and_goes_to_an_id(last):
     reader = GeneratedReader(10**9)
 
@@ -97,6 +98,7 @@ def test_it_pages_in_both_directions_and_goes_to_an_id(last):
     browsing(last, reader, story)
 
 
+@pytest.mark.system
 def test_it_follows_until_the_cursor_moves_up(last):
     reader = GeneratedReader(50, closed=False)
 
@@ -119,6 +121,7 @@ def test_it_follows_until_the_cursor_moves_up(last):
     browsing(last, reader, story)
 
 
+@pytest.mark.system
 def test_a_search_wraps_around_and_can_be_cancelled(last):
     reader = GeneratedReader(
         3_000, lambda entry_id: b"Needle" if entry_id in (7, 2_000) else b"hay", lost={900}
@@ -155,6 +158,7 @@ def test_a_payload_stays_text_in_every_form(last):
     browsing(last, GeneratedReader(1, lambda _: HOSTILE), story)
 
 
+@pytest.mark.system
 def test_it_asks_for_a_password_once_and_never_shows_it(last):
     async def story(stage):
         await stage.until(lambda: "has a password" in stage.text)
@@ -171,6 +175,7 @@ def test_it_asks_for_a_password_once_and_never_shows_it(last):
     browsing(last, GeneratedReader(3), story, (120, 35), password=b"sesame ")
 
 
+@pytest.mark.system
 def test_a_recording_says_that_it_has_no_entries(last):
     async def story(stage):
         await stage.press("4", "e")
@@ -181,6 +186,7 @@ def test_a_recording_says_that_it_has_no_entries(last):
     play(still(last)[0], story)
 
 
+@pytest.mark.system
 def test_streams_are_read_only_while_they_are_shown_and_that_is_labelled():
     taken = snapshot(streams=Reading((StreamRow("orders", "idle"),), START_MS))
     app, feed = still(snapshot(), entry_logs=GeneratedLogs(GeneratedReader(3)))

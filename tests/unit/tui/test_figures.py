@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from bkctl.monitoring.snapshot import Directory, LedgerQuery
 from bkctl.tui.palette import PALETTES
 from bkctl.tui.screens.overview_layout import divide
@@ -10,6 +12,8 @@ from tests.unit.monitoring.snapshots import ONE, snapshot, told
 from tests.unit.tui.fake_commands import FakeCommands
 from tests.unit.tui.recorded import VICTIM
 from tests.unit.tui.stage import later, play, replayed, still
+
+pytestmark = pytest.mark.system  # each test draws the whole view
 
 LOST = bookie_id(VICTIM)
 

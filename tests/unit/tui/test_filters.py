@@ -34,6 +34,7 @@ def test_an_invalid_ledger_filter_is_an_error(text):
         parse_ledger_filter(text, 0)
 
 
+@pytest.mark.system
 def test_an_invalid_filter_is_reported_and_can_be_corrected(last):
     app, _ = still(last)
 
@@ -50,6 +51,7 @@ def test_an_invalid_filter_is_reported_and_can_be_corrected(last):
     play(app, story)
 
 
+@pytest.mark.system
 def test_every_displayed_number_selects_its_row(last):
     app, _ = still(last)
     checked = set()

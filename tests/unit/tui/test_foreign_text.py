@@ -5,9 +5,13 @@ from collections.abc import Mapping
 from dataclasses import fields, is_dataclass, replace
 from typing import Any
 
+import pytest
+
 from bkctl.monitoring.snapshot import Maintenance, Snapshot
 from tests.unit.tui.screens import SCREENS
 from tests.unit.tui.stage import Stage, play, still
+
+pytestmark = pytest.mark.system  # each test draws the whole view
 
 HOSTILE = "\x1b]2;taken\x07\x9b2J\u202e[/x]"  # the end is invalid as markup
 CONTROLS = re.compile("[\x00-\x1f\x7f-\x9f\u202e]")

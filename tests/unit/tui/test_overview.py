@@ -32,6 +32,7 @@ def test_the_parts_fill_the_screen_and_problems_take_only_what_they_need(width: 
         assert frame < got.problems <= frame + problems if problems else got.problems == 0
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("size", [(80, 24), (160, 48)])
 def test_the_overview_shows_bookies_ledgers_events_and_a_time_axis(
     recording: Path, size: tuple[int, int]
@@ -59,6 +60,7 @@ def test_a_healthy_cluster_has_no_problems_box(recording: Path) -> None:
     play(replayed(recording, at=FILLS_AT - 1), story)
 
 
+@pytest.mark.system
 def test_failed_bookies_and_under_replicated_ledgers_are_red_everywhere(last: Snapshot) -> None:
     async def story(stage: Stage) -> None:
         for keys, text, line in (
@@ -74,6 +76,7 @@ def test_failed_bookies_and_under_replicated_ledgers_are_red_everywhere(last: Sn
     play(still(last)[0], story, (160, 48))
 
 
+@pytest.mark.system
 def test_a_bookie_in_maintenance_is_not_a_failure_until_that_expires(last: Snapshot) -> None:
     maintenance = Maintenance(last.taken_ms, last.taken_ms + 720_000, "alice", "kernel")
     planned = replace(
@@ -96,6 +99,7 @@ def test_a_bookie_in_maintenance_is_not_a_failure_until_that_expires(last: Snaps
     play(app, story, (160, 48))
 
 
+@pytest.mark.system
 def test_scrubbing_and_directories_appear_on_the_overview_and_on_the_detail_screens(last: Snapshot) -> None:
     first = last.bookies[0]
     assert first.statistics.value is not None
@@ -137,6 +141,7 @@ def test_a_ledger_is_under_replicated_without_a_marker(last: Snapshot) -> None:
     assert not Failures(Snapshot(0, 2_000)).is_under_replicated(row)  # the bookies are not known yet
 
 
+@pytest.mark.system
 def test_new_failures_and_events_stay_in_sight_among_200_bookies(last: Snapshot) -> None:
     bookies = tuple(replace(last.bookies[0], bookie_id=bookie_id(number)) for number in range(200))
     app, feed = still(replace(last, bookies=bookies, problems=()))
@@ -152,6 +157,7 @@ def test_new_failures_and_events_stay_in_sight_among_200_bookies(last: Snapshot)
     play(app, story, (80, 24))
 
 
+@pytest.mark.system
 def test_recordings_of_older_versions_take_the_busiest_ledgers_from_their_page(last: Snapshot) -> None:
     async def story(stage: Stage) -> None:
         await stage.until(lambda: "489,833" in stage.line_of(" 979 "))
@@ -159,6 +165,7 @@ def test_recordings_of_older_versions_take_the_busiest_ledgers_from_their_page(l
     play(still(replace(last, busiest=None))[0], story, (80, 24))
 
 
+@pytest.mark.system
 def test_a_terminal_without_utf_8_gets_only_ascii(last: Snapshot) -> None:
     async def story(stage: Stage) -> None:
         for key in "1357":

@@ -3,12 +3,15 @@
 import json
 import random
 
+import pytest
+
 from bkctl.monitoring.snapshot import LedgerQuery
 from bkctl.tui.preferences import Preferences, TableLayout, read_preferences
 from tests.support.fuzzing import mutated_bytes, mutated_json
 from tests.unit.tui.stage import play, still
 
 
+@pytest.mark.system
 def test_choices_are_restored_in_the_next_run(last, tmp_path):
     path = tmp_path / "new" / "top.json"
 
@@ -32,6 +35,7 @@ def test_choices_are_restored_in_the_next_run(last, tmp_path):
     play(app, find)
 
 
+@pytest.mark.system
 def test_a_file_that_cannot_be_written_or_names_unknown_columns_does_not_end_the_view(last, tmp_path):
     (tmp_path / "file").touch()
     tables = {"bookies/rows": TableLayout("gone", True, ["bookie", "gone"])}

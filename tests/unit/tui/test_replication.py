@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from bkctl.monitoring.snapshot import (
     BookieState,
     LedgerCounts,
@@ -13,6 +15,8 @@ from bkctl.monitoring.snapshot import (
 from tests.unit.monitoring.fake_source import START_MS
 from tests.unit.monitoring.snapshots import ONE, TWO, bookie, snapshot
 from tests.unit.tui.stage import Stage, later, play, still
+
+pytestmark = pytest.mark.system  # each test draws the whole view
 
 BLOCKED = ReplicationMarker(7, (TWO,), START_MS, obstacle="no replacement bookie is writable")
 IN_WORK = ReplicationMarker(9, (TWO,), START_MS, "worker-1", START_MS, 1 << 20)

@@ -1,5 +1,7 @@
 """The screen that shows streams."""
 
+import pytest
+
 from bkctl.monitoring.snapshot import Reading, StreamRow
 from tests.unit.monitoring.fake_source import START_MS
 from tests.unit.monitoring.snapshots import snapshot
@@ -21,6 +23,7 @@ def test_it_shows_writers_rates_and_lags() -> None:
     play(still(snapshot(streams=Reading((ORDERS, BROKEN), START_MS)))[0], story, (160, 30))
 
 
+@pytest.mark.system
 def test_it_says_how_to_begin_where_there_are_none() -> None:
     async def story(stage: Stage) -> None:
         await stage.press("8")

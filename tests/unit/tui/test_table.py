@@ -1,12 +1,12 @@
 """Tables: exact widths, the cursor, and only the rows on the screen."""
 
-import asyncio
 from typing import Any
 
 import pytest
 from textual.app import App, ComposeResult
 
 from bkctl.tui.table import Column, RowTable
+from tests.unit.tui.virtual_app import run_app
 
 Row = tuple[int, str]
 
@@ -60,7 +60,7 @@ def shown(app: Shelf, size: tuple[int, int], *keys: str) -> list[str]:
                 await pilot.pause()
             return [app.line(y) for y in range(size[1])]
 
-    return asyncio.run(run())
+    return run_app(run())
 
 
 @pytest.mark.parametrize("width", [5, 12, 20, 33, 34, 60, 120])
@@ -74,7 +74,7 @@ def test_every_line_is_exactly_as_wide_as_the_table(width: int) -> None:
             for y in range(6):
                 assert app.table.render_line(y).cell_length == width
 
-    asyncio.run(run())
+    run_app(run())
 
 
 def test_columns_of_less_rank_stay_when_there_is_no_space() -> None:
@@ -107,7 +107,7 @@ def test_the_cursor_stays_on_its_row_when_rows_come_and_go() -> None:
             app.table.show([])
             assert app.table.chosen is None
 
-    asyncio.run(run())
+    run_app(run())
 
 
 def test_enter_chooses_and_the_ends_are_reported() -> None:
@@ -127,7 +127,7 @@ def test_none_is_sorted_last_and_numbers_as_numbers() -> None:
             app.table.filter_by("id>9")
             assert [row[0] for row in app.table.rows] == [10, 100]
 
-    asyncio.run(run())
+    run_app(run())
 
 
 def test_pods_can_be_distinguished_and_sort_by_number() -> None:
@@ -142,4 +142,4 @@ def test_pods_can_be_distinguished_and_sort_by_number() -> None:
             await pilot.pause()
             return [app.line(y)[2:].rstrip() for y in range(1, 4)]
 
-    assert asyncio.run(run()) == ["…bookkeeper-9…", "…bookkeeper-10…", "…bookkeeper-11…"]
+    assert run_app(run()) == ["…bookkeeper-9…", "…bookkeeper-10…", "…bookkeeper-11…"]
