@@ -37,15 +37,17 @@ class Commands:
     """Command lines on the files below `directory`. Metadata stores are in `*.db`."""
 
     def __init__(self, directory: Path, variables: Mapping[str, str]) -> None:
-        self._directory = directory
-        self._process = subprocess.Popen(
-            [sys.executable, "-m", __name__, str(directory)],
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-            env={**os.environ, **variables},
-        )  # fmt: skip
+        self._directory, self._variables = directory, variables
+        self._process: subprocess.Popen[str] | None = None
 
     def run(self, *words: str, steps: int | None = None) -> Ended:
-        """`steps`: it ends before the next one. None: it goes on to its end."""
+        """Run a command, and kill it after this number of `steps`, if one is given."""
+        if self._process is None:  # it takes seconds to start, and most tests kill nothing
+            self._process = subprocess.Popen(
+                [sys.executable, "-m", __name__, str(self._directory)],
+                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+                env={**os.environ, **self._variables},
+            )  # fmt: skip
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(json.dumps([words, steps]) + "\n")
@@ -53,7 +55,8 @@ class Commands:
         return Ended(*json.loads(self._process.stdout.readline()))
 
     def close(self) -> None:
-        self._process.communicate("", timeout=60)
+        if self._process is not None:
+            self._process.communicate("", timeout=60)
 
 
 class _Steps:

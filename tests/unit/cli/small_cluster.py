@@ -1,13 +1,18 @@
-"""A cluster whose state is kept and brought back at once, while commands in other processes change it."""
+"""A cluster whose state can be saved and restored between commands."""
 
 import copy
+import io
+import os
 import shutil
 import sqlite3
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
+from bkctl.__main__ import main
 from bkctl.formats import ledger_metadata, request_v3
 from bkctl.formats.entry import read_header
 from bkctl.formats.pb import wire_pb2 as pb
@@ -21,7 +26,8 @@ from bkctl.formats.request_v2 import (
 )
 from bkctl.formats.result_code import ResultCode
 from bkctl.types import BookieId, EntryId, LedgerMetadata
-from tests.unit.cli.killed_commands import Commands, Ended
+from tests.unit.cli.conftest import Result
+from tests.unit.cli.killed_commands import Commands
 from tests.unit.inspection.scripted_cluster import ScriptedBookie, ScriptedCluster
 
 Nodes = dict[str, bytes]
@@ -92,14 +98,12 @@ class SmallCluster(ScriptedCluster):
         self.work.mkdir()
         super().__init__(f"sqlite://{self.work}/metadata.db", count)
         self.bookies = {bookie_id: StoringBookie() for bookie_id in self.bookies}
-        self.commands = Commands(
-            self.work,
-            {
-                "BKCTL_METADATA_URI": self.uri,
-                "XDG_CONFIG_HOME": str(self.work / "config"),
-                "XDG_STATE_HOME": str(self.work / "state"),
-            },
-        )
+        self._variables = {
+            "BKCTL_METADATA_URI": self.uri,
+            "XDG_CONFIG_HOME": str(self.work / "config"),
+            "XDG_STATE_HOME": str(self.work / "state"),
+        }
+        self.processes = Commands(self.work, self._variables)
         self._memory: dict[str, Any] = {}
 
     def keep(self, name: str) -> None:
@@ -154,8 +158,16 @@ class SmallCluster(ScriptedCluster):
         run = (self.runs() or [""])[-1]
         return line.format(uri=self.uri, work=self.work, instance_id=instance_id, run=run).split()
 
-    def run(self, *words: str, steps: int | None = None) -> Ended:
-        return self.commands.run(*words, steps=steps)
+    def run(self, *words: str) -> Result:
+        """Run a command in this process. Use `processes` for a command that is to be killed."""
+        out, err = (io.TextIOWrapper(io.BytesIO(), "utf-8", write_through=True) for _ in range(2))
+        with (
+            open(os.devnull) as stdin,
+            patch.multiple(sys, argv=["bkctl", *words], stdin=stdin, stdout=out, stderr=err),
+            patch.dict(os.environ, self._variables),
+        ):
+            code = main(words)
+        return Result(code, out.buffer.getvalue().decode(), err.buffer.getvalue().decode())
 
     def done(self, line: str) -> None:
         ended = self.run(*self.words(line))
@@ -189,4 +201,4 @@ def small_cluster(directory: Path, count: int = 6) -> Iterator[SmallCluster]:
         yield cluster
     finally:
         cluster.stop()
-        cluster.commands.close()
+        cluster.processes.close()

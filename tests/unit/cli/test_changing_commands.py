@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.operations.metadata.steps import fence_saved_metadata
+from tests.support.sweeps import sweep
 from tests.unit.cli.changing_commands import ASKS, OTHERS, ROWS, TRIED, Row, all_stopped
 from tests.unit.cli.changing_fixtures import cluster, prepare_command
 from tests.unit.cli.declared_traits import PREVIEWED, TRAITS
@@ -18,14 +19,14 @@ _ROOT = Path(__file__).parents[3]
 _RECORD = "state/"  # steps that keep what is there for `undo`: alike in all commands
 _EACH_STEP = "ledger delete"  # is killed before these, too
 
-# `make test` kills one command of each group at every step, and `make test-long` kills the others.
+# `make test-system` kills one command of each group at every step, and `make test-long` kills the others.
 _NOT_LONG = {
     "autorecovery off", "bookie config set", "bookie decommission", "cluster init", "cookie update",
     "ledger delete", "log truncate", "metadata import", "rack set", "undo apply",
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("command", sorted(ROWS.keys() & PREVIEWED))
+@sweep("command", sorted(ROWS.keys() & PREVIEWED), every=8)
 def test_a_dry_run_describes_the_change_and_changes_nothing(cluster: SmallCluster, command: str) -> None:
     row, line = prepare_command(cluster, command)
     before, runs = cluster.everything(), cluster.runs()
@@ -59,6 +60,7 @@ def test_a_dry_run_describes_the_change_and_changes_nothing(cluster: SmallCluste
     ],
 )
 def test_other_dry_runs_stop_before_the_change(cluster: SmallCluster, line: str) -> None:
+    cluster.bring_back("filled")
     before = cluster.everything()
     previewed = cluster.run(*cluster.words(line), "--dry-run")
     assert previewed.code == 0, previewed
@@ -78,6 +80,7 @@ def test_other_dry_runs_stop_before_the_change(cluster: SmallCluster, line: str)
     ],
 )
 def test_a_dry_run_lists_the_affected_objects(cluster: SmallCluster, line: str, change: str) -> None:
+    cluster.bring_back("filled")
     (item,) = json.loads(cluster.run(*line.split(), "--dry-run", "-o", "json").out)["items"]
     assert item["changes"]
     assert [each for each in item["changes"] if not re.fullmatch(change, each)] == []
@@ -85,6 +88,7 @@ def test_a_dry_run_lists_the_affected_objects(cluster: SmallCluster, line: str, 
     assert shown == [f"dry run: this {item['plan']}", *(f"  {each}" for each in item["changes"])]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "command", [pytest.param(name, marks=[pytest.mark.long] * (name not in _NOT_LONG)) for name in ROWS]
 )
@@ -92,7 +96,7 @@ def test_a_kill_leaves_what_can_be_finished_and_undone(cluster: SmallCluster, co
     row, line = prepare_command(cluster, command)
     cluster.keep("before")
     earlier, before, seen = cluster.runs(), cluster.nodes(), [(cluster.nodes(), cluster.files())]
-    whole = cluster.run(*line)
+    whole = cluster.processes.run(*line)
     assert whole.code in (0, row.over), whole
     after, files = cluster.nodes(), _settled(cluster)
     _check(cluster, row)
@@ -101,7 +105,7 @@ def test_a_kill_leaves_what_can_be_finished_and_undone(cluster: SmallCluster, co
         if step.split()[1].startswith(_RECORD) and command != _EACH_STEP:
             continue
         cluster.bring_back("before")
-        cluster.run(*line, steps=count)
+        cluster.processes.run(*line, steps=count)
         left = cluster.nodes(), cluster.files()
         if left in seen and command != _EACH_STEP:
             continue

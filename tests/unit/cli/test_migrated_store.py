@@ -8,6 +8,7 @@ import pytest
 from bkctl.formats import service_uri
 from bkctl.metadata.drivers.sqlite import SqliteTree
 from tests.support.pulsar_migration import FLAG, TARGET, flag, put
+from tests.support.sweeps import sweep
 from tests.unit.cli.changing_commands import ROWS
 from tests.unit.cli.changing_fixtures import cluster, prepare_command
 from tests.unit.cli.conftest import Bkctl
@@ -38,7 +39,7 @@ def set_flag(uri: str, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("phase", ["COPYING", "COMPLETED"])
-@pytest.mark.parametrize("command", [command for command in ROWS if command not in WITHOUT_THE_STORE])
+@sweep("command", [command for command in ROWS if command not in WITHOUT_THE_STORE], every=12)
 def test_every_changing_command_refuses_and_names_the_target(
     cluster: SmallCluster, command: str, phase: str
 ) -> None:
