@@ -1,8 +1,9 @@
-"""The traits of all commands except those of `shell`, by their words after `bkctl`."""
+"""All commands, and the traits of those outside `shell` by their words after `bkctl`."""
 
 from bkctl.cli.command_tree import nodes
 from bkctl.cli.traits import traits_of
 
-TRAITS = {" ".join(node.path): traits_of(node.command) for node in nodes() if node.path[:1] != ("shell",)}
+NODES = tuple(nodes())  # shared, because building all commands takes a second
+TRAITS = {" ".join(node.path): traits_of(node.command) for node in NODES if node.path[:1] != ("shell",)}
 CHANGING = {name for name, traits in TRAITS.items() if traits.changes}
 PREVIEWED = {name for name, traits in TRAITS.items() if traits.is_operation}

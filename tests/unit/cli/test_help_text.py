@@ -5,12 +5,13 @@ import re
 import click
 import pytest
 
-from bkctl.cli.command_tree import CommandNode, nodes
+from bkctl.cli.command_tree import CommandNode
 from bkctl.cli.help_page import FIRST_STEPS
 from bkctl.cli.help_text import HelpText
 from tests.support.command_syntax import commands_in, parse
+from tests.unit.cli.declared_traits import NODES
 
-LEAVES = [node for node in nodes() if not isinstance(node.command, click.Group)]
+LEAVES = [node for node in NODES if not isinstance(node.command, click.Group)]
 
 
 @pytest.mark.parametrize(
@@ -33,14 +34,10 @@ def test_examples_of_a_docstring_come_behind_its_summary(docstring: str, parsed:
     assert HelpText.parse(docstring) == parsed
 
 
-@pytest.mark.parametrize("node", list(nodes()), ids=lambda node: node.line)
-def test_every_help_begins_with_one_short_sentence(node: CommandNode) -> None:
-    assert node.help.summary.endswith(".")
-    assert len(node.help.summary) < 80
-
-
+@pytest.mark.system
 @pytest.mark.parametrize("node", LEAVES, ids=lambda node: node.line)
 def test_every_command_has_examples_of_itself(node: CommandNode) -> None:
+    """`parse` also fails the test if bkctl rejects any of the examples."""
     assert node.path in [parse(words) for line in node.help.examples for words in commands_in(line)]
     assert all(line.startswith("bkctl ") for line in node.help.examples)
     assert [line for line in node.help.examples if len(line) > 77] == []
@@ -67,12 +64,3 @@ def test_a_help_page_has_examples_first_and_fits_80_columns(bkctl, monkeypatch):
     assert re.findall(r"(?m)^(\w[^:\n]*):$", page) == ["Examples", "Options", "Output", "Global options"]
     assert max(map(len, page.splitlines())) <= 80
     assert not re.search("--sort|--filter|--limit", page)
-
-
-EXAMPLES = [line for node in LEAVES for line in node.help.examples]
-
-
-@pytest.mark.parametrize("line", EXAMPLES)
-def test_every_example_is_a_command_line_that_bkctl_takes(line: str) -> None:
-    for words in commands_in(line):
-        parse(words)

@@ -12,6 +12,8 @@ import bkctl.client
 from bkctl.client import BookKeeper, ClientSettings
 from bkctl.client.options import ClientOptions, LedgerOptions
 from bkctl.errors import BadInputError
+from bkctl.streams import LedgerShape
+from bkctl.types import LedgerMetadata
 
 
 def test_the_typed_options_match_the_settings_and_the_parameters_of_create_ledger() -> None:
@@ -33,3 +35,9 @@ def test_every_exported_name_exists_and_is_imported_only_on_first_use() -> None:
         _ = bkctl.client.Bookkeeper
     code = "import sys, bkctl.client; sys.exit('bkctl.client.bookkeeper' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
+
+
+def test_no_repr_shows_a_password() -> None:
+    settings = ClientSettings(zk_key_store_password="hunter2", zk_trust_store_password="hunter2")
+    for value in LedgerMetadata(1, 1, 1, (), password=b"hunter2"), LedgerShape(password=b"hunter2"), settings:
+        assert "hunter2" not in repr(value)

@@ -4,13 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
-from bkctl.client import ClientSettings
-from bkctl.streams import LedgerShape
-from bkctl.types import LedgerMetadata
-
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 
 # Strict mode reports an ignore comment that is not needed, so each of them asserts an error.
 PROGRAM = """
@@ -62,16 +56,9 @@ def blocking(uri: str) -> None:
 """
 
 
-@pytest.mark.slow
 def test_a_program_with_plain_ints_passes_strict_type_checks(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
     options = ["--strict", "--follow-imports=silent", "--config-file=", f"--cache-dir={tmp_path}/cache"]
     command = [sys.executable, "-m", "mypy", *options, str(tmp_path / "program.py")]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-def test_no_repr_shows_a_password() -> None:
-    settings = ClientSettings(zk_key_store_password="hunter2", zk_trust_store_password="hunter2")
-    for value in LedgerMetadata(1, 1, 1, (), password=b"hunter2"), LedgerShape(password=b"hunter2"), settings:
-        assert "hunter2" not in repr(value)

@@ -1,12 +1,13 @@
-"""Help texts and messages do not refer to the repository, which an installed user does not have."""
+"""Checks help texts and messages. They must not refer to the repository, which users do not have."""
 
 import ast
 import re
 from pathlib import Path
 
-from bkctl.cli.command_tree import nodes
+from bkctl.__main__ import main
+from tests.unit.cli.declared_traits import NODES
 
-PACKAGE = Path(__file__).parents[3] / "bkctl"
+PACKAGE = Path(__file__).parents[2] / "bkctl"
 _URL = re.compile(r"https://\S+")
 _REPOSITORY = re.compile(r"(?<![\w/])(?:docs|examples|tests)/\S*|\S+\.md\b|\bREADME\b|[`']make \w+")
 
@@ -34,10 +35,17 @@ def test_no_message_refers_to_the_repository():
 
 
 def test_no_help_refers_to_the_repository():
-    assert [node.line for node in nodes() if references(node.command.help or "")] == []
+    assert [node.line for node in NODES if references(node.command.help or "")] == []
 
 
-def test_no_description_of_a_setting_refers_to_the_repository(bkctl):
-    descriptions = bkctl("bookie", "config", "get", "-o", "json").out
+def test_no_description_of_a_setting_refers_to_the_repository(capsys):
+    main(["bookie", "config", "get", "-o", "json"])
+    descriptions = capsys.readouterr().out
     assert "never get two replicas of an entry." in descriptions
     assert references(descriptions) == []
+
+
+def test_every_help_begins_with_one_short_sentence():
+    for node in NODES:
+        assert node.help.summary.endswith("."), node.line
+        assert len(node.help.summary) < 80, node.line
