@@ -143,7 +143,9 @@ def replayed(session: str, directory: Path, piece_bytes: int | None = None) -> R
     return asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("piece_bytes", [None, 1], ids=["as recorded", "byte by byte"])
+@pytest.mark.parametrize(
+    "piece_bytes", [None, pytest.param(1, marks=pytest.mark.system)], ids=["as recorded", "byte by byte"]
+)
 @pytest.mark.parametrize("session", SESSIONS)
 def test_the_answers_are_the_recorded_ones(session: str, piece_bytes: int | None, tmp_path: Path) -> None:
     replay = replayed(session, tmp_path, piece_bytes)

@@ -141,6 +141,7 @@ def test_odd_json_values(name: str) -> None:
     fuzz(*JSON[name], mutated_json, rounds=500)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("mutate", [mutated_bytes, mutated_json])
 def test_mutated_recordings(tmp_path: Path, mutate: Mutate, snapshot: Snapshot) -> None:  # noqa: F811
     def replay(line: bytes) -> None:

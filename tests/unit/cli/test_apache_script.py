@@ -4,6 +4,7 @@ import pytest
 
 from bkctl.cli.apache_script import EQUIVALENTS, EQUIVALENTS_BY_FLAG, SCRIPT
 from bkctl.cli.exit_codes import ExitCode
+from tests.support.sweeps import sweep
 
 FORMS = EQUIVALENTS | {
     f"{form} {flag} 1": equivalent
@@ -12,7 +13,7 @@ FORMS = EQUIVALENTS | {
 }
 
 
-@pytest.mark.parametrize(("form", "equivalent"), FORMS.items())
+@sweep(("form", "equivalent"), FORMS.items(), every=8)
 def test_a_form_of_the_script_is_rejected_with_an_equivalent_that_exists(bkctl, form, equivalent):
     result = bkctl(*form.split())
     assert (result.code, result.out) == (ExitCode.USAGE, "")

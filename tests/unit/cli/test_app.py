@@ -145,6 +145,7 @@ def test_json_errors_know_the_form_that_follows_the_wrong_argument(bkctl: Bkctl,
     assert json.loads(result.err.splitlines()[1])["exit_code"] == ExitCode.USAGE
 
 
+@pytest.mark.system
 def test_every_command_shows_help(bkctl: Bkctl, capsys: pytest.CaptureFixture[str]) -> None:
     """Walks the whole tree: each command loads. Its help names the shared options, a group's does not."""
     from bkctl.cli.app import root_command

@@ -46,6 +46,7 @@ def test_the_newest_backups_stay(bkctl: Bkctl, uri: str, directory: Path) -> Non
     assert (directory.stat().st_mode & 0o777, old[2].stat().st_mode & 0o777) == (0o700, 0o600)
 
 
+@pytest.mark.system
 def test_other_files_are_neither_counted_nor_deleted(
     bkctl: Bkctl, uri: str, directory: Path, tmp_path: Path
 ) -> None:

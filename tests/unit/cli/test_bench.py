@@ -34,6 +34,13 @@ from tests.unit.cli.results import items
 MS = 1_000_000
 
 
+@pytest.fixture(autouse=True)
+def _without_git(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Omit the commit from results, because only system tests may start Git."""
+    if not request.node.get_closest_marker("system"):
+        monkeypatch.setattr("bkctl.bench.processes._commit", lambda: None)
+
+
 class Slow:
     """Takes one entry at a time and answers at once, but for the first one of `stalls`."""
 
@@ -203,6 +210,7 @@ def test_hdr_percentiles_rise_to_all(tmp_path: Path) -> None:
         write_hdr(tmp_path / "none" / "out", latencies)
 
 
+@pytest.mark.system
 def test_the_machine_is_reported_and_this_process_measured(tmp_path: Path) -> None:
     facts = describe_machine(file_system_of(tmp_path))
     assert list(facts) == [

@@ -15,6 +15,7 @@ from bkctl.cli.app import root_command
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.help_text import HelpText
 from bkctl.cli.summaries import SUMMARIES
+from tests.unit.cli.conftest import Bkctl
 
 LIGHT = {"bkctl", "click", "typer", "annotated_doc", "shellingham", "typing_extensions"}
 HEAVY_OF_PYTHON = {"multiprocessing", "http", "email", "urllib.request", "xml", "unittest", "tempfile"}
@@ -42,6 +43,7 @@ def packages_of(modules: set[str]) -> set[str]:
     return {name for name in names - sys.stdlib_module_names if not name.startswith("_sysconfigdata")}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "words",
     [
@@ -59,6 +61,7 @@ def test_metadata_commands_import_nothing_heavy(uri: str, tmp_path: Path, words:
     assert imported.isdisjoint({*HEAVY_OF_PYTHON, "bkctl.operations.metadata.undo_log"})
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("words", "exit_code", "modules_max", "packages"),
     [
@@ -74,15 +77,16 @@ def test_metadata_commands_import_nothing_heavy(uri: str, tmp_path: Path, words:
     ],
 )
 def test_everyday_commands_stay_within_their_budget(
-    uri: str, tmp_path: Path, words: str, exit_code: int, modules_max: int, packages: set[str]
+    bkctl: Bkctl, uri: str, tmp_path: Path, words: str, exit_code: int, modules_max: int, packages: set[str]
 ) -> None:
     """The cluster is empty, and is selected by the current context, as a local cluster is."""
-    imported_by(["context", "add", "empty", uri], tmp_path)
-    imported = imported_by(words.split(), tmp_path, exit_code)
+    assert bkctl("context", "add", "empty", uri).code == 0
+    imported = imported_by(words.split(), tmp_path / "config", exit_code)
     assert packages_of(imported) <= LIGHT | packages
     assert sum(name.startswith("bkctl.") for name in imported) <= modules_max
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("module", "unwanted"),
     [
@@ -96,6 +100,7 @@ def test_the_modules_that_reach_bookies_import_only_what_they_need(module: str, 
     assert unwanted.isdisjoint(subprocess.check_output([sys.executable, "-c", code], text=True).split())
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("noun", ["bookie", "ledger"])
 def test_a_verb_does_not_load_what_only_others_need(uri: str, tmp_path: Path, noun: str) -> None:
     imported = imported_by([noun, "list", "-u", uri], tmp_path)

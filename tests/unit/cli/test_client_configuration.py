@@ -14,6 +14,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, EntryId, LedgerMetadata, Segment
 from tests.support.bookie_process import BookieProcess
 from tests.support.certificates import authority
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.metadata_fixtures import in_store, register
 from tests.unit.client.placement_helpers import confined
@@ -133,7 +134,7 @@ def test_racks_are_found_below_a_metadata_prefix(bkctl: Bkctl, tmp_path: Path) -
     assert "/left" in bkctl("rack", "show", "-u", uri, "-o", "json").out
 
 
-@pytest.mark.parametrize("new_root", ["/prod/ledgers", "/staging/ledgers", "/ledgers"])
+@sweep("new_root", ["/prod/ledgers", "/staging/ledgers", "/ledgers"])
 def test_backup_and_undo_include_racks_below_a_prefix(bkctl: Bkctl, tmp_path: Path, new_root: str) -> None:
     uri, new = f"sqlite://{tmp_path}/old.db?root=/prod/ledgers", f"sqlite://{tmp_path}/new.db?root={new_root}"
     backup = str(tmp_path / "backup.gz")
@@ -156,7 +157,6 @@ def test_streams_of_another_ledger_root_are_not_deleted(bkctl: Bkctl, uri: str) 
     assert (refused.code, "are in the cluster at /other" in refused.err) == (4, True), refused
 
 
-@pytest.mark.slow
 def test_a_bookie_starts_and_reports_what_its_own_client_cannot_do(uri: str, tmp_path: Path) -> None:
     keys = authority().write_pem(tmp_path / "keys", "bookie.example.com") | {
         "tlsClientAuthentication": "true",

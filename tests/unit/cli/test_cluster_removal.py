@@ -47,6 +47,7 @@ def test_the_instance_id_must_be_typed_and_an_undo_brings_all_back(
     assert create_ledgers(full, [MetadataState.OPEN])[0] >= 5, "no id is given twice"
 
 
+@pytest.mark.system
 @BOTH
 def test_killed_at_any_step_it_continues(
     bkctl: Bkctl, full: str, command: tuple[str, str], monkeypatch: pytest.MonkeyPatch

@@ -2,21 +2,21 @@
 
 import json
 import re
+from functools import cache
 from pathlib import Path
 
 import click
 import pytest
 
 from bkctl.cli import verbs
-from bkctl.cli.app import BkctlGroup
-from bkctl.cli.command_tree import nodes
+from bkctl.cli.app import BkctlGroup, LazyGroup
 from bkctl.cli.options import GlobalOptions
 from bkctl.cli.traits import Traits
 from tests.unit.cli.changing_commands import OTHERS, ROWS
 from tests.unit.cli.conftest import Bkctl
-from tests.unit.cli.declared_traits import CHANGING, TRAITS
+from tests.unit.cli.declared_traits import CHANGING, NODES, TRAITS
 
-_NODES = {" ".join(node.path): node for node in nodes() if node.path[:1] != ("shell",)}
+_NODES = {" ".join(node.path): node for node in NODES if node.path[:1] != ("shell",)}
 _COMMANDS = {name: node for name, node in _NODES.items() if not isinstance(node.command, click.Group)}
 
 
@@ -70,7 +70,9 @@ def test_an_alias_names_its_command(bkctl: Bkctl, alias: str, command: str) -> N
     assert f"Usage: bkctl {command} " in bkctl(*alias.split(), "--help").out
 
 
-def test_a_reading_verb_never_leads_to_a_changing_command() -> None:
+@pytest.mark.system
+def test_a_reading_verb_never_leads_to_a_changing_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LazyGroup, "load", cache(LazyGroup.load))  # each suggestion builds a whole group
     verbs = {name.split()[-1] for name in _COMMANDS.keys() - CHANGING}
     verbs -= {name.split()[-1] for name in CHANGING}
     verbs |= {"status", "stat", "state", "describe", "get", "cat", "view", "lst", "statsu", "sow", "raed"}

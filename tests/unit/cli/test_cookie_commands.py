@@ -10,6 +10,7 @@ from bkctl.formats import cookie as cookie_format
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import untouched
@@ -108,7 +109,7 @@ def test_show_of_what_is_not_there_is_not_found(bkctl: Bkctl, bookie: Bookie, tm
     assert bkctl("cookie", "show", "b1", "--dir", bookie.journal).code == 2
 
 
-@pytest.mark.parametrize(
+@sweep(
     "content",
     [
         b"", b"\n", b"five\n", b"\x00" * 100, b"1\n", b"5\nbookieHost: \"b1", b"5\nbookieHost: \"b1\"\n",

@@ -65,6 +65,7 @@ def test_a_secret_of_the_configuration_is_hidden_in_logs_too() -> None:
     assert redact("it said tr0ub4dor to 3181, no?", known) == "it said (hidden) to 3181, no?"
 
 
+@pytest.mark.system
 def test_the_bundle_has_what_helps_and_no_planted_secret(
     bkctl: Bkctl, uri: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -105,6 +106,7 @@ def test_the_bundle_has_what_helps_and_no_planted_secret(
     assert json.loads(files["cluster-info.json"])["items"][0]["metadata_uri"] == uri
 
 
+@pytest.mark.system
 def test_without_a_cluster_it_says_what_is_missing(bkctl: Bkctl, tmp_path: Path) -> None:
     to = tmp_path / "bundle.tar.gz"
     words = ("debug", "bundle", "--to", str(to), "-u", f"sqlite://{tmp_path}/none.db", "-o", "json")
@@ -116,7 +118,7 @@ def test_without_a_cluster_it_says_what_is_missing(bkctl: Bkctl, tmp_path: Path)
     assert (nowhere.code, "no.log cannot be read" in nowhere.err) == (2, True)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_a_bookie_without_http_has_metrics_too(
     bkctl: Bkctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

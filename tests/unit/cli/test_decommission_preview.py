@@ -14,6 +14,7 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.small_cluster import small_cluster
 
 
+@pytest.mark.system
 def test_the_moves_are_streamed(
     bkctl: Bkctl, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:

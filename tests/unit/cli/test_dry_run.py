@@ -3,12 +3,13 @@
 import click
 import pytest
 
-from bkctl.cli.command_tree import CommandNode, nodes
+from bkctl.cli.command_tree import CommandNode
 from bkctl.cli.options import GlobalOptions
+from tests.unit.cli.declared_traits import NODES
 
 _SPELLINGS = ("--dry-run", "--plan")
 _COMMANDS = [
-    node for node in nodes() if any(name in p.opts for p in node.command.params for name in _SPELLINGS)
+    node for node in NODES if any(name in p.opts for p in node.command.params for name in _SPELLINGS)
 ]
 
 
@@ -24,6 +25,7 @@ def test_commands_with_a_dry_run_are_found() -> None:
     assert {"bkctl bookie decommission", "bkctl index compact"} <= {node.line for node in _COMMANDS}
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("node", _COMMANDS, ids=lambda node: node.line)
 def test_both_spellings_start_a_dry_run_and_the_help_shows_one(node: CommandNode) -> None:
     (shown,) = [option for option in node.options if set(option.opts) & set(_SPELLINGS)]

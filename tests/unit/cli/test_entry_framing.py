@@ -35,6 +35,7 @@ def chunks_of(data: bytes, sizes: list[int]) -> list[bytes]:
     return [*chunks, data]
 
 
+@pytest.mark.system
 @given(st.binary(max_size=200) | st.text("a\n", max_size=60).map(str.encode), st.lists(st.integers(1, 20)))
 def test_any_bytes_come_back_by_lines(data: bytes, sizes: list[int]) -> None:
     unended = UnterminatedLines()

@@ -99,6 +99,7 @@ def test_what_happens_is_reported_as_it_is_seen(bkctl: Bkctl, cluster: FakeMonit
     assert cluster.source.closed
 
 
+@pytest.mark.system
 def test_a_recording_reports_what_happened(bkctl: Bkctl, tmp_path: Path) -> None:
     record(tmp_path / "night.jsonl")
     events = told(bkctl, "--replay", f"{tmp_path}/night.jsonl")

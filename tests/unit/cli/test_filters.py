@@ -55,6 +55,7 @@ def columns_of_all_commands():
                     continue
 
 
+@pytest.mark.system
 def test_every_column_accepts_its_displayed_values_and_rejects_nonsense():
     checked = 0
     for column in columns_of_all_commands():

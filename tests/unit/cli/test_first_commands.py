@@ -68,7 +68,7 @@ def test_the_default_namespace_does_not_take_over_an_existing_node(bkctl: Bkctl,
     assert (result.code, "another application" in result.err) == (ExitCode.NOT_FOUND, True)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_fish_sources_its_completions_without_an_error(tmp_path: Path) -> None:
     done = subprocess.run(
         ["fish", "--no-config", "-c", "cat | source"],

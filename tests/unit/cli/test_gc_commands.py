@@ -35,6 +35,7 @@ def test_the_sizes_in_a_row_are_of_entries(bkctl: Bkctl, tmp_path: Path) -> None
     assert "SIZE BYTES" not in heading
 
 
+@pytest.mark.system
 def test_a_log_waits_for_what_its_live_share_calls_for(bkctl: Bkctl, tmp_path: Path) -> None:
     current = copied(tmp_path, DB)
     log = max(explained(bkctl, current), key=lambda row: int(row["ledgers"]))

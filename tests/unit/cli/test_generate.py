@@ -22,6 +22,7 @@ from bkctl.errors import BookieExitCode
 from bkctl.monitoring.snapshot import BookieState
 from bkctl.server.identity import bookie_id_of
 from bkctl.types import Address
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.fake_cluster import put_in_place
 from tests.unit.package_sources import SOURCES
@@ -102,7 +103,7 @@ def outside_homes(monkeypatch: pytest.MonkeyPatch) -> None:
         "metadataServiceUri=sqlite://{}/db",
     ],
 )
-@pytest.mark.parametrize(
+@sweep(
     ("place", "omitted"),
     [
         ("/srv/data", None),

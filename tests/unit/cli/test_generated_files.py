@@ -7,32 +7,39 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli.command_tree import nodes
 from bkctl.cli.commands.completion.app import Shell, script
 from bkctl.cli.commands.man import pages as man_pages
 from bkctl.cli.exit_codes import BOOKIE_START_MEANINGS, MEANINGS, ExitCode
 from bkctl.errors import BookieExitCode
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.declared_traits import NODES
 
 ROOT = Path(__file__).parents[3]
 SCRIPTS = {Shell.BASH: "bkctl.bash", Shell.ZSH: "_bkctl", Shell.FISH: "bkctl.fish"}
 
 
+def texts_in(directory: Path) -> dict[str, str]:
+    return {path.name: path.read_text() for path in directory.iterdir()}
+
+
+@pytest.mark.system
 @pytest.mark.parametrize("shell", Shell)
 def test_completions_are_those_of_the_command_tree(shell: Shell) -> None:
     stored = (ROOT / "completions" / SCRIPTS[shell]).read_text()
     assert stored == script(shell), "stale; run: make completions"
 
 
+@pytest.mark.system
 def test_man_pages_are_those_of_the_command_tree() -> None:
-    stored = {path.name: path.read_text() for path in (ROOT / "man").iterdir()}
+    stored = texts_in(ROOT / "man")
     made = dict(man_pages.pages())
     assert sorted(stored) == sorted(made), "stale; run: make man"
     assert [name for name in made if stored[name] != made[name]] == [], "stale; run: make man"
 
 
+@pytest.mark.system
 def test_each_page_names_each_option_of_its_command() -> None:
-    for node in nodes():
+    for node in NODES:
         text = man_pages.page(node).replace("\\-", "-")
         names = [name for option in node.options for name in (*option.opts, *option.secondary_opts)]
         assert [name for name in names if f"\\fB{name}\\fR" not in text] == [], node.line
@@ -47,13 +54,13 @@ def test_every_exit_code_has_its_meaning() -> None:
     assert set(BookieExitCode) <= BOOKIE_START_MEANINGS.keys()
 
 
+@pytest.mark.system
 def test_pages_are_the_same_in_another_process_and_another_zone(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "bkctl", "man", "--to", str(tmp_path)]
     subprocess.run(
         command, env={"TZ": "Asia/Tokyo", "LANG": "C", "PYTHONHASHSEED": "7"}, check=True, cwd=ROOT
     )
-    made = dict(man_pages.pages())
-    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == made
+    assert texts_in(tmp_path) == texts_in(ROOT / "man")
 
 
 def test_man_shows_a_page_and_knows_no_others(bkctl: Bkctl) -> None:
@@ -65,7 +72,7 @@ def test_man_shows_a_page_and_knows_no_others(bkctl: Bkctl) -> None:
     assert "no command 'bkctl ledger burn'" in wrong.err
 
 
-@pytest.mark.slow  # needs mandoc, which `make test` installs and `make check` does not
+@pytest.mark.system
 def test_mandoc_finds_nothing_wrong() -> None:
     assert shutil.which("mandoc"), "install it: make shells"
     paths = sorted(map(str, (ROOT / "man").iterdir()))

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.formats import index as fmt
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import (
@@ -120,7 +121,7 @@ def test_unknown_ledger_is_not_found(bkctl: Bkctl, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["ledgers", "locations"])
-@pytest.mark.parametrize("damage", ["MANIFEST-*", "CURRENT", "*.sst", "garbage", "block", "all"])
+@sweep("damage", ["MANIFEST-*", "CURRENT", "*.sst", "garbage", "block", "all"])
 def test_a_broken_database_is_one_clear_line_and_nothing_is_written(
     bkctl: Bkctl, tmp_path: Path, name: str, damage: str
 ) -> None:

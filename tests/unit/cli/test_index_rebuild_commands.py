@@ -11,6 +11,7 @@ from bkctl.formats import cookie as cookie_format
 from bkctl.formats.index import entry_key
 from bkctl.storage.fs import OsFs
 from tests.support.golden_data import fixture_path
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import changed_ledgers, changed_locations, flip, untouched
@@ -143,7 +144,7 @@ def test_dry_runs_and_rejections_change_nothing(bkctl: Bkctl, home: Path, comman
 
 
 @pytest.mark.parametrize("command", REBUILDS)
-@pytest.mark.parametrize("held", ["ledgers/current", "journal/current", "ledgers/current/locations/LOCK"])
+@sweep("held", ["ledgers/current", "journal/current", "ledgers/current/locations/LOCK"])
 def test_a_bookie_that_runs_is_left_alone(
     bkctl: Bkctl, home: Path, command: tuple[str, ...], held: str
 ) -> None:

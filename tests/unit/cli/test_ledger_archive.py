@@ -143,6 +143,7 @@ def test_oversized_and_nested_input_is_refused(tmp_path: Path, message: str) -> 
         list(read_archive(str(tmp_path / "x.tar")))
 
 
+@pytest.mark.system
 def test_fuzzed_members_with_valid_checksums_are_read_or_refused(tmp_path: Path) -> None:
     members = {
         "bkctl-ledgers.json": b'{"format": "bkctl-ledgers-1"}',

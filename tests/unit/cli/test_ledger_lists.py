@@ -10,6 +10,7 @@ import pytest
 from bkctl.cli.arguments import parse_ledger_ids
 from bkctl.errors import BadInputError
 from bkctl.types import MetadataState
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers
@@ -48,7 +49,7 @@ def test_a_word_that_is_no_list_of_ids_is_rejected(word: str) -> None:
         parse_ledger_ids([word])
 
 
-@pytest.mark.parametrize(
+@sweep(
     "command",
     [
         *(f"ledger {verb} -" for verb in ("show", "owner", "verify", "fence", "recover", "delete")),
@@ -59,6 +60,7 @@ def test_a_word_that_is_no_list_of_ids_is_rejected(word: str) -> None:
         "metadata restore missing.backup --yes --ledger -",
         "index rebuild files -",
     ],
+    every=4,
 )
 def test_an_empty_list_changes_nothing(
     bkctl: Bkctl, uri: str, command: str, monkeypatch: pytest.MonkeyPatch
@@ -78,7 +80,7 @@ def test_an_empty_list_is_exported_as_an_empty_archive(
 
 
 @pytest.mark.usefixtures("bookie")
-@pytest.mark.parametrize(("verb", "state"), [("fence", "IN_RECOVERY"), ("recover", "CLOSED")])
+@sweep(("verb", "state"), [("fence", "IN_RECOVERY"), ("recover", "CLOSED")])
 def test_a_list_needs_one_confirmation_and_continues_after_a_failure(
     bkctl: Bkctl, verb: str, state: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,6 +14,7 @@ from bkctl.metadata import copying
 from bkctl.metadata.drivers.sqlite import SqliteTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, MetadataState
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import (
@@ -74,6 +75,7 @@ def test_the_older_a_backup_the_more_ids_are_left_out(before: int, passed_s: flo
     assert given == before + left_out
 
 
+@pytest.mark.system
 def test_a_restore_that_was_killed_continues(
     bkctl: Bkctl, full: str, backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,7 +165,7 @@ def damaged(backup: Path, how: str) -> None:
         backup.write_bytes(gzip.compress(b"".join(changed)))
 
 
-@pytest.mark.parametrize(
+@sweep(
     "how",
     ["cut off", "no gzip", "a line less", "without its end", "another value", "another format", "no JSON"],
 )

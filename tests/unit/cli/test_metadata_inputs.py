@@ -16,6 +16,7 @@ from bkctl.errors import BadInputError, CorruptDataError
 from bkctl.operations.metadata import backup_file
 from bkctl.operations.metadata.undo_records import find_undo_record, read_changes
 from bkctl.types import MetadataState
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import backup, create_ledgers, full
@@ -65,6 +66,7 @@ def record(bkctl: Bkctl, uri: str, tmp_path: Path) -> Path:
     return tmp_path / "undo"
 
 
+@pytest.mark.system
 def test_fuzzed_backups_are_read_or_refused(bkctl: Bkctl, backup: Path) -> None:
     accepted = 0
     for lines in mutants(backup_lines(backup), 1_500):
@@ -77,6 +79,7 @@ def test_fuzzed_backups_are_read_or_refused(bkctl: Bkctl, backup: Path) -> None:
     assert 50 < accepted < 1_000
 
 
+@pytest.mark.system
 def test_fuzzed_undo_records_are_read_or_refused(bkctl: Bkctl, uri: str, record: Path) -> None:
     accepted = 0
     for lines in mutants(record.read_bytes().splitlines(keepends=True), 1_000):
@@ -89,7 +92,7 @@ def test_fuzzed_undo_records_are_read_or_refused(bkctl: Bkctl, uri: str, record:
     assert 50 < accepted < 900
 
 
-@pytest.mark.parametrize("how", ["deep", "long line", "expands", "foreign path"])
+@sweep("how", ["deep", "long line", "expands", "foreign path"])
 def test_a_hostile_backup_is_refused_in_one_line(
     bkctl: Bkctl, backup: Path, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

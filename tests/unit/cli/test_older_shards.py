@@ -18,7 +18,7 @@ from tests.support.embedded_bookie import settings_for
 from tests.support.oxia_server import OxiaServer
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
-pytestmark = pytest.mark.fault("F80")
+pytestmark = [pytest.mark.fault("F80"), pytest.mark.system]  # Oxia's test double is expensive
 
 ADVICE = "a shard of the metadata store has lost its data or gone back in time"
 

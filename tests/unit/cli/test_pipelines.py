@@ -16,6 +16,7 @@ from bkctl.cli.shared.payload_sinks import RawPayloadSink
 from bkctl.streams import BlockingLogNamespace, Dlsn, LedgerShape
 from tests.support.command_line import CommandLine
 from tests.support.polling import eventually
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
@@ -82,7 +83,7 @@ def give(monkeypatch: pytest.MonkeyPatch, path: Path, data: bytes) -> io.TextIOW
     return stdin
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_a_ledger_writer_with_idle_input_exits_when_an_add_fails(
     bkctl: Bkctl, uri: str, processes: CommandLine
 ) -> None:
@@ -95,7 +96,7 @@ def test_a_ledger_writer_with_idle_input_exits_when_an_add_fails(
     assert "stored up to entry 0" in errors(writer)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_an_idle_stream_writer_exits_when_it_is_taken_over(uri: str, processes: CommandLine) -> None:
     writer = processes.start("log", "write", "jobs", "--ids", "-u", uri)
     send(writer, b"one\n")
@@ -105,7 +106,7 @@ def test_an_idle_stream_writer_exits_when_it_is_taken_over(uri: str, processes: 
     assert "another writer has taken over stream jobs" in errors(writer)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_a_stream_writer_exits_when_its_positions_cannot_be_printed(uri: str, processes: CommandLine) -> None:
     writer = processes.start("log", "write", "jobs", "--ids", "-u", uri)
     hang_up(writer)
@@ -114,7 +115,7 @@ def test_a_stream_writer_exits_when_its_positions_cannot_be_printed(uri: str, pr
     assert "Traceback" not in errors(writer)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize(
     "command",
     [
@@ -158,7 +159,7 @@ def test_a_new_subscriber_keeps_its_start_without_a_record(bkctl: Bkctl, uri: st
     assert bkctl(*tail).out == "new\n"
 
 
-@pytest.mark.parametrize(
+@sweep(
     ("command", "code"),
     [
         ("read --filter payload=b", 2),
@@ -220,7 +221,7 @@ def test_a_subscriber_learns_once_of_truncated_records(bkctl: Bkctl, uri: str) -
     assert (result.code, result.out, result.err) == (0, "d\n", "")
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_records_that_stay_in_a_closed_pipe_are_not_committed(
     bkctl: Bkctl, uri: str, processes: CommandLine
 ) -> None:
@@ -232,7 +233,7 @@ def test_records_that_stay_in_a_closed_pipe_are_not_committed(
     assert (reader.wait(30), position(bkctl)) == (141, None)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_a_follower_waits_for_its_stream_and_commits_while_it_runs(
     bkctl: Bkctl, uri: str, processes: CommandLine
 ) -> None:
@@ -292,6 +293,7 @@ def test_text_as_an_argument_shows_how_to_write_a_line(bkctl: Bkctl, command: st
     assert (result.code, f"echo 'hello world' | bkctl {command}\n" in result.err) == (2, True)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("command", ["ledger write", "log write jobs"])
 def test_a_writer_on_a_terminal_mentions_ctrl_d(
     bkctl: Bkctl, command: str, monkeypatch: pytest.MonkeyPatch

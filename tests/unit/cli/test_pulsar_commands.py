@@ -369,6 +369,7 @@ def test_missing_ledgers_are_reported(bkctl: Bkctl, cluster: ScriptedCluster, la
     ]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("path", "data"),
     [

@@ -15,6 +15,8 @@ from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 from tests.unit.pulsar.broker_bytes import cursor, made_for, managed_ledger, schemas
 
+pytestmark = pytest.mark.system  # Oxia's test double is expensive
+
 SEGMENT = "segment://a/b/orders/0000-ffff-0"
 NAME = "a/b/segment/orders/0000-ffff-0"
 NODES = {

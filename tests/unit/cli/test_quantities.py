@@ -6,7 +6,6 @@ import click
 import pytest
 
 from bkctl.cli import quantities
-from bkctl.cli.command_tree import nodes
 from bkctl.errors import BadInputError
 from bkctl.filters.quantities import (
     parse_byte_rate,
@@ -17,6 +16,7 @@ from bkctl.filters.quantities import (
     parse_size,
 )
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.declared_traits import NODES
 
 _VALUES: dict[Callable[[str], float], dict[str, float]] = {
     parse_duration_s: {
@@ -79,7 +79,7 @@ def test_no_option_has_a_grammar_of_its_own() -> None:
     own = {"S", "MS", "SECONDS", "[SECONDS]", "SPAN", "AGE", "BYTES", "BYTES/S"}
     deviating = [
         f"{node.line} {parameter.opts[0]}"
-        for node in nodes()
+        for node in NODES
         for parameter in (*node.options, *node.arguments)
         if node.path[:1] != ("shell",)
         and (parameter.metavar in own or isinstance(parameter.type, click.types.FloatParamType))

@@ -115,6 +115,7 @@ def recorded(cluster, monkeypatch):
     return events
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("method", "line", "prepare", "result"), CASES, ids=[f"{c[0]}-{c[3]}" for c in CASES]
 )

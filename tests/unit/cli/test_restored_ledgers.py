@@ -16,6 +16,7 @@ from bkctl.metadata.drivers.sqlite import SqliteTree
 from bkctl.metadata.recreation import VERSION_MARGIN
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import LedgerId, MetadataState
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import in_store, node
@@ -48,7 +49,7 @@ def deleted(bkctl: Bkctl, cluster: ScriptedCluster, collected: str = "") -> str:
     return str(items(bkctl, "undo", "list")[-1]["run"])
 
 
-@pytest.mark.parametrize(
+@sweep(
     ("sizes", "collected", "back", "lists"),
     [
         ((3, 3, 2), "", True, True),
@@ -214,6 +215,7 @@ def test_a_bookie_gives_its_place_to_the_one_with_its_entries(bkctl: Bkctl, clus
     )
 
 
+@pytest.mark.system
 @pytest.mark.usefixtures("killed_in_process")
 @pytest.mark.parametrize("command", ["undo", "replace-bookie"])
 def test_killed_at_any_write_it_continues(

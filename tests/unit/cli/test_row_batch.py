@@ -17,6 +17,7 @@ from bkctl.cli.shared import payload_sinks
 from bkctl.errors import CorruptDataError
 from bkctl.formats.dlsn import Dlsn
 from bkctl.streams.reader_state import LogRecord
+from tests.support.sweeps import sweep
 
 CHARACTERS = '"\\/%,{} !#[]~\0\b\t\n\f\r\x1b\x1f\x7f\x80é\u07ff\u0800\u2028\uffff\U00010000😀\U0010ffff'
 INTEGERS = [0, -1, 9, 10, 2**63 - 1, -(2**63), 2**63, -(2**63) - 1, 10**30]
@@ -85,11 +86,12 @@ def written(parts, columns, options, stream):
     return stream.getvalue()
 
 
+@sweep("seeds", [range(6), range(6, 100)])
 @pytest.mark.parametrize("form", [Output.JSONL, Output.JSON, Output.CSV, Output.NAME])
-def test_lists_iterators_and_batches_have_the_plain_output(form, loops, monkeypatch):
+def test_lists_iterators_and_batches_have_the_plain_output(form, seeds, loops, monkeypatch):
     monkeypatch.setattr(compact_json, "json_objects", loops.json_objects)
     monkeypatch.setattr(compact_json, "json_value", loops.json_value)
-    for seed in range(100):
+    for seed in seeds:
         chance = random.Random(seed)
         lists, batches = zip(*(random_rows(chance) for _ in range(3)), strict=True)
         keys, limit = chance.choice([(), (), ("other", "id"), ("text",)]), chance.choice([None, None, 1, 31])
@@ -164,11 +166,12 @@ def payload_field(payload, hexadecimal):
     return {"payload": payload.decode()} if is_text else {"payload_hex": payload.hex()}
 
 
+@sweep("seeds", [range(6), range(6, 60)])
 @pytest.mark.parametrize("form", [None, *Output])
-def test_sinks_print_what_a_dict_for_each_row_would(form, monkeypatch):
+def test_sinks_print_what_a_dict_for_each_row_would(form, seeds, monkeypatch):
     monkeypatch.setattr(payload_sinks, "_BATCH_BYTES", 100)
     monkeypatch.setattr(payload_sinks, "_LARGE_BYTES", 120)
-    for seed in range(60):
+    for seed in seeds:
         chance = random.Random(seed)
         share, hexadecimal = chance.choice([0, 0.3, 1]), chance.random() < 0.2
         payloads = [

@@ -399,6 +399,7 @@ def conf(tmp_path: Path) -> str:
     )
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("line", "kind"),
     [
@@ -499,6 +500,7 @@ def test_without_a_flag_all_kinds_of_files_are_listed(bkctl: Bkctl, conf: str) -
     assert every.count("--------- Printing the list of ") == 3
 
 
+@pytest.mark.system
 def test_old_commands_leave_the_disks_as_they_are(bkctl: Bkctl, conf: str) -> None:
     home = Path(conf).parent / "b1"
     before = {path: path.stat().st_mtime_ns for path in home.rglob("*")}

@@ -12,6 +12,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.metadata_fixtures import create_ledgers
 from tests.unit.offline.bookie_disks import flip, untouched
 
+pytestmark = pytest.mark.system  # the new spellings of these commands are in `make test`
+
 
 @pytest.fixture(autouse=True)
 def _no_configuration(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,6 +10,8 @@ from bkctl.types import MetadataState
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.metadata_fixtures import create_ledgers, registered_bookies
 
+pytestmark = pytest.mark.system  # the new spellings of these commands are in `make test`
+
 
 @pytest.fixture(autouse=True)
 def _no_configuration(monkeypatch: pytest.MonkeyPatch) -> None:

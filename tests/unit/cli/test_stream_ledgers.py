@@ -11,6 +11,7 @@ import pytest
 
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import LedgerId, MetadataState
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers, in_store
@@ -51,9 +52,7 @@ def test_the_stream_is_shown(bkctl: Bkctl, cluster: ScriptedCluster, words: str)
     ]
 
 
-@pytest.mark.parametrize(
-    "words", ["ledger delete 7", "ledger recover 7", "ledger fence 7", "shell readledger -l 7 -r"]
-)
+@sweep("words", ["ledger delete 7", "ledger recover 7", "ledger fence 7", "shell readledger -l 7 -r"])
 def test_a_prompt_names_the_stream_and_its_subscribers(
     bkctl: Bkctl, cluster: ScriptedCluster, uri: str, words: str
 ) -> None:
@@ -68,7 +67,7 @@ def test_a_prompt_names_the_stream_and_its_subscribers(
     assert f"this affects {STREAM}" in result.err
 
 
-@pytest.mark.parametrize("words", ["ledger delete 7 --confirm 1", "shell deleteledger -l 7 -f"])
+@sweep("words", ["ledger delete 7 --confirm 1", "shell deleteledger -l 7 -f"])
 def test_deleting_a_segment_warns_and_undo_names_it(
     bkctl: Bkctl, cluster: ScriptedCluster, words: str
 ) -> None:

@@ -20,6 +20,8 @@ from tests.unit.cli.health_fixtures import lose
 from tests.unit.cli.terminal_output import WIDTH, four_bookies, terminal
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
+pytestmark = pytest.mark.system  # a sweep over the terminal output of the common commands
+
 __all__ = ["four_bookies", "terminal"]  # fixtures
 
 SNAPSHOTS = Path(__file__).with_name("snapshots")

@@ -162,6 +162,7 @@ def test_without_a_cluster_there_is_nothing_to_record(bkctl: Bkctl, tmp_path: Pa
     assert not path.exists()
 
 
+@pytest.mark.system
 def test_one_snapshot_imports_no_screens(uri: str) -> None:
     code = (
         "import sys; from bkctl.__main__ import main; code = main(sys.argv[1:]); "

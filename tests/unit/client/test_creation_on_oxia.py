@@ -9,6 +9,8 @@ from bkctl.metadata.store import MetadataStore
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
 
+pytestmark = pytest.mark.system  # Oxia's test double is expensive
+
 AVAILABLE = "/ledgers/available"
 
 

@@ -5,6 +5,7 @@ import struct
 import time
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -53,7 +54,7 @@ def test_an_unknown_clock_synchronization_is_not_judged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(clock, "_adjtimex", lambda: None)
-    monkeypatch.setenv("PATH", "/nonexistent")
+    monkeypatch.setattr(clock.subprocess, "run", Mock(side_effect=FileNotFoundError("timedatectl")))
     assert clock.clock_facts().synchronised is None
 
 

@@ -109,6 +109,7 @@ def test_an_invalid_filter_line_is_an_error(text):
         parse_filter(text, FIELDS, NOW_MS)
 
 
+@pytest.mark.system
 def test_mutated_conditions_raise_no_other_error():
     rng, accepted = random.Random(1), 0
     for _ in range(5000):

@@ -79,6 +79,7 @@ def test_bookie_ids_are_validated(loops: Any) -> None:
     assert len(valid) == 3 + 76
 
 
+@pytest.mark.system
 def test_missing_repeated_unknown_and_corrupt_fields(loops: Any) -> None:
     chance = random.Random(1)
     numbers = (0, 1, 2, 3, 4, 5, -1, -2, 1 << 31, (1 << 32) + 2, (1 << 63) - 1, 1 << 63)

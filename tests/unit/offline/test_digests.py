@@ -10,6 +10,7 @@ from bkctl.types import DigestType
 from tests.unit.offline.sample_files import PASSWORD, entries_of, flipped
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("digest", [DigestType.CRC32C, DigestType.CRC32])
 @given(st.data())
 def test_every_single_flipped_bit_is_located(digest: DigestType, data: st.DataObject) -> None:

@@ -9,6 +9,8 @@ from bkctl.metadata.migration_target import UNFINISHED_PATH
 from bkctl.operations import BookKeeperAdmin, audit
 from tests.support.pulsar_migration import PARTICIPANTS, Coordinator, migration, new_ledger, oxia, pulsar_uri
 
+pytestmark = pytest.mark.system  # Oxia's test double is expensive
+
 __all__ = ["migration", "oxia", "pulsar_uri"]  # fixtures
 
 RANGE = 1 << 32

@@ -65,6 +65,7 @@ class Cluster:
         ]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("seeds", [range(n, n + 100) for n in range(0, 400, 100)], ids=lambda seeds: seeds[0])
 def test_every_move_makes_disks_more_even_and_replicas_no_less_safe(seeds: range) -> None:
     moved = 0

@@ -13,6 +13,7 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.pulsar.catalogue import Catalogue
 from bkctl.pulsar.orphans import OrphanSearch, UnreferencedLedger
 from bkctl.pulsar.reference_check import ReferenceChecker
+from tests.support.sweeps import sweep
 from tests.unit.pulsar.broker_bytes import cursor, made_for, managed_ledger
 from tests.unit.pulsar.simulated_broker import ROOT, Broker, WatchedTree
 
@@ -93,7 +94,7 @@ def world(seed: int, topics: int, clock: Clock, *, steps_per_request: float) -> 
     return broker, planted
 
 
-@pytest.mark.parametrize("seed", range(4))
+@sweep("seed", range(4))
 def test_orphans_are_found_and_nothing_else(clock: Clock, seed: int) -> None:
     broker, planted = world(seed, 100, clock, steps_per_request=(0, 0.1, 1, 5)[seed % 4])
     found = asyncio.run(search(broker, WatchedTree(broker), clock, 2000))

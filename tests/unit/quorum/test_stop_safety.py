@@ -94,6 +94,7 @@ def judged(found: tuple[StopFinding, ...]) -> dict[StopRisk, tuple[bool, int]]:
     return {finding.reason: (finding.blocks, finding.left) for finding in found}
 
 
+@pytest.mark.system
 def test_the_verdict_matches_a_model_for_every_small_ledger() -> None:
     """All sizes up to four bookies, every set that stops, each bookie lost or missed, each state."""
     cases = 0
@@ -127,6 +128,7 @@ def ledgers(draw: st.DrawFn) -> LedgerMetadata:
     return ledger((size, quorum, acks), state, *zip(firsts, at, strict=True), last=last)
 
 
+@pytest.mark.system
 @settings(max_examples=400, deadline=None)
 @given(
     ledgers(),
@@ -151,6 +153,7 @@ def test_the_verdict_matches_a_model_for_any_segments(
     assert found == model(metadata, cluster, mark, for_restart=for_restart)
 
 
+@pytest.mark.system
 @settings(max_examples=150, deadline=None)
 @given(ledgers(), st.sets(st.sampled_from(NAMES), min_size=1, max_size=3), st.sampled_from(NAMES))
 def test_more_bookies_that_stop_never_make_it_safe(

@@ -34,6 +34,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas import fragments
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX, LostRange
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
+from tests.support.sweeps import sweep
 from tests.unit.autorecovery.helpers import (
     evacuation_of,
     is_marked,
@@ -224,6 +225,7 @@ async def test_the_segments_of_an_open_ledger_are_not_split() -> None:
         assert (await it.now()).segments == segments
 
 
+@pytest.mark.system
 async def test_splitting_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fragments, "_SEGMENTS_MAX", 40)
     async with scene() as it:
@@ -410,7 +412,7 @@ async def test_a_replica_that_moved_after_a_backup_is_not_given_up(
 
 
 @pytest.mark.parametrize("by", ["accept-loss", "evacuation"])
-@pytest.mark.parametrize("how", ["new disk", "gone"])
+@sweep("how", ["new disk", "gone"])
 async def test_an_unknown_end_is_closed_at_what_the_other_bookie_has(by: str, how: str) -> None:
     async with scene((2, 2, 1), 50, closed=False) as it:
         keeps, loses = it.ensemble

@@ -4,6 +4,7 @@ import operator
 import sys
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -32,6 +33,7 @@ def test_all_parts_stay_small() -> None:
     assert max(map(len, split.parts)) < 100
 
 
+@pytest.mark.system
 def test_parts_do_not_grow_at_the_same_moment() -> None:
     """Each one that grows copies itself. A thousand at once hold up the event loop for 40 ms."""
     split = ShardedDict[None]()

@@ -15,6 +15,7 @@ from bkctl.security.key_stores import load_key_and_chain, trusted_certificates
 from bkctl.security.pkcs12_trust import trust_of
 from bkctl.security.roles import roles_in
 from tests.support.certificates import authority
+from tests.support.sweeps import sweep
 from tests.unit.security.mutations import mutations
 
 # The cryptography package warns about certificates that it will reject in a later version.
@@ -43,7 +44,7 @@ def _plain_pkcs12() -> bytes:
     return pkcs12.serialize_key_and_certificates(b"own", key, own, [authority().certificate], NoEncryption())
 
 
-@pytest.mark.parametrize("kind", ["PEM", "JKS", "PKCS12"])
+@sweep("kind", ["PEM", "JKS", "PKCS12"])
 def test_stores(tmp_path: Path, kind: str) -> None:
     texts = authority().write_pem(tmp_path)
     sample = {

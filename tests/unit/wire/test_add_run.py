@@ -17,6 +17,7 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.native.ledger_state import LedgerState
 from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.wire.add_run import end_of_same, rejected_responses
+from tests.support.sweeps import sweep
 
 KEY = bytes(range(20))
 HEADER = 0x02010000
@@ -337,7 +338,7 @@ def odd_frames(draw: random.Random, make: Callable[..., bytes]) -> bytes:
     return first + adds[: draw.choice((len(adds), draw.randrange(len(adds) + 1)))]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@sweep("seed", range(20), every=5)
 def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
     if native.compiled is None:
         pytest.skip("bkctl/native is not compiled")

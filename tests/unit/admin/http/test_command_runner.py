@@ -14,6 +14,7 @@ from bkctl.types import BookieId
 from tests.support.polling import eventually_async
 
 
+@pytest.mark.system
 async def test_a_bookie_without_ledgers_is_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -16,7 +16,13 @@ pytestmark = pytest.mark.fault("F78")
 _OPEN = LedgerMetadata(2, 2, 1, (Segment(0, ("b1", "b2")),))
 
 
-@pytest.fixture(params=["sqlite", pytest.param("zookeeper", marks=pytest.mark.zookeeper), "oxia"])
+@pytest.fixture(
+    params=[
+        "sqlite",
+        pytest.param("zookeeper", marks=pytest.mark.zookeeper),
+        pytest.param("oxia", marks=pytest.mark.system),
+    ]
+)
 def driver(request, tmp_path):
     if request.param == "sqlite":
         yield SqliteDriver(tmp_path)

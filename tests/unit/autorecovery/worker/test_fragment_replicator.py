@@ -17,6 +17,7 @@ from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.operations.bookies.evacuation import EvacuationOutcome, closed_fragments_on
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
+from tests.support.sweeps import sweep
 from tests.unit.autorecovery.helpers import (
     bookies_missing_entries,
     evacuation_of,
@@ -75,7 +76,7 @@ async def a_move() -> AsyncIterator[Move]:
 
 
 @pytest.mark.parametrize("listing", ["lists", "gives no list", "is in limbo"])
-@pytest.mark.parametrize("dropped", [range(ENTRIES), [0], [137], [ENTRIES - 1]])
+@sweep("dropped", [range(ENTRIES), [0], [137], [ENTRIES - 1]])
 async def test_entries_that_the_target_dropped_are_copied_again(
     monkeypatch: pytest.MonkeyPatch, listing: str, dropped: list[int]
 ) -> None:

@@ -7,6 +7,7 @@ import pytest
 from bkctl.errors import MetadataAccessError, MetadataUnreachableError, WriteError
 from bkctl.formats.announced_spare import is_announced
 from bkctl.metadata.ledgers import LedgerManager
+from tests.support.sweeps import sweep
 from tests.unit.autorecovery.helpers import bookies_missing_entries, read_metadata
 from tests.unit.client.fake_cluster import FakeChannel, FakeCluster
 
@@ -59,7 +60,7 @@ async def add_for(seconds, cluster, client, ledger):
         await asyncio.sleep(0.01)
 
 
-@pytest.mark.parametrize("kind", _OUTAGES)
+@sweep("kind", _OUTAGES)
 async def test_a_failed_bookie_is_replaced_while_adds_continue(monkeypatch, kind):
     cluster = FakeCluster(4)
     async with cluster.client() as client:
@@ -79,7 +80,7 @@ async def test_a_failed_bookie_is_replaced_while_adds_continue(monkeypatch, kind
 
 @pytest.mark.parametrize("passing", [0, 1], ids=["announcement", "change"])
 @pytest.mark.parametrize("kind", _OUTAGES)
-@pytest.mark.parametrize("ensemble_size", [2, 3])
+@sweep("ensemble_size", [2, 3])
 async def test_a_slow_bookie_is_replaced_while_adds_continue(monkeypatch, ensemble_size, kind, passing):
     cluster = FakeCluster(4)
     async with cluster.client() as client:

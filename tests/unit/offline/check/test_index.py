@@ -12,6 +12,7 @@ from bkctl.offline.check.index import IndexCheck, IndexFinding
 from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.indexes import find_indexes
 from bkctl.storage.fs import OsFs
+from tests.support.sweeps import sweep
 from tests.unit.offline.bookie_disks import (
     DB,
     ENTRY_COUNTS,
@@ -84,7 +85,7 @@ def test_every_entry_of_a_log_that_is_gone_is_named(
         (1, "bad_location"),
     ],
 )
-@pytest.mark.parametrize("disk", [DB, IDX])
+@sweep("disk", [DB, IDX])
 def test_a_location_that_is_not_the_entrys_is_found(
     tmp_path: Path, disk: tuple[str, ...], location: int, problem: str
 ) -> None:

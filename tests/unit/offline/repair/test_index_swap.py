@@ -184,7 +184,7 @@ for step, current in enumerate(sys.argv[2:]):
 STEPS_MAX = 30
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("name", ["locations", "ledgers"])
 def test_a_kill_at_any_step_leaves_the_old_index_or_the_new_one(tmp_path: Path, name: str) -> None:
     """The old index of locations lacks an entry, that of ledgers the fences: so they can be told apart."""

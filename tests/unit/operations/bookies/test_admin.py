@@ -354,6 +354,7 @@ def test_the_blocking_admin_works_but_not_in_a_forked_child(cluster: SmallCluste
         admin.plan_decommission("a")
 
 
+@pytest.mark.system
 def test_the_example_backs_up_and_decommissions_without_the_command_line(
     cluster: SmallCluster, tmp_path: Path
 ) -> None:

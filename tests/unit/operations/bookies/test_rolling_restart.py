@@ -18,6 +18,7 @@ from bkctl.operations.bookies import restart_command, rolling_restart
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, EntryId, LedgerId, Segment
 from tests.conformance.tree_drivers import Driver, MemoryDriver
+from tests.support.sweeps import sweep
 from tests.unit.operations.bookies.restartable import RestartableCluster, poll_quickly, restartable_cluster
 
 ALL = ["b0", "b1", "b2", "b3"]
@@ -328,7 +329,7 @@ async def test_a_plan_rejects_commands_that_are_ambiguous_or_unsafe() -> None:
 
 @pytest.mark.fault("F63")
 @pytest.mark.parametrize("end", ["restart", "expiry", "release"])
-@pytest.mark.parametrize("start_over", [False, True])
+@sweep("start_over", [False, True])
 async def test_no_run_continues_beside_a_command_with_an_unknown_outcome(monkeypatch, start_over, end):
     async with four_bookies() as cluster:
         admin = await cluster.admin()
