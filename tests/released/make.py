@@ -14,6 +14,7 @@ With `--python-api` as a third argument, only the last two are written.
 import io
 import os
 import platform
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -47,8 +48,9 @@ class Release:
     """Runs programs with the code of one release."""
 
     def __init__(self, commit: str, directory: Path) -> None:
-        export(commit, directory, ".", ":!tests")  # the tests come from this tree
-        self.python = interpreter_of(directory)
+        export(commit, directory, ".")
+        self.python = interpreter_of(directory)  # some releases keep their installers in `tests`
+        shutil.rmtree(directory / "tests")  # the tests come from this tree
         self._environment = {key: value for key, value in os.environ.items() if not key.startswith("BKCTL_")}
         self._environment["PYTHONPATH"] = f"{directory}:{REPOSITORY}"
         where = self.run("-c", "import bkctl; print(bkctl.__file__)", cwd=directory.parent).decode()

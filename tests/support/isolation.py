@@ -56,7 +56,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
     uses_forks = tier in (Tier.DEFAULT, Tier.SYSTEM) and item.path.parent != TESTS / "end_to_end"
     process.server = item.config.stash[_FORK_SERVER] if uses_forks else None
 
-    if tier is Tier.SEPARATE:  # these tests compare with Java bookies, which see the real disk
+    if item.path.parent == TESTS / "interop":  # these compare with Java bookies, which see the real disk
         os.environ.pop(fixed_disk.VARIABLE, None)
     else:
         disk = fixed_disk.describe(tempfile.gettempdir(), total_bytes=256 << 30, free_bytes=160 << 30)

@@ -58,7 +58,7 @@ class Cluster:
             await asyncio.wait_for(guard.wait_for(lambda state: state.phase == phase), 60)
 
 
-@pytest.fixture(params=["sqlite", pytest.param("zookeeper", marks=[pytest.mark.zookeeper, pytest.mark.slow])])
+@pytest.fixture(params=["sqlite", pytest.param("zookeeper", marks=pytest.mark.zookeeper)])
 def uri(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     if request.param == "sqlite":
         return f"sqlite://{tmp_path}/metadata.db"
