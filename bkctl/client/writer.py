@@ -591,8 +591,8 @@ class LedgerWriter:
         errors are those of `close`.
         """
         try:
-            async with asyncio.timeout(self._settings.add_timeout_ms / 1000):
-                await self.close()
+            # Before Python 3.11.3, `asyncio.timeout` raises CancelledError in a task that was cancelled.
+            await asyncio.wait_for(self.close(), self._settings.add_timeout_ms / 1000)
         except TimeoutError:
             await self.abort()
 
