@@ -18,6 +18,8 @@ from tests.released.stored import VERSIONS, Store, newest_in_default_tier
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
 
+WITH_ITS_DATA = ("--keep-data", "--force")  # the copy may be on another file system than the original
+
 
 @pytest.fixture(scope="module", params=newest_in_default_tier(VERSIONS[2:]))
 def copy(request, tmp_path_factory):
@@ -85,7 +87,7 @@ def test_an_offline_directory_stays_offline_until_it_returns_with_its_data(degra
     first, second = degraded.items("disk", "list", "a")
     assert (first["state"], second["state"]) == ("online", "offline")
     assert "noisy" in second["reason"]
-    degraded.items("disk", "online", "a", second["path"], "--keep-data")
+    degraded.items("disk", "online", "a", second["path"], *WITH_ITS_DATA)
     ids = [str(each) for text, each in ledger_ids(degraded.directory).items() if "directory" in text]
     eventually(lambda: degraded.run("ledger", "verify", *ids, "-u", degraded.uri)[0] == 0)
 
@@ -149,6 +151,6 @@ def test_a_directory_returns_with_its_retained_journals_and_identities(version, 
         (progress,) = store.execute("SELECT data FROM node WHERE name = 'gap-check'").fetchone()
     assert gap_check.decode(progress).scanned_ms > 0
     with cluster.bookies_running():
-        cluster.items("disk", "online", "a", "a/ledgers-2", "--keep-data")
+        cluster.items("disk", "online", "a", "a/ledgers-2", *WITH_ITS_DATA)
         for text in ("in one directory", "in the other directory", "announced"):
             check_ledger(cluster.directory, cluster.uri, text)

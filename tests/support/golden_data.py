@@ -21,13 +21,19 @@ def vectors(name: str) -> Any:
     return json.loads((DATA / f"vectors-{name}.json").read_text())
 
 
+def _writable(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    """Let the owner change copies of a read-only member, also in a Python without extraction filters."""
+    member.mode |= 0o200
+    return member
+
+
 @cache
 def _unpacked() -> tempfile.TemporaryDirectory[str]:
     directory = tempfile.TemporaryDirectory(prefix="bkctl-golden-", ignore_cleanup_errors=True)
     with tarfile.open(DATA / "apache-4.18.0-SNAPSHOT.tar.xz") as archive:
         # The filter was added in Python 3.11.4, and 3.12 warns without it.
         safely: dict[str, Any] = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
-        archive.extractall(directory.name, **safely)
+        archive.extractall(directory.name, map(_writable, archive), **safely)
     return directory
 
 

@@ -7,6 +7,7 @@ import configparser
 import json
 import os
 import re
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -57,8 +58,8 @@ def test_units_run_existing_commands_and_do_not_restart_after_a_bad_configuratio
     assert int(recovery["CPUWeight"]) < 100
     assert bookie["RequiresMountsFor"] == f"{tmp_path}/j"
     assert bookie["ExecStart"].endswith(f'bookie start -c "{tmp_path}/100%% $$HOME.conf"')
-    require_command(bookie["ExecStart"].split()[1:])
-    require_command(recovery["ExecStart"].split()[1:])
+    require_command(shlex.split(bookie["ExecStart"])[1:])
+    require_command(shlex.split(recovery["ExecStart"])[1:])
     assert bookie["RestartPreventExitStatus"] == str(int(BookieExitCode.CONFIGURATION))
     assert bookie["SuccessExitStatus"] == str(int(BookieExitCode.INTERRUPTED))
 
@@ -188,8 +189,8 @@ def test_a_unit_only_wants_the_disks_that_can_go_offline(bkctl, tmp_path, monkey
 
 def test_a_unit_runs_the_link_that_an_upgrade_switches(bkctl, tmp_path, monkeypatch):
     monkeypatch.setattr("bkctl.cli.commands.generate.app._LINK", link := tmp_path / "bkctl")
-    link.symlink_to(unit(bkctl("generate", "systemd").out)["ExecStart"].split()[0])
-    assert unit(bkctl("generate", "systemd").out)["ExecStart"].split()[0] == str(link)
+    link.symlink_to(shlex.split(unit(bkctl("generate", "systemd").out)["ExecStart"])[0])
+    assert shlex.split(unit(bkctl("generate", "systemd").out)["ExecStart"])[0] == str(link)
 
 
 def test_the_recovery_delay_covers_a_restart_unless_another_is_configured(bkctl, tmp_path):
