@@ -2,6 +2,8 @@
 
 import argparse
 import enum
+import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -14,13 +16,18 @@ from typing import IO
 from tools.install import describe, provide
 from tools.prerequisites import NEEDS
 
-# The targets of one stage run concurrently, because none of them keeps more than one CPU busy.
+# The targets of one stage run concurrently, because none of them keeps more than one CPU busy. The upgrade
+# test runs at a low priority, so the first stage would starve it.
 CI_STAGES = [
-    ["lint", "docs", "test-sanitizers", "test-upgrade", "lowest-short"],
+    ["lint", "docs", "test-sanitizers", "lowest-short"],
     ["test"],
     ["test-system"],
+    ["test-upgrade"],
     ["test-selection"],
 ]
+
+# In this user namespace, root keeps its own files, but has another id and no privileges.
+_WITHOUT_ROOT = ["unshare", "--user", "--map-user=65534", "--map-group=65534"]
 
 ALL_SUITES = [
     "lint", "docs", "test", "test-system", "test-sanitizers", "test-upgrade", "lowest", "test-long",
@@ -72,10 +79,21 @@ def run_all(targets: Sequence[str]) -> Iterator[Result]:
             yield _make(target)
 
 
+def _drop_root() -> list[str]:
+    """Return the prefix that runs a command without privileges, so that `make test` cannot depend on them."""
+    if os.geteuid() != 0:
+        return []
+    if shutil.which("unshare") and subprocess.call([*_WITHOUT_ROOT, "test", "-w", "."]) == 0:
+        return _WITHOUT_ROOT
+    print("warning: make test runs as root, because it cannot run in a user namespace here", file=sys.stderr)
+    return []
+
+
 def _make(target: str, log: IO[str] | None = None) -> Result:
     print(f"\n== make {target}", file=log, flush=True)
     start = time.monotonic()
-    code = subprocess.call(["make", "--no-print-directory", target], stdout=log, stderr=log)
+    prefix = _drop_root() if target == "test" else []
+    code = subprocess.call([*prefix, "make", "--no-print-directory", target], stdout=log, stderr=log)
     return Result(target, Outcome.FAILED if code else Outcome.PASSED, time.monotonic() - start)
 
 

@@ -52,7 +52,7 @@ ENDLESS = {
     "bench write": "--seconds 600 -E 1 -w 1 -a 1",
     "bench tail": "--seconds 600 -E 1 -w 1 -a 1",
 }
-WORKS_S = 3.0  # by then the command is working; an earlier Ctrl-C is valid too
+WORKS_S = 1.0  # by then the command is working; an earlier Ctrl-C is valid too
 
 # For the tests that mostly wait. They get a second cluster, so that the run does not end on a single worker.
 OWN_WORKER = pytest.mark.xdist_group("waiting")

@@ -22,7 +22,7 @@ BASIC_PROGRAMS = (
     "mkdir", "mkfifo", "mv", "printf", "readlink", "rm", "sed", "seq", "sh", "sleep", "sort", "tail", "tee",
     "test", "touch", "tr", "true", "uname", "uniq", "wc", "xargs", "yes",
 )  # fmt: skip
-CPU_S_MAX = 30.0  # several times the most expensive test on a slow processor
+CPU_S_MAX = 30.0  # about twice what the demo, the most expensive test, takes on a slow processor
 _ADVICE = "mark the test `system`, so that it runs in `make test-system`"
 
 

@@ -1,5 +1,6 @@
 """Checks the runner of `make test-all` and of CI, with a script in place of make."""
 
+import os
 import re
 
 import pytest
@@ -45,3 +46,10 @@ def test_concurrent_steps_keep_their_own_output_and_result(capfd: Capture, secon
     assert rows(output)["last"] == "passed"
     for target in ("good", second):
         assert f"== make {target}\n{target} starts\n{target} ends\n" in output
+
+
+def test_make_test_runs_without_root(capfd: Capture, script: Script, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{os.defpath}")
+    script("bin/make", 'echo "$2 runs as $(id -u)"')
+    assert report(run_ci([["test"]])) == 0
+    assert re.search(r"(?m)^test runs as [1-9]", capfd.readouterr().out)

@@ -115,6 +115,7 @@ def test_a_record_beside_a_bad_sector_keeps_its_log(log, digest):
     log.assert_kept_until_stored_again(hidden)
 
 
+@pytest.mark.system
 def test_a_record_that_is_too_large_for_the_scan_keeps_its_log_until_it_is_indexed(log):
     log.write(entry(LIVE, 0), entry(LIVE, 1, payload=b"x" * RECORD_BYTES_MAX))
     log.index(0)

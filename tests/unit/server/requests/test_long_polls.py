@@ -11,7 +11,7 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.server.lac_waiters import LacWaiters
 from bkctl.server.requests.long_polls import LongPolls
-from tests.support.virtual_time import InstantLoop
+from tests.support.virtual_time import run_instantly
 
 COUNT = 100
 
@@ -42,8 +42,7 @@ def _run(scenario: Callable[[LongPolls, LacWaiters, list[tuple[int, bool]]], Any
         polls = LongPolls(waiters, lambda _, request, news: answered.append((request.header.txnId, news)))
         await scenario(polls, waiters, answered)
 
-    with asyncio.Runner(loop_factory=InstantLoop) as runner:
-        runner.run(run())
+    run_instantly(run())
 
 
 def test_notifying_many_readers_yields_to_the_event_loop_in_between() -> None:
