@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 
 from bkctl.cli import dynamic_completion
-from bkctl.cli.standard_streams import prepare_streams
+from bkctl.cli.standard_streams import discard_unwritable_output, prepare_streams
 
 _SCRIPT_COMMAND = "__script"  # for the files of `bkctl generate image`
 _OPEN_FILES_MACOS = 10_240  # more is refused there, though the hard limit says "unlimited"
@@ -37,7 +37,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return run_script(words[1:])
         from bkctl.cli.command_line import run_command_line
 
-        return run_command_line(words)
+        code = run_command_line(words)
+        if code != 0 and arguments is None:
+            discard_unwritable_output()
+        return code
     except KeyboardInterrupt:  # while it still loads
         return 130  # ExitCode.INTERRUPTED
     except ModuleNotFoundError as error:

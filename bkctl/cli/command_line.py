@@ -1,7 +1,6 @@
 """Runs one `bkctl` command line, and turns errors into a one-line message and an exit code."""
 
 import errno
-import os
 import re
 import sys
 from collections.abc import Sequence
@@ -13,6 +12,7 @@ from bkctl.cli.app import root_command
 from bkctl.cli.exit_codes import ExitCode, exit_code_of, java_shell_code
 from bkctl.cli.next_steps import next_step
 from bkctl.cli.options import GlobalOptions
+from bkctl.cli.standard_streams import discard_output
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import one_line
 
@@ -68,7 +68,7 @@ def _invoke(arguments: Sequence[str], options: GlobalOptions) -> int:
 
 def _closed_pipe() -> int:
     """Redirect stdout after its reader has exited, because the interpreter flushes it again at exit."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    discard_output()
     return ExitCode.CLOSED_PIPE
 
 

@@ -41,6 +41,22 @@ def prepare_streams() -> None:
         sys.stdin.reconfigure(errors="surrogateescape")  # so that errors can quote invalid ids
 
 
+def discard_unwritable_output() -> None:
+    """Flush stdout after a failed command, and discard what it rejects.
+
+    The interpreter would otherwise fail to flush it at exit, and replace the command's exit code with 120.
+    """
+    try:
+        sys.stdout.flush()
+    except OSError:
+        discard_output()
+
+
+def discard_output() -> None:
+    """Redirect stdout, including what it has buffered, to the null device."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
 def _encodable(error: UnicodeError) -> tuple[str | bytes, int]:
     """Replace symbols with ASCII, restore the raw bytes of file names, and use "?" for the rest."""
     if not isinstance(error, UnicodeEncodeError):
