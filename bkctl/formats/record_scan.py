@@ -27,7 +27,7 @@ ROW = np.dtype([(name, np.int64) for name in ("offset", "size", "ledger_id", "en
 HAS_CRC = 1  # the entry matches a CRC32C or CRC32 digest
 AFTER_GAP = 2  # unrecognized bytes lie between the previous record and this one
 
-_RESERVED_ID_MIN = -0x10000  # fillers, ledgers maps and a journal's other records have small negative ids
+_RESERVED_ID_MIN = -0x20000  # fillers, ledgers maps and a journal's other records have small negative ids
 _LONG_HEAD = Struct(">iqqqq")
 
 
@@ -59,7 +59,9 @@ def scan_records(
         size, ledger_id, entry_id = ENTRY_HEAD.unpack_from(data, position)
         start = position + SIZE_BYTES
         fits = ENTRY_BYTES_MIN <= size <= RECORD_BYTES_MAX and start + size <= end + after
-        if fits and _RESERVED_ID_MIN <= entry_id < 0 and ledger_id >= -1:
+        if in_gap and entry_id > ENTRY_ID_MAX:  # random bytes, whose size field would hide the next records
+            position += 1
+        elif fits and _RESERVED_ID_MIN <= entry_id < 0 and ledger_id >= -1:
             position = start + size
         elif fits and size >= HEADER_BYTES and _is_plausible(*HEADER.unpack_from(data, start)):
             if start + size > end:

@@ -29,8 +29,9 @@ static inline uint32_t crc32cx(uint32_t crc, uint64_t word)
 #endif
 
 enum { SIZE_BYTES = 4, IDS_BYTES = 16, HEADER_BYTES = 32, CRC32C_BYTES = 4, CRC32_BYTES = 8 };
-enum { RECORD_BYTES_MAX = (8 << 20) - 8192, RESERVED_ID_MIN = -0x10000, PADDING_BYTE = 0xF0 };
+enum { RECORD_BYTES_MAX = (8 << 20) - 8192, RESERVED_ID_MIN = -0x20000, PADDING_BYTE = 0xF0 };
 enum { HAS_CRC = 1, AFTER_GAP = 2 };
+static const int64_t ENTRY_ID_MAX = INT64_C(1) << 48;
 
 typedef uint32_t Table[8][256];
 typedef struct {
@@ -199,7 +200,9 @@ static Py_ssize_t scan(const unsigned char *data, Py_ssize_t end, long long afte
         int64_t size = read_u32(data + at), ledger_id = read_i64(entry), entry_id = read_i64(entry + 8);
         long long next = at + SIZE_BYTES + size;
         int fits = size >= IDS_BYTES && size <= RECORD_BYTES_MAX && next - end <= after;
-        if (fits && entry_id < 0 && entry_id >= RESERVED_ID_MIN && ledger_id >= -1) {
+        if (*in_gap && entry_id > ENTRY_ID_MAX) {
+            at++;
+        } else if (fits && entry_id < 0 && entry_id >= RESERVED_ID_MIN && ledger_id >= -1) {
             at = next;
         } else if (fits && size >= HEADER_BYTES && ledger_id >= 0 && entry_id >= 0 && read_i64(entry + 16) >= -1
                    && read_i64(entry + 16) <= entry_id && read_i64(entry + 24) >= 0) {

@@ -23,13 +23,15 @@ class Version:
         release.run("hatch_build.py", cwd=directory)
         return cls(directory, release.python)
 
-    def run(self, line):
+    def run(self, line, exit_codes=(0,)):
         done = subprocess.run([*self.program, *line.split()], capture_output=True, text=True, check=False)
-        assert done.returncode == 0, f"{self.directory}: {line}\n{done.stdout[-3000:]}\n{done.stderr}"
+        assert done.returncode in exit_codes, (
+            f"{self.directory}: {line}\n{done.stdout[-3000:]}\n{done.stderr}"
+        )
         return done.stdout
 
-    def items(self, line):
-        return json.loads(self.run(f"{line} -o json"))["items"]
+    def items(self, line, exit_codes=(0,)):
+        return json.loads(self.run(f"{line} -o json", exit_codes))["items"]
 
     def is_loaded_by(self, process):
         return f"{self.directory}/bkctl/native/" in Path(f"/proc/{process.pid}/maps").read_text()

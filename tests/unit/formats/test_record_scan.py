@@ -7,9 +7,9 @@ import numpy as np
 import pytest
 
 from bkctl.formats import record_scan
-from bkctl.formats.entry import Digester
-from bkctl.formats.entry_log import pack_ledgers_map
-from bkctl.formats.journal import fence_record, filler_record
+from bkctl.formats.entry import HEADER, Digester
+from bkctl.formats.entry_log import ENTRY_HEAD, pack_ledgers_map
+from bkctl.formats.journal import RecordKind, fence_record, filler_record
 from bkctl.formats.record_scan import AFTER_GAP, HAS_CRC, ROW
 from bkctl.native import python_implementations
 from bkctl.types import DigestType
@@ -90,3 +90,17 @@ def test_the_entries_without_a_matching_crc_are_listed(loops: Any, size: int) ->
     assert loops.without_crc(entries) == []
     entries[1], entries[4] = entries[1][:-1], b""
     assert loops.without_crc(iter(entries)) == [entries[1], b""]
+
+
+@pytest.mark.parametrize("kind", [kind for kind in RecordKind if kind is not RecordKind.ENTRY])
+@pytest.mark.parametrize("ledger_id", [7, -1], ids=["unsealed", "sealed"])
+def test_no_other_record_of_a_journal_is_a_gap(loops, kind, ledger_id):
+    other = ENTRY_HEAD.pack(48, ledger_id, kind) + bytes(range(32))
+    data = record(0) + other + record(1)
+    assert found(loops, data) == ([(0, HAS_CRC), (1, HAS_CRC)], len(data), False)
+
+
+def test_random_bytes_in_a_gap_do_not_hide_the_records_behind_them(loops):
+    false_head = (100).to_bytes(4) + HEADER.pack(3**37, 5**27, 7**21, 11**17)
+    data = record(0) + b"\x7f" + false_head + record(1) + record(2)
+    assert found(loops, data)[0] == [(0, HAS_CRC), (1, HAS_CRC | AFTER_GAP), (2, HAS_CRC)]
