@@ -13,7 +13,14 @@ from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.doctor.check import Check, CheckArea, CheckState, mib
-from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState, DiskMonitor, remedy
+from bkctl.server.disk_monitor import (
+    DirectoryReport,
+    DirectoryRole,
+    DirectoryState,
+    DiskMonitor,
+    remedy,
+    reserve_bytes,
+)
 from bkctl.storage.fs import OsFs
 
 _SYNCS = 12
@@ -205,6 +212,9 @@ def check_space(facts: DirectoryFacts, settings: BookieSettings) -> Check:
         full = facts.usable_bytes < facts.total_bytes * (1 - settings.disk_usage_max)
         if full and facts.role is not DirectoryRole.JOURNAL and not settings.shared_disk:
             detail = f"beyond diskUsageThreshold: {detail}; a bookie would be read-only"
+            return Check(CheckArea.DISK, "space", CheckState.PROBLEM, subject, detail, remedy("full"))
+        if facts.usable_bytes < (reserve := reserve_bytes(settings, facts.role)):
+            detail = f"below the reserve of {mib(reserve)}: {detail}; a bookie would be read-only"
             return Check(CheckArea.DISK, "space", CheckState.PROBLEM, subject, detail, remedy("full"))
         return Check(CheckArea.DISK, "space", CheckState.OK, subject, detail)
     if report.state in (DirectoryState.FULL, DirectoryState.FAILED):

@@ -284,25 +284,26 @@ class DiskMonitor:
 
     def _reserve_of_file_systems(self) -> dict[tuple[int, int] | None, int]:
         """Return the bytes to keep free on each directory's file system, by directory identity."""
-        settings = self._settings
-        ledgers = settings.entry_log_room_bytes
-        if ledgers < 0:
-            share = settings.write_cache_mib * MIB // len(settings.ledger_directories)
-            if settings.frame_bytes_max > share // 2:  # each half may grow by one entry
-                share += 2 * min(settings.frame_bytes_max, RECORD_BYTES_MAX)
-            ledgers = share + _INDEX_RESERVE_BYTES
-        journal = settings.journal_preallocate_mib * MIB + settings.queued_add_bytes_max
-        of = {
-            DirectoryRole.LEDGERS: ledgers,
-            DirectoryRole.INDEX: settings.index_room_bytes,
-            DirectoryRole.JOURNAL: journal,
-        }
         by_device: dict[int, int] = {}
         for path, role in self._directories:
             if (identity := self._at_start[path]) is not None:
-                by_device[identity[0]] = by_device.get(identity[0], 0) + of[role]
+                by_device[identity[0]] = by_device.get(identity[0], 0) + reserve_bytes(self._settings, role)
         identities = set(self._at_start.values())
         return {identity: by_device[identity[0]] for identity in identities if identity is not None}
+
+
+def reserve_bytes(settings: BookieSettings, role: DirectoryRole) -> int:
+    """Return the bytes that one directory needs to be free on its file system."""
+    if role is DirectoryRole.JOURNAL:
+        return settings.journal_preallocate_mib * MIB + settings.queued_add_bytes_max
+    if role is DirectoryRole.INDEX:
+        return settings.index_room_bytes
+    if settings.entry_log_room_bytes >= 0:
+        return settings.entry_log_room_bytes
+    share = settings.write_cache_mib * MIB // len(settings.ledger_directories)
+    if settings.frame_bytes_max > share // 2:  # each half may grow by one entry
+        share += 2 * min(settings.frame_bytes_max, RECORD_BYTES_MAX)
+    return share + _INDEX_RESERVE_BYTES
 
 
 def _directories(settings: BookieSettings) -> list[tuple[str, DirectoryRole]]:

@@ -37,7 +37,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     )
     ext4 = Mount("/", "ext4", ("rw",))
     journal = DirectoryFacts(
-        "/d/j", DirectoryRole.JOURNAL, None, 1000 * MIB, 50 * MIB, "", 1, ext4, SyncTimes(1.5, 2.0)
+        "/d/j", DirectoryRole.JOURNAL, None, 1000 * MIB, 500 * MIB, "", 1, ext4, SyncTimes(1.5, 2.0)
     )
     ledgers = DirectoryFacts(
         "/d/l", DirectoryRole.LEDGERS, report, 1000 * MIB, 900 * MIB, "", 2, ext4, SyncTimes(1.5, 2.0)
@@ -88,7 +88,7 @@ def test_the_whole_document(bkctl: Bkctl, conf: Path, machine: dict[str, Any], t
             for key, name in (("journalDirectories", "journal"), ("ledgerDirectories", "ledgers"))
         ]
     assert items(result, 11 if places else 0) == [
-        row("disk", "space", "journal /d/j", "not in use yet; 50 MiB of 1,000 MiB usable"),
+        row("disk", "space", "journal /d/j", "not in use yet; 500 MiB of 1,000 MiB usable"),
         row("disk", "sync", "journal /d/j", "a sync takes 1.50 ms, 2.00 at worst"),
         row("disk", "file_system", "journal /d/j", "ext4 at /"),
         row(

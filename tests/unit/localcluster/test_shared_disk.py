@@ -77,6 +77,14 @@ def test_the_doctor_agrees_before_the_first_start(standalone, leave_free, shared
     assert ("would be read-only" in check_space(ledgers, settings).detail) is not shared
 
 
+def test_the_doctor_requires_the_reserve_before_the_first_start(standalone, leave_free):
+    leave_free(10 * MIB)
+    settings = load_bookie_settings(standalone.conf, {})
+    journal, ledgers = directory_facts(settings)
+    assert "below the reserve" in check_space(journal, settings).detail
+    assert "below the reserve" in check_space(ledgers, settings).detail
+
+
 @pytest.mark.parametrize(
     ("line", "missing"), [("", ["bkctl.sharedDisk=true"]), ("bkctl.sharedDisk = false\r\n", [])]
 )
