@@ -194,12 +194,14 @@ def check_disks(facts: Sequence[DirectoryFacts], settings: BookieSettings) -> li
     """Run all disk checks on all directories."""
     found = []
     for each in facts:
-        found += [check_space(each, settings), check_sync(each, settings), *check_file_system(each)]
+        found += [check_space(each, settings, facts), check_sync(each, settings), *check_file_system(each)]
     return [*found, *check_devices(facts)]
 
 
-def check_space(facts: DirectoryFacts, settings: BookieSettings) -> Check:
-    """Check that a directory is usable and has enough free space."""
+def check_space(
+    facts: DirectoryFacts, settings: BookieSettings, directories: Sequence[DirectoryFacts] = ()
+) -> Check:
+    """Check that a directory is usable and has enough free space, also for the `directories` on its disk."""
     report, subject = facts.report, f"{facts.role} {facts.path}"
     if facts.obstacle:
         fix = (
@@ -213,7 +215,9 @@ def check_space(facts: DirectoryFacts, settings: BookieSettings) -> Check:
         if full and facts.role is not DirectoryRole.JOURNAL and not settings.shared_disk:
             detail = f"beyond diskUsageThreshold: {detail}; a bookie would be read-only"
             return Check(CheckArea.DISK, "space", CheckState.PROBLEM, subject, detail, remedy("full"))
-        if facts.usable_bytes < (reserve := reserve_bytes(settings, facts.role)):
+        sharing = [each for each in directories if each.device == facts.device] or [facts]
+        reserve = sum(reserve_bytes(settings, each.role) for each in sharing)
+        if facts.usable_bytes < reserve:
             detail = f"below the reserve of {mib(reserve)}: {detail}; a bookie would be read-only"
             return Check(CheckArea.DISK, "space", CheckState.PROBLEM, subject, detail, remedy("full"))
         return Check(CheckArea.DISK, "space", CheckState.OK, subject, detail)

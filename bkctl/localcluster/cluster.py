@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import os
 import random
+import shutil
 import signal
 import socket
 import sys
@@ -42,6 +43,8 @@ _RESTART_DELAY_S_MIN = 0.5
 _RESTART_DELAY_S_MAX = 30.0
 _PROVEN_AFTER_S = 30.0  # a bookie that has run this long is restarted with the shortest delay
 LOST_AFTER_S = 15  # long enough for a killed bookie to be restarted
+_RESERVE_MIB = 170  # a bookie with the default settings accepts adds only if this much is free
+_MIB_PER_BOOKIE = 24  # what its first start allocates, at least
 _PORTS = range(10_000, 32_768)  # ephemeral ports start at 32768 on Linux and at 49152 elsewhere
 
 
@@ -197,6 +200,16 @@ class LocalCluster:
         self._lost_after_s = lost_after_s
         self._report = report
 
+    def _require_space(self) -> None:
+        """Raise BadInputError if a new cluster would be read-only. An existing one can still be read."""
+        needed_mib = _RESERVE_MIB + _MIB_PER_BOOKIE * len(self.bookies)
+        free_mib = shutil.disk_usage(self.directory).free >> 20
+        if free_mib < needed_mib and not (self.directory / "metadata.db").exists():
+            raise BadInputError(
+                f"a local cluster needs {needed_mib:,} MiB in {self.directory}, but only {free_mib:,} MiB are"
+                " free; free some space, or use another disk, for example through TMPDIR"
+            )
+
     async def _init_metadata(self) -> set[str]:
         """Create the metadata store unless it exists, and return the bookies that have a cookie."""
         from bkctl.client.factory import open_store
@@ -209,6 +222,7 @@ class LocalCluster:
 
     async def start(self) -> None:
         """Start the bookies. Raises BookieStartError, and leaves running those that have started."""
+        self._require_space()
         with_cookie = await self._init_metadata()
         try:
             async with asyncio.TaskGroup() as tasks:

@@ -5,7 +5,9 @@ import os
 import pytest
 
 from bkctl.config.bookie import MIB, load_bookie_settings
-from bkctl.doctor.disk import check_space, directory_facts
+from bkctl.doctor.disk import check_disks, check_space, directory_facts
+from bkctl.errors import BadInputError
+from bkctl.localcluster.cluster import LocalCluster
 from bkctl.localcluster.standalone import Standalone
 from bkctl.server.disk_monitor import DirectoryState, DiskMonitor
 from bkctl.storage.fs import OsFs
@@ -78,11 +80,17 @@ def test_the_doctor_agrees_before_the_first_start(standalone, leave_free, shared
 
 
 def test_the_doctor_requires_the_reserve_before_the_first_start(standalone, leave_free):
-    leave_free(10 * MIB)
+    leave_free(150 * MIB)  # enough for each directory alone
     settings = load_bookie_settings(standalone.conf, {})
-    journal, ledgers = directory_facts(settings)
-    assert "below the reserve" in check_space(journal, settings).detail
-    assert "below the reserve" in check_space(ledgers, settings).detail
+    checks = check_disks(directory_facts(settings), settings)
+    assert sum("below the reserve" in check.detail for check in checks) == 2
+
+
+async def test_a_new_local_cluster_names_the_space_that_it_lacks(tmp_path, leave_free):
+    leave_free(100 * MIB)
+    with pytest.raises(BadInputError, match=r"needs 242 MiB in .*, but only 100 MiB are free"):
+        await LocalCluster(tmp_path, [0, 0, 0], print, lost_after_s=None).start()
+    assert not (tmp_path / "metadata.db").exists()
 
 
 @pytest.mark.parametrize(
