@@ -52,7 +52,7 @@ class NativeBuildHook(BuildHookInterface):  # type: ignore[type-arg]
 
 def compile_native(root: Path, target: str = _TARGET) -> None:
     """Compile the extension into `target`. Raises NoCompilerError or CalledProcessError."""
-    compiler = shlex.split(os.environ.get("CC", "cc"))
+    compiler = shlex.split(os.environ.get("CC") or "cc")
     include = Path(sysconfig.get_path("include"))
     if shutil.which(compiler[0]) is None:
         raise NoCompilerError(f"there is no C compiler {compiler[0]}")

@@ -23,6 +23,7 @@ prepare)
     if ! is_usable 2>/dev/null; then
         python=$(tools/find-python.sh "$requested")
         echo "creating .venv with $python"
+        rm -f .venv/.ready .venv/pyvenv.cfg # first, so that an interrupted deletion is repeated
         rm -rf .venv # because venv would keep the links to another interpreter
         "$python" -m venv --without-pip .venv
     fi

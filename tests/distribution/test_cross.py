@@ -111,7 +111,7 @@ def test_arm64_passes_the_tests_of_the_loops(arm64, arm64_cc, tmp_path):
             "-q",
             "--assert=plain",
             "-m",
-            "not slow and not long",
+            "not long",
             *ARM64_TESTS,
             **options,
         )

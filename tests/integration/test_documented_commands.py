@@ -89,7 +89,7 @@ NOT_RUN = {  # commands that are not run, with the reason
     "sudo bkctl generate systemd autorecovery.service --to /etc/systemd/system": _INSTALLS,
     "bkctl autorecovery start -c /etc/bookkeeper/bk_server.conf": "runs until SIGTERM;"
     " tests/integration/test_autorecovery.py starts it",
-    "bkctl bookie start": "runs until SIGTERM; tests/integration/test_standalone.py starts it",
+    "bkctl bookie start": "runs until SIGTERM; tests/end_to_end/test_standalone.py starts it",
     "sudo -u bookkeeper -s": "opens a shell",
     "bkctl pulsar orphans --also zk:zk9:2181/pulsar -o name > orphans": "needs a second store;"
     " tests/unit/cli/test_pulsar_commands.py has one",

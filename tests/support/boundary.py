@@ -23,6 +23,7 @@ BASIC_PROGRAMS = (
     "test", "touch", "tr", "true", "uname", "uniq", "wc", "xargs", "yes",
 )  # fmt: skip
 CPU_S_MAX = 30.0  # about twice what the demo, the most expensive test, takes on a slow processor
+_SKIPPED = "it was skipped, but CI must run every test"
 _ADVICE = "mark the test `system`, so that it runs in `make test-system`"
 
 
@@ -64,12 +65,21 @@ class _Boundary:
         report = yield
         violations, self._violations = self._violations, []
         if self._strict and report.skipped and tier_of(item) is not Tier.SEPARATE:
-            violations.append("it was skipped, but CI must run every test")
+            violations.append(_SKIPPED)
         cpu_s = _cpu_s() - self._cpu_s_at_start
         if self._strict and self._is_enforced and report.when == "call" and cpu_s > CPU_S_MAX:
             violations.append(f"it took {cpu_s:.0f} s of CPU time; make it cheaper, or {_ADVICE}")
         if violations:
             report.longrepr = "\n".join([*dict.fromkeys(violations), report.longreprtext])
+            report.outcome = "failed"
+            vars(report).pop("wasxfail", None)  # with it, pytest would still exit with 0
+        return report
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_make_collect_report(self) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+        report = yield
+        if self._strict and report.skipped:
+            report.longrepr = f"{_SKIPPED}\n{report.longreprtext}"
             report.outcome = "failed"
         return report
 

@@ -24,6 +24,7 @@ _FORK_SERVER = pytest.StashKey[process.ForkServer]()
 def _hide_user_settings(private: Path) -> None:
     for name in _USER_VARIABLES:
         os.environ.pop(name, None)
+    os.umask(0o022)
     os.environ["TERM"] = "xterm-256color"
     direct = os.environ.get("no_proxy") or os.environ.get("NO_PROXY", "")
     os.environ["no_proxy"] = f"127.0.0.1,::1,localhost,{direct}".rstrip(",")

@@ -81,7 +81,7 @@ def run_sample(tmp_path):
         done = subprocess.run(
             command, cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True
         )
-        return done.stdout + done.stderr
+        return f"{done.stdout}{done.stderr}exit code {done.returncode}"
 
     return run
 
@@ -101,6 +101,14 @@ def test_ci_also_rejects_skipped_and_expensive_tests(run_sample):
     output = run_sample("--tier", "default,system", "--strict-tiers")
     assert names(output, "PASSED") == {"basic_programs", "own_file", "tool_in_its_tier"}, output
     assert names(output, "FAILED") == USE_TOOLS | {"skipped", "expensive"}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("source", ["pytest.importorskip('absent')", "def test_xfail(): pytest.xfail()"])
+def test_ci_rejects_a_skipped_module_and_an_expected_failure(run_sample, tmp_path, source):
+    (tmp_path / "test_other.py").write_text(f"import pytest\n{source}")
+    output = run_sample("--strict-tiers", "test_other.py", "test_sample.py::test_own_file")
+    assert output.endswith(("exit code 1", "exit code 2")), output
 
 
 def test_too_little_space_is_reported_before_the_first_test(run_sample, tmp_path, monkeypatch):

@@ -2,7 +2,7 @@
 
 coverage.py saves its data at exit, but the tests kill most bookies, and a kill during a save corrupts its
 SQLite file. Each process therefore appends new arcs to a log, which `tools.branch_coverage` merges.
-This uses internals of coverage.py, so tests/unit/test_branch_coverage.py checks it after an upgrade.
+This uses internals of coverage.py, so tests/tools/test_branch_coverage.py checks it after an upgrade.
 """
 
 import _thread
