@@ -142,6 +142,23 @@ class Positions:
             return LastRecord(Dlsn(segment.number, entry_id, record.slot), record.txid, sequence_id)
         return None
 
+    async def count(self, segments: Sequence[LogSegment]) -> int | None:
+        """Count the records in log segments, including the confirmed ones of an open segment.
+
+        Args:
+            segments: The stream's log segments.
+
+        Returns:
+            The number of records, or None if none is confirmed, although an open segment may have some.
+        """
+        total = sum(segment.records for segment in segments if segment.completed)
+        unfinished = [segment for segment in segments if not segment.completed]
+        for segment in unfinished:
+            async with await self._open(segment.ledger_id) as reader:
+                if (last := await last_record(reader, segment)) is not None:
+                    total += last[1].position
+        return None if unfinished and not total else total
+
     async def count_after(self, position: Dlsn, last: LastRecord) -> int | None:
         """Count the records after a position that are not truncated.
 

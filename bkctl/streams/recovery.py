@@ -3,10 +3,13 @@
 Source: upstream BKLogWriteHandler.
 """
 
+import asyncio
 import logging
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.replication import ChosenReplication, Replication, RequestedReplication
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BkctlError,
@@ -28,6 +31,7 @@ from bkctl.streams.transactions import StreamVersions
 from bkctl.types import DigestType, LedgerId
 
 _ATTEMPTS = 5  # the previous writer may start another segment before it is fenced
+_BOOKIES_POLL_S = 2.0
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +42,10 @@ class LedgerShape:
 
     The digest type is always CRC32, because it is the only one that all versions of DistributedLog can read.
 
+    A size that is None follows the cluster, as on the command line: up to three bookies, which all get each
+    entry, and an ack quorum of a majority. If the ensemble size is None, a writer that starts during an
+    outage uses fewer bookies and logs a warning. It starts a new log segment when others have returned.
+
     Attributes:
         ensemble_size: The number of bookies over which entries are striped.
         write_quorum_size: The number of bookies to which each entry is written.
@@ -45,9 +53,9 @@ class LedgerShape:
         password: The password of the ledgers.
     """
 
-    ensemble_size: int = 3
-    write_quorum_size: int = 3
-    ack_quorum_size: int = 2
+    ensemble_size: int | None = 3
+    write_quorum_size: int | None = 3
+    ack_quorum_size: int | None = 2
     password: bytes = field(default=b"", repr=False)
 
 
@@ -63,6 +71,7 @@ class StreamLedgers:
         self._versions: StreamVersions
         self._segments: list[LogSegment] = []  # only the most recent segments
         self._allocated: LedgerWriter | None = None  # the ledger of the next segment
+        self._replication: ChosenReplication | None = None  # that of the newest ledger
 
     @property
     def max_txid(self) -> int:
@@ -148,15 +157,49 @@ class StreamLedgers:
         self._segments = [*self._segments[-1:], segment]
         return segment, writer
 
-    async def _new_ledger(self) -> LedgerWriter:
-        shape, unused = self._shape, self._versions.allocation.value
-        writer = await self._client.create_ledger(
-            ensemble_size=shape.ensemble_size,
-            write_quorum_size=shape.write_quorum_size,
-            ack_quorum_size=shape.ack_quorum_size,
-            digest_type=DigestType.CRC32,
-            password=shape.password,
+    @property
+    def has_shortfall(self) -> bool:
+        """Whether the newest ledger has fewer bookies than usual, because of an outage."""
+        return self._replication is not None and bool(self._replication.shortfall)
+
+    async def wait_for_more_bookies(self) -> None:
+        """Wait until a new ledger would have a larger ensemble than the newest one."""
+        assert self._replication is not None
+        while True:
+            await asyncio.sleep(_BOOKIES_POLL_S)
+            with suppress(BkctlError):  # the current segment does not need the metadata store
+                chosen = await self._choose_replication()
+                if chosen.sizes.ensemble_size > self._replication.sizes.ensemble_size:
+                    return
+
+    async def _choose_replication(self) -> ChosenReplication:
+        shape = self._shape
+        ensemble, write_quorum, ack_quorum = (
+            shape.ensemble_size,
+            shape.write_quorum_size,
+            shape.ack_quorum_size,
         )
+        if ensemble is not None and write_quorum is not None and ack_quorum is not None:
+            return ChosenReplication(Replication(ensemble, write_quorum, ack_quorum))
+        requested, store = RequestedReplication(ensemble, write_quorum, ack_quorum), self._client.metadata
+        previous = None if self._replication is None else self._replication.sizes
+        retry = store.ledgers.retry_policy(self._client.settings.store_patience_ms)
+        return await retry.call(lambda: requested.choose(store.registration, previous))
+
+    async def _new_ledger(self) -> LedgerWriter:
+        chosen, unused = await self._choose_replication(), self._versions.allocation.value
+        writer = await self._client.create_ledger(
+            ensemble_size=chosen.sizes.ensemble_size,
+            write_quorum_size=chosen.sizes.write_quorum_size,
+            ack_quorum_size=chosen.sizes.ack_quorum_size,
+            digest_type=DigestType.CRC32,
+            password=self._shape.password,
+        )
+        if chosen.shortfall:
+            log.warning("stream %s: %s, until other bookies return", self.name, chosen.shortfall)
+        elif self.has_shortfall:
+            log.warning("stream %s: full replication resumes with ledger %d", self.name, writer.ledger_id)
+        self._replication = chosen
         try:
             await self._commit(transactions.allocate(self._paths, self._versions, writer.ledger_id))
         except StreamTakenError:

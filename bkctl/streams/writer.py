@@ -104,6 +104,7 @@ class LogWriter:
         self._commit_timer: asyncio.TimerHandle | None = None
         self._lac_sent_again = False  # since `_commit_timer` was set
         self._retaining: asyncio.Task[None] | None = None
+        self._awaiting_bookies: asyncio.Task[None] | None = None
         self._settled = asyncio.Event()  # set when some records have succeeded or failed
         self._error: BkctlError | None = None
         self._stopped = asyncio.Event()  # set together with `_error`
@@ -423,12 +424,20 @@ class LogWriter:
                 self._roll_after_s = self._loop.time() + _ROLL_RETRY_S
                 return
             self._roll_after_s = 0.0
+        if self._awaiting_bookies is not None:
+            await cancel([self._awaiting_bookies])
         await self._complete()
         state = self._state
         segment, self._ledger = await self._ledgers.begin(state.first_waiting_txid, self._first_number)
         state.begin(segment, now_ms())
         if self._options.retention_hours is not None and (self._retaining is None or self._retaining.done()):
             self._retaining = asyncio.create_task(self._ledgers.retain(self._options.retention_hours))
+        if self._ledgers.has_shortfall:
+            self._awaiting_bookies = asyncio.create_task(self._roll_when_bookies_return())
+
+    async def _roll_when_bookies_return(self) -> None:
+        await self._ledgers.wait_for_more_bookies()
+        self._state.roll_requested = True
 
     async def _complete(self) -> None:
         """Complete the current segment, if there is one. All its records must be stored.
@@ -530,8 +539,8 @@ class LogWriter:
             if timer is not None:
                 timer.cancel()
         self._fail(self._closed_error())
-        running = [task for task in (self._changing, self._retaining) if task is not None]
-        await cancel(running)
+        tasks = (self._changing, self._retaining, self._awaiting_bookies)
+        await cancel([task for task in tasks if task is not None])
         if self._ledger is not None:
             await self._ledger.abort()
         await self._lock.release()

@@ -112,6 +112,7 @@ class WriterState:
         self.segment: LogSegment | None = None  # the open segment
         self.last: tuple[int, StoredRecord] | None = None  # its last stored entry id and record
         self.unseen = False  # whether readers cannot see the last entry yet
+        self.roll_requested = False  # whether the next record starts a new segment
         self._codec = codec
         self._segment_bytes = segment_bytes
         self._segment_ms = segment_ms
@@ -213,7 +214,7 @@ class WriterState:
         # After the clock is set back, the segment would otherwise stay open, and so never expire.
         is_set_back = self._segment_size > 0 and age_ms < -_CLOCK_STEP_MS
         is_due = self._segment_size >= self._segment_bytes or age_ms >= self._segment_ms or is_set_back
-        if is_due and may_roll:
+        if (is_due or self.roll_requested) and may_roll:
             return NextAction.WAIT if self._sent else NextAction.ROLL
         return NextAction.SEND if len(self._sent) < ENTRIES_IN_FLIGHT_MAX else NextAction.WAIT
 
@@ -224,6 +225,7 @@ class WriterState:
     def begin(self, segment: LogSegment, now_ms: int) -> None:
         """Start writing to a new log segment."""
         self.segment, self._begun_ms = segment, now_ms
+        self.roll_requested = False
         self.last, self._position, self._segment_size, self.unseen = None, 0, 0, False
 
     def rolled(self) -> None:

@@ -1,6 +1,7 @@
 """`bkctl log` and the examples against real bookies."""
 
 import json
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -49,6 +50,18 @@ def test_a_follower_sees_each_record_at_once_and_the_next_writer_too(bkctl: Comm
     for line in b"one\n", b"two\n":
         assert bkctl.run("log", "write", "followed", stdin=line).returncode == 0
         assert tail.stdout.readline() == line
+
+
+@pytest.mark.parametrize("interrupt", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_writer_completes_its_segment(bkctl, interrupt):
+    writer = bkctl.start("log", "write", interrupt.name, "--ids")
+    writer.stdin.write(b"first\n")
+    writer.stdin.flush()
+    assert json.loads(writer.stdout.readline()) == {"dlsn": "1,0,0"}
+    writer.send_signal(interrupt)
+    assert writer.wait(timeout=60) == 128 + interrupt
+    [segment] = bkctl.items("log", "show", interrupt.name)
+    assert (segment["state"], segment["records"]) == ("complete", 1)
 
 
 def test_a_second_writer_learns_of_the_current_one_and_may_take_over(bkctl: CommandLine) -> None:

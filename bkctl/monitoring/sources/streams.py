@@ -77,7 +77,10 @@ class StreamRows:
             state = "ended"
         elif writer is not None:
             state = "written"
-        records = 0 if last is None else None if last.sequence_id is None else last.sequence_id + 1
+        if last is not None:
+            records = None if last.sequence_id is None else last.sequence_id + 1
+        else:  # an open segment may have records that are not confirmed
+            records = 0 if all(segment.completed for segment in segments) else None
         most, slowest = max(lags, default=(math.inf, None))
         lag = None if most == math.inf else int(most)
         rate = self._rate(name, records)

@@ -5,8 +5,8 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
+from bkctl.client.replication import RequestedReplication
 from bkctl.errors import (
-    BadInputError,
     ConflictError,
     LedgerClosedError,
     MetadataVersionError,
@@ -22,37 +22,6 @@ if TYPE_CHECKING:
     from bkctl.metadata.ledgers import LedgerManager
 
 T = TypeVar("T")
-
-
-ENSEMBLE_SIZE = 3  # the default, if enough bookies are writable
-
-
-@dataclass(frozen=True, slots=True)
-class Replication:
-    """Holds the ensemble size and the quorum sizes of a ledger, with E >= Qw >= Qa >= 1."""
-
-    ensemble_size: int
-    write_quorum_size: int
-    ack_quorum_size: int
-
-
-def resolve_replication(
-    ensemble: int | None, write_quorum: int | None, ack_quorum: int | None, writable_bookies: int
-) -> Replication:
-    """Fill in the sizes that are None.
-
-    E is 3, or the number of writable bookies if that is smaller. Qw equals E, and Qa is a majority of Qw.
-    Raises BadInputError unless E >= Qw >= Qa.
-    """
-    if ensemble is None:
-        ensemble = max(1, min(ENSEMBLE_SIZE, writable_bookies), write_quorum or 0, ack_quorum or 0)
-    write_quorum = max(ensemble if write_quorum is None else write_quorum, 1)
-    ack_quorum = write_quorum // 2 + 1 if ack_quorum is None else ack_quorum
-    if not ensemble >= write_quorum >= ack_quorum:
-        raise BadInputError(
-            f"need E >= Qw >= Qa, not {ensemble}, {write_quorum}, {ack_quorum}; change -E, -Q or -A"
-        )
-    return Replication(ensemble, write_quorum, ack_quorum)
 
 
 UNCLAIMED = "bkctl.unclaimed"  # this key in the custom metadata marks a ledger that has had no writer yet
@@ -104,18 +73,10 @@ class NewLedger:
     async def _create(
         self, client: "BookKeeper", progress: ProgressCallback | None, *, unclaimed: bool
     ) -> "LedgerWriter":
-        writable = len(await client.metadata.registration.writable())
-        sizes = resolve_replication(self.ensemble, self.write_quorum, self.ack_quorum, writable)
-        if self.ensemble is None and 0 < writable < ENSEMBLE_SIZE:
-            # The other bookies may return soon, because a metadata outage ends their sessions.
-            known = len(await client.metadata.registration.all())
-            if resolve_replication(None, self.write_quorum, self.ack_quorum, known) != sizes:
-                notify(
-                    progress,
-                    f"only {writable} of {known} bookies are writable, so the ensemble size is "
-                    f"{sizes.ensemble_size}; for a larger one, wait for the other bookies or use --ensemble",
-                )
-        return await client.create_ledger(
+        requested = RequestedReplication(self.ensemble, self.write_quorum, self.ack_quorum)
+        chosen = await requested.choose(client.metadata.registration)
+        sizes = chosen.sizes
+        writer = await client.create_ledger(
             ensemble_size=sizes.ensemble_size,
             write_quorum_size=sizes.write_quorum_size,
             ack_quorum_size=sizes.ack_quorum_size,
@@ -124,6 +85,9 @@ class NewLedger:
             custom_metadata=self.custom_metadata | ({UNCLAIMED: b""} if unclaimed else {}),
             ledger_id=self.ledger_id,
         )
+        if chosen.shortfall:
+            notify(progress, f"warning: {chosen.shortfall}; to fail instead, use --ensemble")
+        return writer
 
 
 async def claim_ledger(

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
 from bkctl.client.reader import FIRST_ENTRY_ID
+from bkctl.client.replication import Replication, RequestedReplication
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BkctlError,
@@ -175,22 +176,23 @@ class _LedgerImport:
             self._appender = EntryAppender(self._writer, None)
 
     async def _create(self, ledger_id: LedgerId | None) -> LedgerWriter:
-        metadata, (ensemble, write_quorum, ack_quorum) = self._source.metadata, self._sizes
-        if ensemble is None:
-            there = len(await self._client.metadata.registration.writable())
-            ensemble = max(min(metadata.ensemble_size, there), write_quorum or 0, ack_quorum or 0, 1)
-            if ensemble < metadata.ensemble_size:
-                notify(
-                    self._progress,
-                    f"only {count_of(there, 'bookie is', 'bookies are')} writable, so the ensemble size of "
-                    f"ledger {self._source.ledger_id} is {ensemble}",
-                )
-        if write_quorum is None:
-            write_quorum = max(min(metadata.write_quorum_size, ensemble), ack_quorum or 0)
+        metadata = self._source.metadata
+        original = Replication(metadata.ensemble_size, metadata.write_quorum_size, metadata.ack_quorum_size)
+        requested = RequestedReplication(*self._sizes, original)
+        chosen = await requested.choose(self._client.metadata.registration)
+        sizes, name = chosen.sizes, f"ledger {self._source.ledger_id}"
+        if chosen.shortfall:
+            notify(self._progress, f"warning: {name}: {chosen.shortfall}")
+        elif requested.ensemble is None and sizes.ensemble_size < original.ensemble_size:
+            notify(
+                self._progress,
+                f"the cluster has fewer than {original.ensemble_size} bookies, so the ensemble size of"
+                f" {name} is {sizes.ensemble_size}",
+            )
         return await self._client.create_ledger(
-            ensemble_size=ensemble,
-            write_quorum_size=write_quorum,
-            ack_quorum_size=ack_quorum or min(metadata.ack_quorum_size, write_quorum),
+            ensemble_size=sizes.ensemble_size,
+            write_quorum_size=sizes.write_quorum_size,
+            ack_quorum_size=sizes.ack_quorum_size,
             digest_type=metadata.digest_type or DigestType.CRC32C,
             password=metadata.password or b"",
             custom_metadata={**metadata.custom_metadata, IMPORTING_KEY: self._mark},

@@ -12,8 +12,8 @@ from bkctl.cli.arguments import (
     parse_ledger_range,
     read_password,
 )
+from bkctl.client.replication import Replication, RequestedReplication
 from bkctl.errors import BadInputError
-from bkctl.operations.ledgers.create import Replication, resolve_replication
 from bkctl.types import DigestType, EntryId, LedgerId
 
 
@@ -84,13 +84,13 @@ def test_an_invalid_range_is_rejected(text: str) -> None:
 def test_quorums_that_are_not_given_follow(
     given: tuple[int | None, ...], bookies: int, expected: tuple[int, int, int]
 ) -> None:
-    assert resolve_replication(*given, bookies) == Replication(*expected)  # type: ignore[call-arg, arg-type]
+    assert RequestedReplication(*given).on(bookies) == Replication(*expected)
 
 
 @pytest.mark.parametrize("given", [(2, 3, 2), (3, 2, 3), (1, None, 2)])
 def test_quorums_that_exceed_each_other_are_refused(given: tuple[int | None, ...]) -> None:
     with pytest.raises(BadInputError, match="E >= Qw >= Qa"):
-        resolve_replication(*given, 3)  # type: ignore[arg-type]
+        RequestedReplication(*given)
 
 
 def test_digests_by_name() -> None:

@@ -502,3 +502,22 @@ def test_a_defect_in_a_callback_fails_the_writer(step: str) -> None:
         assert writer.closed
 
     play(program)
+
+
+def test_the_count_includes_an_open_segment_and_is_unknown_until_a_record_is_confirmed():
+    async def program(logs):
+        async def count(name):
+            return await logs.positions(name).count(await logs.store.segments(name))
+
+        await three_segments(logs)
+        async with await logs.writer("s") as writer:
+            await writer.append_many([b"a", b"b"])
+            await asyncio.sleep(1)
+            assert await count("s") == 9
+        abandoned = await logs.writer("abandoned")
+        assert await count("abandoned") == 0
+        await abandoned.append_many([b"a", b"b"])
+        await abandoned.abandon()
+        assert await count("abandoned") is None
+
+    play(program)

@@ -123,7 +123,8 @@ def list_streams(
     `bkctl log list`
     `bkctl log list --names`
 
-    RECORDS counts only the records of completed segments.
+    RECORDS includes the confirmed records of an open segment. It has no value if the bookies do not tell
+    their number, or if the stream may have only unconfirmed ones.
     """
     if names:
         found = run(_names(namespace, directory.strip("/")))
@@ -262,12 +263,15 @@ async def _stream_row(logs: "LogNamespace", name: str) -> Row:
         state = "ended"
     elif writer is not None:
         state = "written"
+    try:
+        row["records"] = await logs.positions(name).count(segments)
+    except BkctlError as error:
+        row["error"] = str(error)
     oldest = first_retained(segments)
     return row | {
         "state": state,
         "writer": writer,
         "segments": len(segments),
-        "records": sum(segment.records for segment in segments),
         "oldest": None if oldest is None else str(oldest),
         "max_txid": max_txid,
     }

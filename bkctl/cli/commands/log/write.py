@@ -1,6 +1,7 @@
 """`bkctl log write`: reads records from its input, and appends them to a stream."""
 
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -19,16 +20,15 @@ from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.entry_source import EntrySource, how_to_write
 from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
+from bkctl.client.replication import RequestedReplication
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.log_record import PAYLOAD_BYTES_MAX, codec_named
-from bkctl.operations.ledgers.create import resolve_replication
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.formats.dlsn import Dlsn
     from bkctl.streams.namespace import LogNamespace
-    from bkctl.streams.recovery import LedgerShape
     from bkctl.streams.writer import LogWriter
 
 _COLUMNS = [Column("stream"), Column("records"), Column("first"), Column("last")]
@@ -98,6 +98,8 @@ def write(
     A stream has one writer at a time. On a cluster without a namespace, this also creates the default one.
     """
     codec = codec_named(compression)
+    sizes = RequestedReplication(ensemble, write_quorum, ack_quorum)
+    password = read_password(None) or b""
     if entry_per is Framing.NONE:
         raise BadInputError("--entry-per none does not separate records; use line or len")
     if entry_per is Framing.FILE and not files:
@@ -114,10 +116,10 @@ def write(
         confirm.confirm_change(f"stops the program that writes stream {stream}, if there is one")
 
     async def append() -> Row:
+        from bkctl.streams.recovery import LedgerShape
         from bkctl.streams.writer import WriterOptions
 
         async with namespace_to_create_in(namespace) as logs:
-            shape = await _ledger_options(logs, ensemble, write_quorum, ack_quorum)
             return await _write(
                 logs,
                 stream,
@@ -128,7 +130,7 @@ def write(
                 wait_ms=wait * 1000,
                 accept_lost=accept_lost,
                 options=WriterOptions(codec),
-                shape=shape,
+                shape=LedgerShape(sizes.ensemble, sizes.write_quorum, sizes.ack_quorum, password),
             )
 
     row = run(append(), busy=True)
@@ -142,18 +144,6 @@ class _RecordSource(EntrySource):
     @property
     def entry_bytes_max(self) -> int:
         return PAYLOAD_BYTES_MAX
-
-
-async def _ledger_options(
-    logs: "LogNamespace", ensemble: int | None, write_quorum: int | None, ack_quorum: int | None
-) -> "LedgerShape":
-    from bkctl.streams.recovery import LedgerShape
-
-    writable = len(await logs.client.metadata.registration.writable())
-    sizes = resolve_replication(ensemble, write_quorum, ack_quorum, writable)
-    return LedgerShape(
-        sizes.ensemble_size, sizes.write_quorum_size, sizes.ack_quorum_size, read_password(None) or b""
-    )
 
 
 class _WriteTally:
@@ -217,8 +207,8 @@ async def _write(
         await writer.close()
         written.check_output()
     except BaseException as error:
-        if isinstance(error, Exception):
-            await _close_writer(writer)
+        is_interrupted = not isinstance(error, Exception)
+        await _close_writer(writer, logs.client.settings.add_timeout_ms / 1000 if is_interrupted else None)
         stored = (
             f"{count_of(written.records, 'record')}, up to {written.last}," if written.records else "nothing"
         )
@@ -250,12 +240,12 @@ async def _append(writer: "LogWriter", payloads: list[bytes], txid: int | None, 
         writer.append(payload, txid).add_done_callback(written.settled)
 
 
-async def _close_writer(writer: "LogWriter") -> None:
-    """Complete the segment after an error, so that the records written so far are readable."""
-    try:
-        await writer.close()
-    except BkctlError:
-        pass  # the caller reports the original error
+async def _close_writer(writer: "LogWriter", timeout_s: float | None) -> None:
+    """Complete the segment after an error or a signal, so that the records written so far are readable."""
+    import asyncio
+
+    with suppress(BkctlError, TimeoutError):  # the caller reports the original error
+        await asyncio.wait_for(writer.close(), timeout_s)
 
 
 def _sentence(row: Row) -> str:

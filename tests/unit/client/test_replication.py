@@ -1,0 +1,90 @@
+"""Default quorum sizes follow the cluster, and an outage never reduces them silently."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import astuple
+from itertools import product
+from unittest.mock import AsyncMock
+
+import pytest
+
+from bkctl.client.replication import Replication, RequestedReplication
+from bkctl.formats import service_uri
+from bkctl.streams.namespace import LogNamespace, bind_namespace
+from bkctl.streams.recovery import LedgerShape
+from bkctl.streams.writer import WriterOptions
+from tests.unit.client.fake_cluster import FakeCluster
+
+pytestmark = pytest.mark.instant
+
+
+@pytest.mark.parametrize("original", [None, Replication(5, 3, 2), Replication(2, 2, 1)])
+async def test_sizes_differ_from_those_of_the_healthy_cluster_only_with_a_shortfall(original):
+    bookies = AsyncMock()
+    for given, known in product(product((None, 1, 2, 4), repeat=3), range(1, 7)):
+        explicit = [size for size in given if size]
+        if explicit != sorted(explicit, reverse=True):
+            continue
+        requested = RequestedReplication(*given, original)
+        for writable in range(1, known + 1):
+            bookies.writable.return_value, bookies.all.return_value = range(writable), range(known)
+            chosen = await requested.choose(bookies)
+            sizes = astuple(chosen.sizes)
+            assert bool(chosen.shortfall) == (chosen.sizes != requested.on(known))
+            assert sizes[0] >= sizes[1] >= sizes[2] >= 1
+            assert all(wanted in (None, size) for wanted, size in zip(given, sizes, strict=True))
+            assert sizes[0] <= max([writable, *explicit])
+
+
+@asynccontextmanager
+async def namespace(bookie_count):
+    async with FakeCluster(bookie_count).client() as client:
+        store = client.metadata
+        for bookie_id in await store.registration.writable():
+            await store.tree.create(f"{store.root}/cookies/{bookie_id}", parents=True)
+        binding = await bind_namespace(store.tree, service_uri.parse("zk://zk1/ledgers"), "/logs")
+        yield LogNamespace(client, store.tree, "/logs", binding, LedgerShape(None, None, None))
+
+
+async def leave_writable(logs, count):
+    store = logs.client.metadata
+    for bookie_id in await store.registration.writable():
+        await store.tree.delete(f"{store.root}/available/{bookie_id}", -1)
+    for bookie_id in (await store.registration.all())[:count]:
+        await store.tree.create(f"{store.root}/available/{bookie_id}")
+    await asyncio.sleep(10)
+
+
+async def write_quorums(logs):
+    ledgers, segments = logs.client.metadata.ledgers, await logs.store.segments("s")
+    return [(await ledgers.read(segment.ledger_id)).value.write_quorum_size for segment in segments]
+
+
+async def test_a_stream_reports_a_shortfall_and_ends_it_when_the_bookies_return(caplog):
+    async with namespace(3) as logs:
+        async with await logs.writer("s") as writer:
+            for number, writable in enumerate((1, 1, 2, 3, 3)):
+                await leave_writable(logs, writable)
+                await writer.write(b"%d" % number)
+        assert await write_quorums(logs) == [1, 2, 3]
+        assert b"".join([record.payload async for record in await logs.reader("s")]) == b"01234"
+    one, two, full = caplog.messages
+    assert "1 replica instead of 3" in one
+    assert "2 replicas instead of 3" in two
+    assert "full replication resumes" in full
+
+
+async def test_a_roll_during_an_outage_keeps_the_fully_replicated_segment():
+    async with namespace(3) as logs:
+        async with await logs.writer("s", options=WriterOptions(segment_bytes=1)) as writer:
+            for writable in (3, 2, 3):
+                await leave_writable(logs, writable)
+                await writer.write(b"x")
+        assert await write_quorums(logs) == [3, 3]
+
+
+async def test_a_cluster_of_one_bookie_needs_no_sizes_and_gets_no_warning(caplog):
+    async with namespace(1) as logs, await logs.writer("s") as writer:
+        await writer.write(b"x")
+        assert await write_quorums(logs) == [1]
+    assert caplog.messages == []
