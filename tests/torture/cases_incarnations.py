@@ -38,7 +38,9 @@ def f33_bookies_formatted(torture: Round) -> None:
 def _format(torture: Round, bookie: BookieProcess) -> None:
     bookie.stop()  # a clean shutdown removes the registration
     torture.counts["formatted"] += 1
-    wiped = bkctl("bookie", "format", *bookie.arguments, "--delete-cookie", "--confirm", bookie.name)
+    wiped = bkctl(
+        "bookie", "format", *bookie.arguments, "--delete-cookie", "--accept-loss", "--confirm", bookie.name
+    )
     torture.expect(wiped.returncode == 0, f"bookie format: {wiped.stderr.decode()}")
     torture.cluster.restart(bookie)
 

@@ -207,23 +207,28 @@ def format_bookie(
         bool, typer.Option("--delete-cookie", help="Delete the cookie in the metadata store, too.")
     ] = False,
     confirmed: Confirm = None,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Let --confirm delete entries that no running bookie has.")
+    ] = False,
 ) -> None:
     """Delete all data in the directories of a stopped bookie.
 
     `bkctl bookie format -c bk_server.conf --confirm b1:3181`
 
-    Afterwards only the other replicas of its entries are left. This is Apache BookKeeper's `bookieformat`.
+    Afterwards only the other replicas of its entries are left. If some entries are on no running bookie, the
+    prompt says so, and --confirm also needs --accept-loss. This is Apache BookKeeper's `bookieformat`.
 
     If the bookie is registered but does not respond, this waits up to twice its zkTimeout for the
     registration to expire.
     """
     loaded = local.load()
 
-    def confirm_format(plan: str, identity: str) -> None:
-        from bkctl.cli.shared.impact import describe_ledgers
-
-        if confirmed is None:
-            plan += run(describe_ledgers(loaded.metadata_uri, BookieId(identity)))
+    def confirm_format(plan: str, identity: str, loses_entries: bool) -> None:
+        if loses_entries and confirmed is not None and not accept_loss:
+            raise RefusedError(
+                f"nothing was deleted, because this {plan}; start their other bookies, start and decommission"
+                f" {identity}, or add --accept-loss"
+            )
         confirm.confirm_destruction(plan, what="the bookie id", expected=identity, given=confirmed)
 
     row = erase_bookie(loaded, confirm_format, delete_cookie=delete_cookie)
@@ -238,12 +243,14 @@ def _format_sentence(row: Row) -> str:
 
 
 def erase_bookie(
-    loaded: "BookieSettings", confirm_format: Callable[[str, str], None], *, delete_cookie: bool
+    loaded: "BookieSettings", confirm_format: Callable[[str, str, bool], None], *, delete_cookie: bool
 ) -> Row:
     """Delete the data of a stopped bookie.
 
-    `confirm_format` receives the plan and the bookie id, and raises RefusedError unless the user agrees.
+    `confirm_format` receives the plan, the bookie id, and whether last replicas may be deleted. It raises
+    RefusedError unless the user agrees.
     """
+    from bkctl.cli.shared.impact import assess_replicas
     from bkctl.operations.bookies.control import resolve_own_bookie_id
     from bkctl.operations.bookies.cookies import forget_cookie
     from bkctl.operations.bookies.stopped import erase_directories
@@ -254,7 +261,11 @@ def erase_bookie(
 
     def confirm_erasure(directories: list[str]) -> None:
         where = ", ".join(directories) or "no directory"
-        confirm_format(f"deletes all entries of bookie {identity} in {where}", identity)
+        replicas = run(assess_replicas(loaded.metadata_uri, identity))
+        has_data = any(Path(directory, "current").is_dir() for directory in directories)
+        loses_entries = has_data and bool(replicas.last_replicas)
+        plan = f"deletes all entries of bookie {identity} in {where}; {replicas}"
+        confirm_format(plan, identity, loses_entries)
 
     directories = erase_directories(_directories(loaded), confirm_erasure)
     if delete_cookie:

@@ -13,12 +13,10 @@ from bkctl.cli.commands.shell.file_lookup import configured_conf
 from bkctl.cli.commands.shell.prompt import confirm_prompt
 from bkctl.cli.commands.shell.settings import exit_one_on_failure, uses_bkctl_output
 from bkctl.cli.confirm import note
-from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import ConflictError, RefusedError
-from bkctl.types import BookieId
 
 
 def initbookie() -> None:
@@ -46,11 +44,9 @@ def bookieformat(
     `bkctl shell -conf bk_server.conf bookieformat -n -f -d`
     """
 
-    def confirm(plan: str, bookie_id: str) -> None:
-        from bkctl.cli.shared.impact import describe_ledgers
-
-        if not not_interactive:
-            note(f"this {plan}{run(describe_ledgers(loaded.metadata_uri, BookieId(bookie_id)))}")
+    def confirm(plan: str, _bookie_id: str, loses_entries: bool) -> None:
+        if loses_entries or not not_interactive:
+            note(f"this {plan}")
         if not (force if not_interactive else confirm_prompt("Are you sure to format Bookie data..?")):
             raise RefusedError("Bookie format aborted!!")
 
