@@ -35,6 +35,7 @@ from bkctl.monitoring.snapshot import (
     StoreState,
 )
 from bkctl.monitoring.sources.hosts import hosts_of
+from bkctl.monitoring.sources.obstacles import cause_of
 from bkctl.monitoring.under_replication import (
     describe_replication,
     ledgers_on,
@@ -60,17 +61,6 @@ EXPIRY_GRACE_MS = 60_000  # time for autorecovery to remove an expired maintenan
 MARKER_WAIT_MS = 3_600_000  # how long an under-replicated ledger may wait while all workers are idle
 
 NOT_RUNNING = "autorecovery is not running, so the ledgers of a lost bookie are not re-replicated"
-
-LEDGER_SCAN_CODES = frozenset(
-    {
-        "COPIES_IN_ONE_RACK",
-        "REPLICAS_SHARE_HOST",
-        "LEDGER_METADATA_DAMAGED",
-        "TOO_FEW_WRITABLE",
-        "STREAM_LEDGER_MISSING",
-    }
-)
-"""The codes that only a scan of all ledgers can detect."""
 
 _RANKS = {Severity.ERROR: 0, Severity.WARNING: 1, Severity.INFO: 2}
 
@@ -445,7 +435,7 @@ def _check_under_replication(snapshot: Snapshot) -> Iterator[Problem]:
         problem = Problem("LEDGERS_UNDERREPLICATED", Severity.WARNING, "", describe_replication(snapshot))
         yield problem if replication.mark_count else _without_markers(problem, snapshot)
     if not any(marker.obstacle for marker in replication.marks):
-        for problem in _check_obstacles(tuple(unreadable_ledgers(snapshot))):
+        for problem in _check_obstacles(tuple(unreadable_ledgers(snapshot)), complete=False):
             yield _without_markers(problem, snapshot)
 
 
@@ -462,7 +452,8 @@ def _without_markers(problem: Problem, snapshot: Snapshot) -> Problem:
 def _check_replication(replication: Replication, now_ms: int) -> Iterator[Problem]:
     if not replication.enabled:
         yield _disabled_problem(replication, now_ms)
-    yield from _check_obstacles(replication.marks)
+    all_listed = replication.complete and len(replication.marks) >= replication.mark_count
+    yield from _check_obstacles(replication.marks, complete=all_listed)
     waiting = (marker.marked_ms for marker in replication.marks if marker.marked_ms and not marker.obstacle)
     waits_ms = now_ms - min(waiting, default=now_ms)
     if replication.enabled and replication.lock_count == 0 and waits_ms >= MARKER_WAIT_MS:
@@ -491,14 +482,19 @@ def _disabled_problem(replication: Replication, now_ms: int) -> Problem:
     return Problem("REPLICATION_DISABLED", severity, "", text)
 
 
-def _check_obstacles(markers: tuple[ReplicationMarker, ...]) -> Iterator[Problem]:
-    """Yield one problem for the most severe obstacle. The others are reported once that one is resolved."""
+def _check_obstacles(markers: tuple[ReplicationMarker, ...], *, complete: bool) -> Iterator[Problem]:
+    """Yield one problem that counts each cause. `complete` is False if `markers` are only a sample."""
     blocked = [marker for marker in markers if marker.obstacle]
     if not blocked:
         return
     worst = next((marker for marker in blocked if marker.unreadable), blocked[0])
-    others = f"; nor can {len(blocked) - 1} more" if len(blocked) > 1 else ""
-    text = f"ledger {worst.ledger_id} cannot be re-replicated: {worst.obstacle}{others}"
+    text = f"ledger {worst.ledger_id} cannot be re-replicated: {worst.obstacle}"
+    causes = Counter(cause_of(marker.obstacle) for marker in blocked)
+    at_least = "" if complete else "at least "
+    if same := causes.pop(cause_of(worst.obstacle)) - 1:
+        text += f"; nor can {at_least}{same:,} more"
+    for cause, count in causes.most_common():
+        text += f"; {at_least}{count_of(count, 'other ledger is', 'other ledgers are')} blocked: {cause}"
     severity = Severity.ERROR if worst.unreadable else Severity.WARNING
     yield Problem("REPLICATION_BLOCKED", severity, "", text)
 

@@ -400,7 +400,7 @@ _ALL = (
         "The bookie restarted without some of its data, and is copying it from other bookies. Until it has "
         "finished, its ledgers have one replica fewer. If it persists, no other bookie has some entries, "
         "or a ledger's end is unknown: `bkctl ledger accept-loss` gives them up.",
-        "bkctl cluster wait-healthy --code DATA_INCOMPLETE",
+        "bkctl cluster wait-healthy --code DATA_INCOMPLETE --bookie {subject}",
     ),
     Explanation(
         "CERTIFICATE_ENDS",

@@ -259,7 +259,7 @@ class ClusterPoller:
         for bookie_id in bookie_ids:
             lac = partial(self._source.lac, ledger_id, stored.value, bookie_id)
             self._readings.request(("lac", ledger_id, bookie_id), lac)
-            if known >= 0:
+            if known >= 0 or not stored.value.closed:
                 entries = partial(self._read_listing, ledger_id, bookie_id, known)
                 every_ms = self.settings.entries_every_ms
                 self._readings.request(("entries", ledger_id, bookie_id), entries, every_ms=every_ms)

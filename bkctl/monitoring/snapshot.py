@@ -399,6 +399,8 @@ class LedgerCounts:
         only_in_maintenance: those of `on_missing_bookies` that miss no other bookies than these.
         blocked: those of the remaining ones that cannot be re-replicated.
         obstacle: the reason for one of them.
+        exposed: the first ledgers that lack replicas on other bookies than those in maintenance.
+        blocked_by_cause: their number for each cause.
     """
 
     ledgers: int = 0
@@ -421,6 +423,8 @@ class LedgerCounts:
     only_in_maintenance: int = 0
     blocked: int = 0
     obstacle: str = ""
+    exposed: "tuple[ReplicationMarker, ...]" = ()
+    blocked_by_cause: Mapping[str, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -495,12 +499,14 @@ class ReplicaView:
     """One bookie's share of a ledger: the number of expected and of stored entries in each bucket.
 
     `present` may be shorter than `expected` if the ledger has grown since the bookie was queried.
+    `beyond_lac` counts the entries that the bookie is known to store after the LAC of an open ledger.
     """
 
     bookie_id: str
     lac: Reading[int] = field(default_factory=Reading)
     expected: tuple[int, ...] = ()
     present: Reading[tuple[int, ...]] = field(default_factory=Reading)
+    beyond_lac: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -511,6 +517,7 @@ class LedgerView:
         segments: only the newest segments; `row.segment_count` is the total.
         last_entry_id: the last entry of a closed ledger, or else the highest reported LAC; -1 if there is
             none.
+        beyond_lac: how far the entries on the bookies are known to extend after the LAC of an open ledger.
     """
 
     row: LedgerRow
@@ -522,6 +529,7 @@ class LedgerView:
     last_entry_id: int
     bucket_entries: int
     metadata_version: int
+    beyond_lac: int = 0
 
 
 # -- replication -------------------------------------------------------------------------------------

@@ -82,7 +82,10 @@ def describe_replication(snapshot: Snapshot, *, with_state: bool = True) -> str:
     if start := repair_start(snapshot):
         text += f"; repair {f'of {found.unmarked:,} ' if replication.mark_count else ''}{start}"
         if (counts := _current_counts(snapshot)) is not None and counts.blocked:
-            text += f", but is blocked for {counts.blocked:,}: {counts.obstacle}"
+            causes = counts.blocked_by_cause or {counts.obstacle: counts.blocked}  # as in an old recording
+            at_least = "" if counts.complete else "at least "
+            parts = [f"for {at_least}{count:,}: {cause}" for cause, count in causes.items()]
+            text += f", but is blocked {'; and '.join(parts)}"
     return text
 
 
@@ -143,6 +146,18 @@ def unreadable_ledgers(snapshot: Snapshot) -> list[ReplicationMarker]:
     if marked or counts is None or (replication.running and replication.enabled):
         return marked
     return list(counts.unreadable)
+
+
+def unmarked_ledgers(snapshot: Snapshot) -> list[ReplicationMarker]:
+    """Return a sample of the under-replicated ledgers that the auditor has not marked."""
+    found, replication = under_replicated(snapshot), snapshot.replication.value
+    counts = _current_counts(snapshot)
+    if found is None or replication is None or counts is None:
+        return []
+    if len(replication.marks) < replication.mark_count:  # any ledger may have a marker that was not read
+        return []
+    marked = {marker.ledger_id for marker in replication.marks}
+    return [each for each in counts.exposed if each.ledger_id not in marked][: found.unmarked]
 
 
 def is_scan_outdated(snapshot: Snapshot) -> bool:

@@ -1,5 +1,6 @@
 """Determines from a ledger's metadata why autorecovery cannot re-replicate it."""
 
+import re
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
@@ -63,6 +64,11 @@ def find_obstacle(
         ):
             no_replacement = Obstacle("every spare bookie is on a host that already has its entries", False)
     return no_replacement
+
+
+def cause_of(reason: str) -> str:
+    """Return the reason of an obstacle without its entry id, so that ledgers can be counted by cause."""
+    return re.sub(r"entry \d+", "some entries", reason)
 
 
 def _segments(metadata: LedgerMetadata) -> Iterator[tuple[Segment, int | None]]:

@@ -141,12 +141,35 @@ def test_bookies_with_unreadable_statistics_are_named(bkctl: Bkctl, cluster: Fak
     assert (health.code, notice in health.err) == (ExitCode.DEGRADED, True)
     assert "BOOKIE_UNCHECKED" in health.out
     assert "healthy" not in health.err
-    assert bkctl("cluster", "wait-healthy").code == 0
+    waited = bkctl("cluster", "wait-healthy")
+    assert waited.code == 0
+    assert waited.err.endswith("\nno problem was found, but 2 bookies were not checked\n")
     assert bkctl("cluster", "wait-healthy", "--fail-on", "BOOKIE_UNCHECKED").code == ExitCode.UNHEALTHY
     assert bkctl("health", "--mute", "BOOKIE_UNCHECKED=1h").code == 0
-    waited = bkctl("cluster", "wait-healthy", "--code", "DATA_INCOMPLETE")
-    assert waited.err.startswith(notice)
-    assert waited.err.endswith("\nnot present: DATA_INCOMPLETE\n")
+
+
+@pytest.mark.parametrize("fault", ["statistics", "lost"])
+def test_a_wait_continues_while_its_code_cannot_be_ruled_out(bkctl, cluster, fault):
+    add_closed(cluster, (0, 1, 2))
+    if fault == "lost":
+        lose(cluster, 0)
+    else:
+        cluster.source.fails["statistics", ONE] = BookieHandleNotAvailableError("it listens on loopback")
+    wait = ("cluster", "wait-healthy", "--code", "DATA_INCOMPLETE", "--timeout", "20")
+    unknown = bkctl(*wait)
+    assert unknown.code == 124
+    assert unknown.err.count(f"waiting, because DATA_INCOMPLETE cannot be ruled out: bookie {ONE} ") == 1
+    assert bkctl(*wait, "--bookie", ONE).code == 124
+    assert bkctl(*wait, "--bookie", TWO).err == "not present: DATA_INCOMPLETE\n"
+    assert bkctl(*wait, "--bookie", "mistyped").code == ExitCode.NOT_FOUND
+
+
+def test_a_wait_ignores_a_lost_bookie_that_no_ledger_needs_and_bookies_that_were_not_named(bkctl, cluster):
+    lose(cluster, 2)
+    wait = ("cluster", "wait-healthy", "--code", "DATA_INCOMPLETE", "--timeout", "20")
+    assert bkctl(*wait).code == 0
+    report(cluster, integrity="3 ledgers are left")
+    assert [bkctl(*wait, "--bookie", each).code for each in (ONE, TWO)] == [124, 0]
 
 
 # -- loss --------------------------------------------------------------------------------------------

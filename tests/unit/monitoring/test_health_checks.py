@@ -334,3 +334,17 @@ def test_a_bookie_is_summarized_as_maint_until_its_maintenance_expires():
     lost = bookie(ONE, state=BookieState.LOST, maintenance=Maintenance(0, START_MS + 1))
     assert snapshot(lost).describe_bookies() == "0 rw, 0 ro, 1 maint, 0 down, 0 lost"
     assert snapshot(lost, taken_ms=START_MS + 1).describe_bookies() == "0 rw, 0 ro, 0 down, 1 lost"
+
+
+@pytest.mark.parametrize(("mark_count", "at_least"), [(5, ""), (220, "at least ")])
+def test_blocked_ledgers_are_counted_by_cause(mark_count, at_least):
+    lost = [
+        ReplicationMarker(n, obstacle=f"all bookies that had entry {n} are lost", unreadable=True)
+        for n in range(3)
+    ]
+    seen = snapshot(replication=replication(mark_count=mark_count, marks=(CROWDED, *lost, CROWDED)))
+    [text] = [problem.text for problem in find_problems(seen) if problem.code == "REPLICATION_BLOCKED"]
+    assert text == (
+        f"ledger 0 cannot be re-replicated: all bookies that had entry 0 are lost; nor can {at_least}2 more;"
+        f" {at_least}2 other ledgers are blocked: no writable bookie is left"
+    )

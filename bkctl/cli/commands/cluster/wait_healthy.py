@@ -1,7 +1,7 @@
 """`bkctl cluster wait-healthy`: waits until a cluster is healthy, for instance in a rolling restart."""
 
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
@@ -15,7 +15,8 @@ from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.health_report import note_unchecked_bookies, stopped_bookies
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
-from bkctl.errors import MetadataLostError, MetadataUnreachableError
+from bkctl.errors import MetadataLostError, MetadataUnreachableError, NotFoundError
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time, now_ms
 
 if TYPE_CHECKING:
@@ -55,6 +56,10 @@ def wait_healthy(
             "--fail-on", metavar="CODE", help="Fail with exit code 10 if this problem appears. Repeatable."
         ),
     ] = None,
+    bookies: Annotated[
+        list[str] | None,
+        typer.Option("--bookie", metavar="BOOKIE", help="Ignore the problems of other bookies. Repeatable."),
+    ] = None,
     allow_warnings: Annotated[
         bool, typer.Option("--allow-warnings", help="Ignore warnings, and wait only for errors to clear.")
     ] = False,
@@ -71,6 +76,9 @@ def wait_healthy(
     decommissioned, so use --code LEDGERS_UNDERREPLICATED to wait only for re-replication. That includes the
     lost-bookie delay, but not the ledgers of a bookie that is down for maintenance.
 
+    With --code, the wait continues while the problem cannot be ruled out, for example because a bookie is
+    down or its admin service is unreachable. Use --bookie if only some bookies matter.
+
     Exit code 0: healthy; 10: a problem listed in --fail-on appeared; 124: --timeout expired.
     """
     from bkctl.monitoring.health_codes import explain_code
@@ -78,7 +86,9 @@ def wait_healthy(
     for each in (*(code or ()), *(fail_on or ())):
         explain_code(each)
     writer = RowWriter("HealthChangeList", _COLUMNS, global_options(), stream=sys.stdout, empty="")
-    wait = _Wait(writer, frozenset(code or ()), frozenset(fail_on or ()), allow_warnings)
+    wait = _Wait(
+        writer, frozenset(code or ()), frozenset(fail_on or ()), frozenset(bookies or ()), allow_warnings
+    )
     try:
         failed_on = run(wait.until_healthy(refresh))
     except TimeoutError:
@@ -89,12 +99,17 @@ def wait_healthy(
     if failed_on is not None:
         note(f"gave up because of {failed_on}")
         raise typer.Exit(ExitCode.UNHEALTHY)
-    note(f"not present: {', '.join(code)}" if code else "healthy")
+    wait.note_success(code or ())
 
 
 class _Wait:
     def __init__(
-        self, writer: RowWriter, codes: Collection[str], fail_on: Collection[str], allow_warnings: bool
+        self,
+        writer: RowWriter,
+        codes: Collection[str],
+        fail_on: Collection[str],
+        bookie_ids: Collection[str],
+        allow_warnings: bool,
     ) -> None:
         from bkctl.cli.shared.health_mutes import read_mutes
 
@@ -103,7 +118,10 @@ class _Wait:
         self._fail_on = fail_on
         self._allow_warnings = allow_warnings
         self._muted = read_mutes(metadata_uri(), now_ms())
+        self._bookie_ids = bookie_ids
         self._known: _Problems = {}
+        self._unknown: dict[str, str] = {}
+        self._explained: set[str] = set()
         self._snapshot: Snapshot | None = None
 
     async def until_healthy(self, refresh_s: float) -> str | None:
@@ -125,7 +143,6 @@ class _Wait:
     def note_remaining_problems(self) -> None:
         """Print the current text and the suggested command of each code that is still awaited."""
         from bkctl.monitoring.advice import suggest_command
-        from bkctl.monitoring.under_replication import describe_replication, under_replicated
 
         first_of_code: dict[str, Problem] = {}
         for problem in filter(self._holds_up, self._known.values()):
@@ -134,26 +151,46 @@ class _Wait:
             name = f"{problem.code} {problem.subject}".rstrip()
             command = suggest_command(problem, self._snapshot, stopped_bookies(self._snapshot))
             note(f"unresolved: {name}: {problem.text}; next: {command}")
-        snapshot = self._snapshot
-        if snapshot is not None and self._awaits_replication() and under_replicated(snapshot) is None:
-            note(f"unresolved: {describe_replication(snapshot)}")
+        for code, reason in self._unknown.items():
+            if code not in first_of_code:
+                note(f"unresolved: cannot rule out {code}: {reason}")
 
-    async def _look(self, refresh_s: float) -> str | None:
+    def note_success(self, codes: Sequence[str]) -> None:
+        """Print what the wait has established, and what it could not check."""
         from bkctl.monitoring.under_replication import describe_maintenance
 
+        assert self._snapshot is not None
+        if not self._bookie_ids:
+            note_unchecked_bookies(self._snapshot)
+        if _UNDER_REPLICATED in codes and (excused := describe_maintenance(self._snapshot)):
+            note(excused)
+        if codes:
+            note(f"not present: {', '.join(codes)}")
+        elif unchecked := sum(code == "BOOKIE_UNCHECKED" for code, _ in self._known):
+            note(f"no problem was found, but {count_of(unchecked, 'bookie was', 'bookies were')} not checked")
+        else:
+            note("healthy")
+
+    async def _look(self, refresh_s: float) -> str | None:
         async with aclosing(poll_snapshots(refresh_s, history=True)) as snapshots:
             async for snapshot in snapshots:
                 self._snapshot = snapshot
-                counting = [p for p in snapshot.problems if not self._is_muted(p)]
+                _require_bookies(snapshot, self._bookie_ids)
+                counting = [
+                    problem
+                    for problem in snapshot.problems
+                    if not (self._is_muted(problem) or self._concerns_other_bookie(problem, snapshot))
+                ]
                 self._tell({(p.code, p.subject): p for p in counting}, snapshot.taken_ms)
                 for problem in counting:
                     if problem.code in self._fail_on:
                         return problem.code
-                if not any(map(self._holds_up, counting)) and self._is_conclusive(snapshot):
-                    note_unchecked_bookies(snapshot)
-                    if _UNDER_REPLICATED in self._codes and (excused := describe_maintenance(snapshot)):
-                        note(excused)
+                self._unknown = self._find_unknown(snapshot)
+                if any(map(self._holds_up, counting)) or not _is_fresh(snapshot):
+                    continue
+                if not self._unknown:
                     return None
+                self._explain_wait()
         raise AssertionError("polling ends only with an error")
 
     def _is_muted(self, problem: "Problem") -> bool:
@@ -161,9 +198,6 @@ class _Wait:
         if problem.code in self._codes and problem.code not in self._muted:
             return False
         return problem.is_muted(self._muted)
-
-    def _awaits_replication(self) -> bool:
-        return _UNDER_REPLICATED in self._codes or not (self._codes or self._allow_warnings)
 
     def _holds_up(self, problem: "Problem") -> bool:
         if problem.code in (_UNREACHABLE, "METADATA_MIGRATED"):
@@ -174,32 +208,58 @@ class _Wait:
             return False
         return problem.severity == "error" or (problem.severity == "warning" and not self._allow_warnings)
 
-    def _is_conclusive(self, snapshot: "Snapshot") -> bool:
-        """Return whether the snapshot is complete and recent enough to prove that the cluster is healthy."""
-        from bkctl.monitoring.health_checks import LEDGER_SCAN_CODES
-        from bkctl.monitoring.under_replication import under_replicated
+    def _concerns_other_bookie(self, problem: "Problem", snapshot: "Snapshot") -> bool:
+        if not self._bookie_ids or problem.subject in self._bookie_ids:
+            return False
+        return snapshot.bookie(problem.subject) is not None
 
-        fresh_ms = _FRESH_MS + snapshot.refresh_ms
-        asked = [bookie for bookie in snapshot.bookies if bookie.state != "lost"]
-        readings = [reading for bookie in asked for reading in (bookie.space, bookie.statistics)]
-        ages = [reading.age_ms(snapshot.taken_ms) for reading in readings if reading.error is None]
-        counts, replication = snapshot.counts, snapshot.replication
-        return (
-            snapshot.membership.value is not None
-            and snapshot.store.value is not None
-            and (replication.value is not None and replication.error is None)
-            and (
-                (counts.value is not None and counts.value.complete and counts.error is None)
-                or (bool(self._codes) and {*LEDGER_SCAN_CODES, _UNDER_REPLICATED}.isdisjoint(self._codes))
-            )
-            and (under_replicated(snapshot) is not None or not self._awaits_replication())
-            and all(age_ms is not None and age_ms <= fresh_ms for age_ms in ages)
-        )
+    def _find_unknown(self, snapshot: "Snapshot") -> dict[str, str]:
+        """Return the awaited codes that the snapshot cannot rule out, with the reasons."""
+        from bkctl.monitoring.evidence import why_unknown
+
+        if self._codes:
+            awaited = sorted(self._codes)
+        else:  # any other missing input is a problem itself
+            awaited = ["LEDGER_METADATA_DAMAGED" if self._allow_warnings else _UNDER_REPLICATED]
+        reasons = {code: why_unknown(code, snapshot, self._bookie_ids) for code in awaited}
+        return {code: reason for code, reason in reasons.items() if reason}
+
+    def _explain_wait(self) -> None:
+        """Say once why each code of --code keeps the command waiting, although no problem is listed."""
+        from bkctl.monitoring.evidence import EVIDENCE
+
+        for code, reason in self._unknown.items():
+            if code in self._codes and code not in self._explained:
+                self._explained.add(code)
+                can_narrow = EVIDENCE[code].is_per_bookie and not self._bookie_ids
+                advice = "; if only some bookies matter, name them with --bookie" if can_narrow else ""
+                note(f"waiting, because {code} cannot be ruled out: {reason}{advice}")
 
     def _tell(self, problems: _Problems, now_ms: int) -> None:
         self._writer.write(_changes(self._known, problems, now_ms))
         self._writer.flush()
         self._known = problems
+
+
+def _is_fresh(snapshot: "Snapshot") -> bool:
+    """Return whether the store has been read, and each running bookie has recently responded or failed."""
+    fresh_ms = _FRESH_MS + snapshot.refresh_ms
+    asked = [bookie for bookie in snapshot.bookies if bookie.state != "lost"]
+    readings = [reading for bookie in asked for reading in (bookie.space, bookie.statistics)]
+    ages = [reading.age_ms(snapshot.taken_ms) for reading in readings if reading.error is None]
+    return (
+        snapshot.membership.value is not None
+        and snapshot.store.value is not None
+        and (snapshot.replication.value is not None and snapshot.replication.error is None)
+        and all(age_ms is not None and age_ms <= fresh_ms for age_ms in ages)
+    )
+
+
+def _require_bookies(snapshot: "Snapshot", bookie_ids: Collection[str]) -> None:
+    """Raise NotFoundError for a mistyped id, because no problem would ever concern it."""
+    for bookie_id in bookie_ids:
+        if snapshot.membership.value is not None and snapshot.bookie(bookie_id) is None:
+            raise NotFoundError(f"no bookie {bookie_id}; see 'bkctl bookie list'")
 
 
 def _changes(before: _Problems, after: _Problems, now_ms: int) -> Iterator[Row]:
