@@ -135,6 +135,7 @@ class Bookie:
         self._request_checkpoint = request_checkpoint
         self._journal_version = journal_version
         self._paused: dict[Peer, None] = {}  # in the order in which they resume
+        self.write_cache_waits = 0  # how often an add has paused its connection
         self._capacity_waiters: list[Callable[[], None]] = []
         self._unknown_ledgers = UnknownLedgerLimiter(storage, self._now_ns)
         self._fencing: dict[int, list[Callable[[], None]]] = {}  # ledger id -> callbacks for its fence record
@@ -458,6 +459,7 @@ class Bookie:
         _check_record_size(record_bytes)
         if descriptor.directory.rejects_when_full:
             raise WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(descriptor.ledger_id))
+        self.write_cache_waits += 1
         self._paused[peer] = None
         peer.pause(_NO_CAPACITY)
         # Otherwise the running flush will raise the limit.

@@ -115,6 +115,7 @@ class BookieMetrics:
             out.gauge("bookie_write_cache_count", sum(len(cache.index) for cache in caches), labels)
             out.gauge("bookie_read_cache_size", directory.read_cache.used_bytes, labels)
         counts = cache_counts(server)
+        out.counter("bookie_throttled_write_requests", server.bookie.write_cache_waits)
         out.counter("bookie_write_cache_hits", counts.write_hits)
         out.counter("bookie_write_cache_misses", counts.read_hits + counts.misses)
         for suffix in ("", "_count"):  # they were summaries in older releases of Apache BookKeeper
