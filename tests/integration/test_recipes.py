@@ -143,6 +143,15 @@ def test_a_standby_shipper_continues_after_a_kill_without_a_gap_or_a_duplicate(r
         assert standby.wait() == 8
 
 
+def test_the_shipper_rejects_a_missing_file_and_continues_after_a_long_line(recipes):
+    recipes.run("./ship-log missing.log long", ["cannot read missing.log"], code=1)
+    (recipes.directory / "long.log").write_text("é" * 600_000 + "\nshort\n", encoding="utf-8")
+    shipper = recipes.start("exec ./ship-log long.log long")
+    eventually(lambda: "line 1 is truncated" in shipper.printed(), "the warning")
+    eventually(lambda: len(recipes.records("long")) == 2, "both lines are shipped")
+    assert recipes.records("long") == ["1 " + "é" * 500_000, "2 short"]
+
+
 def test_the_consumer_repeats_a_batch_that_it_was_killed_in_and_no_other(recipes):
     command = "./consume app indexer jq -r .payload"
     (records,) = shown(SCRIPTS, command)
