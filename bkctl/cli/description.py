@@ -22,6 +22,7 @@ from typing import TextIO
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, colored, emit, is_for_people, use_color
 from bkctl.cli.result_ids import noting_ids
+from bkctl.cli.rows.options import has_row_options
 from bkctl.runtime.text import one_line
 
 _INDENT = "  "
@@ -60,9 +61,7 @@ class Description:
 
 def is_described(stream: TextIO | None = None) -> bool:
     """Return whether sentences and descriptions replace the table, so that their extra data is needed."""
-    options = global_options()
-    shapes_rows = options.columns or options.filters or options.sort or options.limit or options.no_headers
-    return is_for_people(stream) and not shapes_rows and options.query is None
+    return is_for_people(stream) and not has_row_options()
 
 
 def emit_sentences(

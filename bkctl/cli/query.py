@@ -1,9 +1,12 @@
 """Applies the JMESPath expression of --query to a command's JSON document."""
 
 import json
+from collections import Counter
+from collections.abc import Iterator
 from typing import Any
 
 import jmespath
+from jmespath.functions import Functions
 
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.errors import BadInputError
@@ -21,7 +24,7 @@ def prepare_query(options: GlobalOptions) -> None:
     if len(options.query) > _EXPRESSION_CHARS_MAX:
         raise BadInputError(f"--query is longer than {_EXPRESSION_CHARS_MAX:,} characters")
     try:
-        jmespath.compile(options.query)
+        _check_calls(jmespath.compile(options.query).parsed)
     except _ERRORS as error:
         raise _invalid(error) from None
     options.output = options.output or Output.JSON
@@ -46,6 +49,76 @@ def query_text(expression: str, document: dict[str, Any], form: Output) -> str:
         f"{value if unquoted and isinstance(value, str) else json.dumps(value, separators=(',', ':'))}\n"
         for value in values
     )
+
+
+def item_fields(expression: str) -> set[str]:
+    """Return the names of the fields that a valid expression reads, if it reads the document's items."""
+    names = {node["value"] for node in _nodes(jmespath.compile(expression).parsed) if node["type"] == "field"}
+    return names if "items" in names else set()
+
+
+def keeps_all_items(expression: str, document: dict[str, Any]) -> bool:
+    """Return whether every item contributes to the result of the expression. Raises BadInputError.
+
+    An item's contribution consists of the values that the result gains if it is the document's only item.
+    The expression's text cannot show this, because even `items[].payload` omits an item without that field.
+    """
+    compiled = jmespath.compile(expression)
+
+    def values_for(items: list[Any]) -> Counter[Any]:
+        return Counter(_scalars(compiled.search(document | {"items": items})))
+
+    def values_or_none(items: list[Any]) -> Counter[Any]:
+        try:
+            return values_for(items)
+        except _ERRORS:  # the expression needs other items
+            return Counter()
+
+    try:
+        printed = values_for(document["items"])
+    except _ERRORS as error:
+        raise _invalid(error) from None
+    constant = values_or_none([])
+    expected: Counter[Any] = Counter()
+    for item in document["items"]:
+        contribution = values_or_none([item]) - constant
+        if not contribution:
+            return False
+        expected.update(contribution)
+    return expected <= printed
+
+
+def _scalars(value: Any) -> Iterator[Any]:
+    """Yield all strings, numbers and booleans in a JSON value."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        for each in value:
+            yield from _scalars(each)
+    elif value is not None:
+        yield value
+
+
+def _nodes(tree: Any) -> Iterator[dict[str, Any]]:
+    """Yield the nodes of a parsed expression. The children of a slice are numbers instead."""
+    waiting = [tree]
+    while waiting:
+        node = waiting.pop()
+        yield node
+        waiting.extend(child for child in node["children"] if isinstance(child, dict))
+
+
+def _check_calls(tree: Any) -> None:
+    """Raise ValueError for an invalid function call, which JMESPath detects only when it evaluates it."""
+    for node in _nodes(tree):
+        if node["type"] != "function_expression":
+            continue
+        name, count = node["value"], len(node["children"])
+        if name not in Functions.FUNCTION_TABLE:
+            raise ValueError(f"unknown function {name}()")
+        parameters = Functions.FUNCTION_TABLE[name]["signature"]
+        if count < len(parameters) or (count > len(parameters) and not parameters[-1].get("variadic")):
+            raise ValueError(f"wrong number of arguments for {name}()")
 
 
 def _invalid(error: Exception) -> BadInputError:

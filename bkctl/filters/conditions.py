@@ -8,6 +8,8 @@ therefore never selects all rows or none, which matters because the result may b
 | `=`, `!=` | equals the given one or is displayed like it; an empty value or `-` stands for a missing one |
 | `<`, `<=`, `>`, `>=` | is ordered so; a missing value never is |
 | `~` | contains the given text, as stored or as displayed |
+
+A time names a period, such as a whole day. A row's time is before it (`<`), in it (`=`) or after it (`>`).
 """
 
 import operator
@@ -23,6 +25,7 @@ from bkctl.formats.long_names import natural_sort_key
 R = TypeVar("R")
 
 OPERATORS = "!=|<=|>=|==|=|<|>|~"
+UNKNOWN = "?"  # displays a missing amount that must not be mistaken for zero
 _CONDITION = re.compile(rf"\s*([^<>=!~]+?)\s*({OPERATORS})\s*(.*?)\s*", re.DOTALL)
 _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
     "<": operator.lt,
@@ -32,6 +35,7 @@ _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
 }
 _DECORATION = re.compile(r"[^\w%./:+-]")  # spaces, thousands separators, bars and symbols
 _MISSING = ("", "-")
+_AMOUNTS = (ValueType.NUMBER, ValueType.SIZE)
 
 _ValueTest = Callable[[Any], bool]
 
@@ -98,7 +102,9 @@ class _Condition(Generic[R]):
         self._now_ms = now_ms
         self._tests: dict[ValueType, _ValueTest] = {}
         is_equality = self._symbol in ("=", "!=")
-        self._wants_missing = is_equality and text in _MISSING
+        self._wants_missing = is_equality and (
+            text in _MISSING or (text == UNKNOWN and field.type in _AMOUNTS)
+        )
         if not text and not is_equality:
             raise self._error(f"a value must follow {symbol}")
         if not self._wants_missing:
@@ -180,11 +186,15 @@ class _Condition(Generic[R]):
 
 
 def _time_test(order: Callable[[Any, Any], bool] | None, start_ms: int, end_ms: int) -> _ValueTest:
+    """Return a test that compares a time with the nearest instant of a period."""
+    compare = order or operator.eq
+
     def test(value: Any) -> bool:
         time_ms = time_ms_of(value)
         if time_ms is None:
             return False
-        return order(time_ms, start_ms) if order else start_ms <= time_ms < end_ms
+        nearest_ms = min(max(time_ms, start_ms), end_ms - 1)
+        return compare(time_ms, nearest_ms)
 
     return test
 

@@ -5,7 +5,10 @@ undefined values are not. Every command imports this module, so it must not impo
 """
 
 import re
-from datetime import UTC, datetime
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from datetime import UTC, datetime, timedelta
 
 from bkctl.errors import BadInputError
 
@@ -13,6 +16,29 @@ _DECIMAL = r"(?:[0-9]{1,30}(?:\.[0-9]{0,30})?|\.[0-9]{1,30})"
 UNIT_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 7 * 86_400_000}
 _DURATION_S_MAX = 1_000_000 * 7 * 86_400
 _INT64_MAX = 2**63 - 1
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+_warn: ContextVar[Callable[[str], None] | None] = ContextVar("duration warnings", default=None)
+
+
+@contextmanager
+def duration_warnings(report: Callable[[str], object]) -> Iterator[None]:
+    """Pass a warning to `report` once for each duration such as `6M` that the block parses.
+
+    `M` means minutes here, but months in other programs, so an age may select far more than was intended.
+    """
+    reported: set[str] = set()
+
+    def warn(warning: str) -> None:
+        if warning not in reported:
+            reported.add(warning)
+            report(warning)
+
+    token = _warn.set(warn)
+    try:
+        yield
+    finally:
+        _warn.reset(token)
 
 
 def parse_duration_s(text: str, *, bare_unit: str | None = "s") -> float:
@@ -24,6 +50,10 @@ def parse_duration_s(text: str, *, bare_unit: str | None = "s") -> float:
     seconds = None
     if re.fullmatch(rf"(?:{term}){{1,6}}", word):
         seconds = sum(float(number) * (UNIT_MS[unit] / 1000) for number, unit in re.findall(term, word))
+        if re.search("M(?![sS])", text) and (warn := _warn.get()) is not None:
+            warn(
+                f"the M in '{text.strip()}' means minutes, not months; use m for minutes, or 30d for a month"
+            )
     elif bare_unit is not None and (number := _number(word)) is not None:
         seconds = number * (UNIT_MS[bare_unit] / 1000)
     return _checked(seconds, _DURATION_S_MAX, text, "duration", "500ms, 90s, 10m, 1h30m, 2d or 1w")
@@ -82,7 +112,7 @@ def parse_since(text: str, now_ms: int) -> int:
         raise BadInputError(
             f"'{text}' is not a valid time; use 30m, 4h or 2d, or a timestamp like 2026-01-31T12:00:00Z"
         ) from None
-    return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000)
+    return ((moment if moment.tzinfo else moment.replace(tzinfo=UTC)) - _EPOCH) // timedelta(milliseconds=1)
 
 
 def _number(text: str) -> float | None:

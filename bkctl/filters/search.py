@@ -23,7 +23,7 @@ def parse_filter(text: str, fields: Sequence[Field[R]], now_ms: int) -> Callable
     wanted, inverse = split_inverse(text)
     tests = [
         parse_condition(term, fields, now_ms) if is_condition else _word_test(term, fields)
-        for term, is_condition in _terms(wanted, fields)
+        for term, is_condition in split_terms(wanted, fields)
     ]
     if not tests:
         return lambda _row: True
@@ -33,7 +33,9 @@ def parse_filter(text: str, fields: Sequence[Field[R]], now_ms: int) -> Callable
 def conditions_on(text: str, field: Field[R], fields: Sequence[Field[R]]) -> list[str]:
     """Return the conditions of a filter that refer to one of the fields."""
     names = [normal_name(name) for name in field.names]
-    return [term for term, is_condition in _terms(text, fields) if is_condition and column_of(term) in names]
+    return [
+        term for term, is_condition in split_terms(text, fields) if is_condition and column_of(term) in names
+    ]
 
 
 def split_inverse(text: str) -> tuple[str, bool]:
@@ -48,7 +50,7 @@ def invert_filter(text: str) -> str:
     return wanted if inverse else f"! {wanted}"
 
 
-def _terms(text: str, fields: Sequence[Field[R]]) -> Iterator[tuple[str, bool]]:
+def split_terms(text: str, fields: Sequence[Field[R]]) -> Iterator[tuple[str, bool]]:
     """Yield each term, and whether it is a condition."""
     titles = [re.escape(normal_name(name)).replace("_", " ") for field in fields for name in field.names]
     name = "|".join([*(title for title in titles if " " in title), r"[^\s<>=!~]+"])

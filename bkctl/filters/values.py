@@ -13,7 +13,7 @@ from bkctl.filters.quantities import UNIT_MS, parse_duration_s, parse_since, par
 _FACTORS = {"k": 10**3, "m": 10**6, "g": 10**9, "t": 10**12}
 _GROUPED = re.compile(r"-?[0-9]{1,3}(,[0-9]{3})+(\.[0-9]+)?")
 _STORED_TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
-_CLOCK = re.compile(r"[T ](\d\d)(:\d\d)?(:\d\d)?([.,]\d+)?")
+_CLOCK = re.compile(r"[Tt ](\d\d)(:?\d\d)?(:?\d\d)?([.,]\d+)?")
 _NUMBER_CHARS_MAX = 100
 _FLAGS = {"yes": True, "true": True, "no": False, "false": False}
 
@@ -106,6 +106,8 @@ def parse_period(text: str, now_ms: int) -> tuple[int, int]:
     start_ms = parse_since(word, now_ms)
     if (clock := _CLOCK.search(word)) is not None:
         unit = ("h", "m", "s", "ms")[(clock.lastindex or 1) - 1]
+    elif re.fullmatch(r"\d{4}-?W\d\d", word):
+        unit = "w"
     else:
         unit = "ms" if word[-1:].isalpha() else "d"
     return start_ms, start_ms + UNIT_MS[unit]

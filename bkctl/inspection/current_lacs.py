@@ -23,11 +23,13 @@ class CurrentLac:
         lac: The highest LAC, or None if no bookie reported one.
         reports: The number of bookies that reported one.
         unresponsive: The bookies of that ensemble that did not respond.
+        beyond_lac: How far the entries on those bookies extend after the LAC.
     """
 
     lac: int | None
     reports: int
     unresponsive: frozenset[BookieId]
+    beyond_lac: int = 0
 
 
 async def read_current_lacs(
@@ -35,6 +37,7 @@ async def read_current_lacs(
 ) -> dict[LedgerId, CurrentLac]:
     """Query the last ensemble of each ledger. A bookie that once exceeds `timeout_s` is not asked again."""
     unresponsive: set[BookieId] = set()
+    last_stored = dict.fromkeys(ledgers, -1)
 
     async def ask(ledger_id: LedgerId, bookie_id: BookieId) -> int | None:
         if bookie_id in unresponsive:
@@ -42,7 +45,9 @@ async def read_current_lacs(
         try:
             digester = Digester.of(ledgers[ledger_id], None)
             async with asyncio.timeout(timeout_s):
-                response, lac, _, _ = await query_lac(client, ledger_id, bookie_id, digester)
+                response, lac, last, _ = await query_lac(client, ledger_id, bookie_id, digester)
+            if last is not None:
+                last_stored[ledger_id] = max(last_stored[ledger_id], last)
         except TimeoutError:
             response, lac = LacResponse.SILENT, None
         except BkctlError:  # for example, the digest needs a password that the metadata lacks
@@ -57,7 +62,8 @@ async def read_current_lacs(
         lacs = [lac for lac in responses if lac is not None]
         # The entries before the last segment are confirmed, although its bookies may not have heard so.
         highest = max(*lacs, segment.first_entry_id - 1) if lacs else None
-        return CurrentLac(highest, len(lacs), frozenset(unresponsive.intersection(segment.ensemble)))
+        beyond = 0 if highest is None else max(last_stored[ledger_id] - highest, 0)
+        return CurrentLac(highest, len(lacs), frozenset(unresponsive.intersection(segment.ensemble)), beyond)
 
     found: dict[LedgerId, CurrentLac] = {}
     for batch in batched([each for each in ledgers if ledgers[each].segments], _LEDGERS_AT_ONCE):

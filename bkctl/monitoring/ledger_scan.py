@@ -6,14 +6,16 @@ on the size of the page, not on the number of ledgers.
 
 import asyncio
 import math
-from collections import deque
-from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any
 
 from bkctl.errors import BadInputError, MetadataSerializationError
-from bkctl.monitoring.ledger_filter import parse_ledger_filter
+from bkctl.filters.order import sort_rows
+from bkctl.monitoring.ledger_filter import ledger_test
 from bkctl.monitoring.settings import PollerSettings
 from bkctl.monitoring.snapshot import (
     BookieState,
@@ -27,7 +29,7 @@ from bkctl.monitoring.snapshot import (
 )
 from bkctl.monitoring.sources.api import ClusterSource, Member
 from bkctl.monitoring.sources.hosts import hosts_of
-from bkctl.monitoring.sources.obstacles import find_obstacle
+from bkctl.monitoring.sources.obstacles import cause_of, find_obstacle
 from bkctl.monitoring.sources.racks import RackCheck, Racks
 from bkctl.monitoring.stream_ledgers import StreamLedgers
 from bkctl.placement.hosts import NO_HOSTS
@@ -44,17 +46,25 @@ _SLACK = 1_000  # surplus rows that may accumulate before the list is trimmed ag
 _STATE_RANKS = {"OPEN": 0, "IN_RECOVERY": 1, "CLOSED": 2}
 _OWNER_CHARS_MAX = 200
 _UNREADABLE_MAX = 20
+_EXPOSED_MAX = 200
 _OPEN_ROWS_MAX = 2_000
 
 SORT_KEYS: dict[str, Callable[[LedgerRow], Any]] = {
-    "state": lambda row: (_STATE_RANKS.get(row.state, 3), -row.ledger_id),
+    "state": lambda row: _STATE_RANKS.get(row.state),
     "ledger_id": lambda row: row.ledger_id,
-    "entries": lambda row: (row.last_entry_id is None, row.last_entry_id or 0, row.ledger_id),
-    "length": lambda row: (row.length_bytes is None, row.length_bytes or 0, row.ledger_id),
-    "segments": lambda row: (row.segment_count, row.ledger_id),
-    "ctime": lambda row: (row.ctime_ms is None, row.ctime_ms or 0, row.ledger_id),
-    "owner": lambda row: (row.owner == "", row.owner, row.ledger_id),
+    "entries": lambda row: row.last_entry_id,
+    "length": lambda row: row.length_bytes,
+    "segments": lambda row: row.segment_count,
+    "ctime": lambda row: row.ctime_ms,
+    "owner": lambda row: row.owner,
 }
+
+
+def sort_ledgers(rows: Iterable[LedgerRow], query: LedgerQuery) -> list[LedgerRow]:
+    """Sort rows for a query, and equal ones by id. The default order begins with the newest open ledger."""
+    newest_first = query.sort == "state" and not query.descending
+    by_id = sorted(rows, key=attrgetter("ledger_id"), reverse=newest_first)
+    return sort_rows(by_id, SORT_KEYS[query.sort], descending=query.descending)
 
 
 class LedgerScan:
@@ -66,7 +76,7 @@ class LedgerScan:
                 f"ledgers cannot be sorted by {query.sort}; choose from {', '.join(SORT_KEYS)}"
             )
         self._query = query
-        self._test = parse_ledger_filter(query.text, now_ms()) if query.text else None
+        self._matches = ledger_test(query, now_ms())
         self._keep = min(max(query.offset, 0) + max(query.limit, 1), WINDOW_MAX)
         self._rows: list[LedgerRow] = []
         self._matched = 0
@@ -84,9 +94,10 @@ class LedgerScan:
         self._in_maintenance: frozenset[BookieId] = frozenset()
         self._on_missing_bookies = 0
         self._only_in_maintenance = 0
-        self._blocked = 0
+        self._blocked = Counter[str]()  # by cause
         self._obstacle = ""
         self._unreadable: list[ReplicationMarker] = []
+        self._exposed: list[ReplicationMarker] = []
         self._by_lost_bookie: dict[str, int] = {}
         self.missing_stream_ledgers: tuple[MissingLedger, ...] = ()
         self.streams_error = ""
@@ -128,19 +139,19 @@ class LedgerScan:
                 for segment in metadata.segments
                 if not metadata.closed or segment.first_entry_id <= metadata.last_entry_id
             )
-        if self._registered is not None:
-            self._count_missing_replicas(ledger_id, metadata, self._registered)
         row = ledger_row(ledger_id, metadata, stream)
+        if self._registered is not None:
+            self._count_missing_replicas(row, metadata, self._registered)
         if metadata.state is MetadataState.OPEN:
             self.open_rows.append(row)
-        if self._matches(row, metadata):
+        if self._matches(row):
             self._matched += 1
             self._rows.append(row)
             if len(self._rows) > self._keep + _SLACK:
                 self._trim()
 
     def _count_missing_replicas(
-        self, ledger_id: LedgerId, metadata: LedgerMetadata, registered: frozenset[BookieId]
+        self, row: LedgerRow, metadata: LedgerMetadata, registered: frozenset[BookieId]
     ) -> None:
         missing = {b for segment in metadata.segments for b in segment.ensemble if b not in registered}
         if not missing:
@@ -152,14 +163,24 @@ class LedgerScan:
         if missing <= self._in_maintenance:
             self._only_in_maintenance += 1
         elif obstacle is not None:
-            self._blocked += 1
+            self._blocked[cause_of(obstacle.reason)] += 1
             if obstacle.unreadable or not self._obstacle:
                 self._obstacle = obstacle.reason
         if obstacle is not None and obstacle.unreadable and len(self._unreadable) < _UNREADABLE_MAX:
             marker = ReplicationMarker(
-                ledger_id, tuple(sorted(missing)), obstacle=obstacle.reason, unreadable=True
+                row.ledger_id, tuple(sorted(missing)), obstacle=obstacle.reason, unreadable=True
             )
             self._unreadable.append(marker)
+        if not missing <= self._in_maintenance and len(self._exposed) < _EXPOSED_MAX:
+            marker = ReplicationMarker(
+                row.ledger_id,
+                tuple(sorted(missing)),
+                length_bytes=row.length_bytes,
+                obstacle="" if obstacle is None else obstacle.reason,
+                unreadable=obstacle is not None and obstacle.unreadable,
+                owner=row.owner,
+            )
+            self._exposed.append(marker)
 
     def add_damaged(self) -> None:
         """Count a ledger whose metadata is corrupt."""
@@ -186,7 +207,9 @@ class LedgerScan:
             shared_host=self._shared_host,
             bookies_in_maintenance=tuple(sorted(self._in_maintenance)),
             only_in_maintenance=self._only_in_maintenance,
-            blocked=self._blocked,
+            blocked=self._blocked.total(),
+            blocked_by_cause=dict(self._blocked.most_common()),
+            exposed=tuple(self._exposed),
             obstacle=self._obstacle,
         )
 
@@ -194,18 +217,8 @@ class LedgerScan:
         self._trim()
         return LedgerPage(self._query, self._matched, tuple(self._rows[self._query.offset : self._keep]))
 
-    def _matches(self, row: LedgerRow, metadata: LedgerMetadata) -> bool:
-        query, test = self._query, self._test
-        found = (
-            (not query.state or query.state == row.state)
-            and (not query.bookie_id or any(query.bookie_id in s.ensemble for s in metadata.segments))
-            and (test is None or test(row))
-        )
-        return found != query.inverse
-
     def _trim(self) -> None:
-        self._rows.sort(key=SORT_KEYS[self._query.sort], reverse=self._query.descending)
-        del self._rows[self._keep :]
+        self._rows = sort_ledgers(self._rows, self._query)[: self._keep]
 
 
 def ledger_row(ledger_id: LedgerId, metadata: LedgerMetadata, stream: str = "") -> LedgerRow:

@@ -25,15 +25,19 @@ class EntryListing:
     """The number of entries that one bookie stores in each bucket of a ledger.
 
     `last_entry_id` is the last entry that was known when the bookie was queried. It determines the bucket
-    size.
+    size. The bookie stores `later_count` entries after it, and its last entry is `last_stored_id`.
     """
 
     last_entry_id: int
     counts: tuple[int, ...]
+    later_count: int = 0
+    last_stored_id: int = -1
 
     @classmethod
     def of(cls, availability: Availability, last_entry_id: int) -> "EntryListing":
-        return cls(last_entry_id, stored_counts(availability, last_entry_id))
+        counts, groups = stored_counts(availability, last_entry_id), availability.groups
+        last_stored_id = groups[-1].last + groups[-1].size - 1 if groups else -1
+        return cls(last_entry_id, counts, availability.entry_count - sum(counts), last_stored_id)
 
 
 def bookies_of(metadata: LedgerMetadata) -> list[BookieId]:
@@ -68,6 +72,15 @@ def ledger_view(
     metadata = stored.value
     last_entry_id = last_known_entry(metadata, (reading.value for reading in lacs.values()))
     segments = segment_views(metadata)
+    # An older listing cannot tell which entries are beyond the LAC now. A replaced bookie's entries are void.
+    tails = {
+        bookie_id: reading.value
+        for bookie_id, reading in listings.items()
+        if not metadata.closed
+        and bookie_id in metadata.last_segment.ensemble
+        and reading.value is not None
+        and reading.value.last_entry_id == last_entry_id
+    }
     replicas = []
     for bookie_id in bookies_of(metadata):
         expected = expected_counts(segments, bookie_id, metadata.write_quorum_size, last_entry_id)
@@ -79,6 +92,7 @@ def ledger_view(
                 lacs.get(bookie_id, Reading()),
                 expected,
                 Reading(present, listed.read_ms, listed.error, listed.failing_since_ms, listed.fault),
+                tails[bookie_id].later_count if bookie_id in tails else 0,
             )
         )
     row = ledger_row(ledger_id, metadata, stream)
@@ -95,6 +109,7 @@ def ledger_view(
         last_entry_id=last_entry_id,
         bucket_entries=bucket_entries(last_entry_id),
         metadata_version=stored.version,
+        beyond_lac=max([0, *(tail.last_stored_id - last_entry_id for tail in tails.values())]),
     )
 
 

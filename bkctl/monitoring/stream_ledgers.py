@@ -16,6 +16,14 @@ if TYPE_CHECKING:
 _CHECKED_MAX = 100
 
 
+def describe_stream(owner: "StreamOwner | None") -> str:
+    """Describe a ledger's stream, or return "". The name comes last, because narrow columns show the end."""
+    if owner is None:
+        return ""
+    part = "unused ledger" if owner.segment is None else f"segment {owner.segment}"
+    return f"{part} of stream {owner.namespace}/{owner.stream}"
+
+
 class StreamLedgers:
     """Maps ledgers to their streams for the ledger scan.
 
@@ -31,15 +39,7 @@ class StreamLedgers:
         self.error = ""
 
     def owner_of(self, ledger_id: int) -> str:
-        """Describe a ledger's stream, or return "".
-
-        The name comes last, because narrow columns show the end.
-        """
-        owner = self._owners.get(LedgerId(ledger_id))
-        if owner is None:
-            return ""
-        part = "unused ledger" if owner.segment is None else f"segment {owner.segment}"
-        return f"{part} of stream {owner.namespace}/{owner.stream}"
+        return describe_stream(self._owners.get(LedgerId(ledger_id)))
 
     async def refresh(self) -> set[LedgerId]:
         """Read the segments of all streams, and return their ledgers."""

@@ -6,7 +6,6 @@ The application handles key bindings and navigation. Each screen draws itself fr
 import gc
 import os
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any, ClassVar
 
 from rich.text import Text
@@ -21,6 +20,7 @@ from textual.geometry import Size
 from textual.widgets import Input, Static
 
 from bkctl.errors import BadInputError, BkctlError
+from bkctl.filters.quantities import duration_warnings
 from bkctl.filters.search import invert_filter
 from bkctl.monitoring.causes import incidents_of
 from bkctl.monitoring.entries.api import EntryLogs
@@ -74,6 +74,7 @@ _VIEWS: dict[str, type[View]] = {
 }
 _DEPTH_MAX = 16  # screens in the navigation history
 _TICK_S = 1.0
+_NOTIFIED_CHARS_MAX = 400  # of a copied command, so that its notification fits the screen
 _REDRAW_MS = 2_500  # the screen is redrawn without a new snapshot only if its ages are this far out of date
 _HINTED_KEYS = {"e": "entries", "l": "ledgers", "d": "describe"}
 
@@ -240,6 +241,8 @@ class TopApp(TopHost):
         self.run_worker(self.keys.run(), name="keys")
         if self._ticking:
             self.set_interval(_TICK_S, self._tick)
+        for problem in self._preferences.problems:
+            self.notify(problem, severity="warning", timeout=15, markup=False)
 
     async def on_event(self, event: events.Event) -> None:
         if isinstance(event, events.Key) and not event.is_forwarded and event.key != "ctrl+c":
@@ -333,8 +336,12 @@ class TopApp(TopHost):
 
     def _status(self) -> Text | str:
         table = self._view.table_in_use
-        marked = 0 if table is None else len(table.marked_rows)
-        return Text(f"{marked:,} marked", self.palette.warning) if marked else self._view.status
+        if table is None or not table.marked_rows:
+            return self._view.status
+        text = f"{len(table.marked_rows):,} marked"
+        if elsewhere := len(table.marked_elsewhere):
+            text += f", {elsewhere:,} on other pages"
+        return Text(text, self.palette.warning)
 
     def _hints(self) -> list[tuple[str, str]]:
         here = _screen_name(self._view)
@@ -346,6 +353,8 @@ class TopApp(TopHost):
     @property
     def _mode(self) -> str:
         words = []
+        if self.is_web or (self.commands is not None and self.commands.read_only):
+            words.append("read-only")
         if self.feed.position is not None:
             number, count = self.feed.position
             words.append(f"replay {number}/{count}")
@@ -500,9 +509,15 @@ class TopApp(TopHost):
 
         The ledger screen applies it only when it is submitted, because that starts a scan.
         """
+
+        def warn(warning: str) -> None:
+            if asked:
+                self.notify(warning, severity="warning", timeout=10, markup=False)
+
         if asked or not isinstance(self._view, Ledgers):
             try:
-                self._view.filter_by(text)
+                with duration_warnings(warn):
+                    self._view.filter_by(text)
             except BadInputError as error:
                 if asked:
                     self.notify(str(error), severity="error", markup=False)
@@ -568,6 +583,13 @@ class TopApp(TopHost):
     def action_refresh_now(self) -> None:
         self.feed.refresh_soon()
 
+    def refresh_after_change(self, *, succeeded: bool) -> None:
+        self.feed.refresh_soon()
+        table = self._view.table
+        if succeeded and table is not None and table.marked_elsewhere:
+            table.clear_marks()  # the view cannot tell whether the rows on other pages still exist
+            self._draw_where()
+
     def action_scale_interval(self, factor: float) -> None:
         self.feed.set_refresh(int(self.feed.refresh_ms * factor))
         if self.feed.position is None:
@@ -598,13 +620,18 @@ class TopApp(TopHost):
         self._draw()
 
     def action_copy_command(self) -> None:
-        self.copy_command(self._view.command)
+        command, remark = self._view.equivalent
+        if command:
+            self.copy_command(command)
+        if remark:
+            self.notify(remark, severity="warning", timeout=6, markup=False)
 
     def copy_command(self, command: str) -> None:
         """Copy a command to the clipboard, with the options that select this cluster."""
         command = self.on_this_cluster(command)
         self.copy_to_clipboard(command)
-        self.notify(command, title="as a command (copied)", timeout=6, markup=False)
+        shown = command if len(command) <= _NOTIFIED_CHARS_MAX else f"{command[:_NOTIFIED_CHARS_MAX]} …"
+        self.notify(shown, title="as a command (copied)", timeout=6, markup=False)
 
     def on_this_cluster(self, command: str) -> str:
         """Append the options that select this cluster to a command."""
@@ -614,7 +641,7 @@ class TopApp(TopHost):
         self.run_worker(tasks.save(self, self._view, _screen_name(self._view)), group="errand")
 
     def action_record(self) -> None:
-        self.run_worker(tasks.record(self, Path.cwd()), group="errand")
+        self.run_worker(tasks.record(self), group="errand")
 
     def action_act(self) -> None:
         self.run_worker(tasks.act(self, self._view.selection), group="errand")

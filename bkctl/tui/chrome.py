@@ -48,7 +48,6 @@ _HINTS = (
     ("t", "theme"),
     ("q", "quit"),
 )
-_CRUMBS_MIN = 10  # characters of the breadcrumbs that a long status never hides
 _STATE_SIGNS = {"ok": "●", "degraded": "!", "unhealthy": "✗"}
 
 
@@ -173,16 +172,24 @@ class WhereLine(Widget):
     def render(self) -> Text:
         palette = self._palette
         right = Text.assemble(self._status, " ", style=palette.muted)
-        text = Text("  ")
-        for index, crumb in enumerate(self._crumbs):
-            last = index == len(self._crumbs) - 1
-            text.append(" › " if index else "", palette.muted)
-            text.append(crumb, f"bold {palette.text}" if last else palette.muted)
-        if self._filter:
-            text.append(f"   /{self._filter}", palette.warning)
-        right.truncate(max(self.size.width - min(text.cell_len, _CRUMBS_MIN) - 2, 1), overflow="ellipsis")
+        # The status and the earlier screens give way to the name of the displayed one.
+        shortest = self._path(max(len(self._crumbs) - 1, 0))
+        right.truncate(max(self.size.width - shortest.cell_len - 2, 1), overflow="ellipsis")
+        filter_text = Text(f"   /{self._filter}" if self._filter else "", palette.warning)
+        available = self.size.width - right.cell_len - filter_text.cell_len - 1
+        paths = map(self._path, range(len(self._crumbs)))
+        text = next((path for path in paths if path.cell_len <= available), shortest)
+        text.append_text(filter_text)
         text.truncate(max(self.size.width - right.cell_len, 0), overflow="ellipsis", pad=True)
         return text.append_text(right)
+
+    def _path(self, omitted: int) -> Text:
+        """Return the breadcrumbs with an ellipsis in place of the first `omitted` ones."""
+        crumbs = ["…", *self._crumbs[omitted:]] if omitted else self._crumbs
+        text = Text("  ")
+        for crumb in crumbs[:-1]:
+            text.append(f"{crumb} › ", self._palette.muted)
+        return text.append(crumbs[-1] if crumbs else "", f"bold {self._palette.text}")
 
 
 class KeyLine(Widget):

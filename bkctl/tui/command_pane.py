@@ -31,6 +31,7 @@ from bkctl.tui.text_pane import Lines, TextPane
 from bkctl.tui.transcript import Transcript
 
 _MARGIN = 4  # the columns of the border, the padding and the scroll marker
+_OPENING_LINES = 8  # the command, and any warnings before its output
 _USAGE = 2  # the exit code of a command line that is wrong in itself
 _PROMPT = re.compile(r"(\[y/N\]|:) \Z")
 _TYPED = {"enter": "\n", "backspace": "\x7f", "ctrl+d": "\x04", "ctrl+u": "\x15"}
@@ -123,7 +124,14 @@ class CommandPane(ModalScreen[None]):
     def _ask(self, warning: str) -> None:
         if self._action.effect:
             self._write(f"{self._action.effect}\n")
-        self._output.move_to(self._transcript.start)
+        # A dry run either begins with its summary, or prints rows and ends with it.
+        start = self._transcript.start
+        if any(
+            line.startswith("dry run: ") for line in self._transcript.lines[start : start + _OPENING_LINES]
+        ):
+            self._output.move_to(start)
+        else:
+            self._output.at_end = True
         question = f"{warning}Nothing has changed yet. Press y to run it."
         self._enter(_Phase.ASKING, styled(question, f"bold {self._top.palette.warning}"))
 
@@ -131,7 +139,7 @@ class CommandPane(ModalScreen[None]):
         outcome = await self._run(self._action.words, may_change=may_change)
         if self._phase is _Phase.CHANGING:
             self._undo = outcome.undo or (() if outcome.code else self._action.undo)
-            self._top.feed.refresh_soon()
+            self._top.refresh_after_change(succeeded=outcome.code == 0)
         elif self._output.at_end:
             self._output.move_to(self._transcript.start)
         self._finish(outcome)

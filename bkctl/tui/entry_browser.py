@@ -120,7 +120,8 @@ class EntryBrowser(Container):
             if self._window is not None:
                 await work(self._window)
             elif (log := await self._open()) is not None:
-                self._window, self.table.empty = EntryWindow(log), f"no {self._plural}"
+                self._window = EntryWindow(log)
+                self.table.empty = f"no confirmed {self._plural}" if log.is_growing else f"no {self._plural}"
                 await (self._begin if work == self._fill else work)(self._window)
         except BkctlError as error:
             self._following, self._search = False, None

@@ -30,6 +30,10 @@ class TopHost(App[int]):
         """Open a screen, from which Esc returns."""
 
     @abstractmethod
+    def refresh_after_change(self, *, succeeded: bool) -> None:
+        """Update the view, because a command may have changed the cluster."""
+
+    @abstractmethod
     def leave_for(self, context: str) -> None:
         """Exit, so that the caller can show the cluster of another context."""
 

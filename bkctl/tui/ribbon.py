@@ -85,11 +85,16 @@ def replica_counts(replica: ReplicaView) -> tuple[int, int] | None:
 
 
 def replica_counts_text(replica: ReplicaView, palette: Palette) -> Text:
-    """Render how many entries a bookie lacks, or `all` if it has every expected entry."""
+    """Render how many entries a bookie lacks, or `all` if it has every expected entry.
+
+    `+30` means that all of its 30 entries are beyond the LAC.
+    """
     found = replica_counts(replica)
     if found is None:
         return Text("-", palette.muted)
     has, should = found
+    if should == 0 and replica.beyond_lac:
+        return Text(f"+{numbers.count(replica.beyond_lac)}", palette.warning)
     if should == 0:
         return Text("none", palette.muted)
     style = palette.ok if has >= should else palette.error if has == 0 else palette.warning

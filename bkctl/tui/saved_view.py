@@ -40,6 +40,18 @@ def as_csv(columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> str:
     return text.getvalue()
 
 
+def resolve_path(path: Path) -> Path:
+    """Expand `~`, and make the path absolute. Raises BadInputError."""
+    if "\0" in str(path):
+        raise BadInputError("a file name cannot contain a null character")
+    try:
+        return path.expanduser().absolute()
+    except RuntimeError:
+        raise BadInputError(f"{path.parts[0]} names no home directory; specify another file") from None
+    except FileNotFoundError:
+        raise BadInputError("the working directory no longer exists") from None
+
+
 def write_new(path: Path, text: str) -> None:
     """Write a new file, and delete it if the write fails. Raises BadInputError if it exists, or OSError."""
     try:

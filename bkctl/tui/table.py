@@ -19,9 +19,10 @@ from textual.strip import Strip
 from textual.widget import Widget
 
 from bkctl.filters.conditions import Field
+from bkctl.filters.order import sort_rows
 from bkctl.filters.search import parse_filter
 from bkctl.filters.values import ValueType
-from bkctl.formats.long_names import Shortener, natural_sort_key
+from bkctl.formats.long_names import Shortener
 from bkctl.runtime.timestamps import now_ms
 from bkctl.tui.movement import MOVEMENT_BINDINGS
 from bkctl.tui.palette import PALETTES, Palette
@@ -54,6 +55,7 @@ class Column(Generic[R]):
         current: whether the cell keeps its colours in a stale row, because it does not depend on that data.
         type: the type of the value in filters.
         filtered: returns the value for filters, if `value` serves only for sorting.
+        in_full: whether columns with a rank are hidden before the names of this one are shortened.
     """
 
     key: str
@@ -70,6 +72,7 @@ class Column(Generic[R]):
     current: bool = False
     type: ValueType = ValueType.TEXT
     filtered: Callable[[R], Any] | None = None
+    in_full: bool = False
 
     def field(self) -> Field[R]:
         """Return the column as the filter language sees it."""
@@ -148,6 +151,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
         dim: Callable[[R], bool] | None = None,
         alarm: Callable[[R], bool] | None = None,
         ranked: bool = False,
+        on_other_page: Callable[[R], bool] = lambda _row: False,
         id: str | None = None,
     ) -> None:
         """Create an empty table.
@@ -161,6 +165,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
                 is also stale.
             ranked: the most important rows come first, so a cursor on the first row stays at the top. It is
                 shown only while the table has the focus.
+            on_other_page: returns whether a marked row that was not passed to `show` is still listed.
         """
         super().__init__(id=id)
         self._columns = list(columns)
@@ -172,6 +177,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self._dim = dim
         self._alarm = alarm
         self._ranked = ranked
+        self._on_other_page = on_other_page
         self.failed: Container[str] = ()  # the names that are drawn in red
         self.unlisted = 0  # rows that exist but were not passed to `show`
         self.banded = False  # give the titles a background, which separates tables that have no border
@@ -187,7 +193,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self.palette = PALETTES[0]
         self.hidden: frozenset[str] = frozenset()  # the columns that the user does not want
         self.omitted: frozenset[str] = frozenset()  # those that have no meaning for the current rows
-        self._marked: set[object] = set()
+        self._marked: dict[object, R] = {}  # the latest version of each marked row
         self._default_order = sort, descending
         self._placed: tuple[object, list[_Placed]] | None = None  # with the state that it was computed for
 
@@ -195,6 +201,8 @@ class RowTable(Widget, Generic[R], can_focus=True):
 
     def show(self, rows: Sequence[R], palette: Palette | None = None) -> None:
         self._all = rows
+        if self._marked:
+            self._marked.update({self._row_id(row): row for row in rows if self._row_id(row) in self._marked})
         self._shorteners.clear()
         self._longest.clear()
         self._placed = None
@@ -209,6 +217,10 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self._arrange()
 
     @property
+    def is_filtered(self) -> bool:
+        return self._filter is not None
+
+    @property
     def chosen(self) -> R | None:
         """The row under the cursor."""
         return self.rows[self._cursor] if self.rows else None
@@ -216,12 +228,22 @@ class RowTable(Widget, Generic[R], can_focus=True):
     @property
     def marked_rows(self) -> list[R]:
         """The marked rows that are listed. An action never includes a row that the filter hides."""
-        return [row for row in self.rows if self._row_id(row) in self._marked] if self._marked else []
+        if not self._marked:
+            return []
+        return [*self.marked_elsewhere, *(row for row in self.rows if self._row_id(row) in self._marked)]
+
+    @property
+    def marked_elsewhere(self) -> list[R]:
+        """The marked rows that are on other pages."""
+        here = set(map(self._row_id, self._all)) if self._marked else ()
+        return [row for key, row in self._marked.items() if key not in here and self._on_other_page(row)]
 
     def toggle_mark(self) -> None:
         """Mark or unmark the row under the cursor, and move down."""
         if self.chosen is not None:
-            self._marked ^= {self._row_id(self.chosen)}
+            key = self._row_id(self.chosen)
+            if self._marked.pop(key, None) is None:
+                self._marked[key] = self.chosen
             self._move_to(self._cursor + 1)
 
     def clear_marks(self) -> bool:
@@ -308,7 +330,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self.rows, self._placed = list(rows), None
         column = next((c for c in self._columns if c.key == self.sort_key), None)
         if column is not None and self._sorts is None:
-            self.rows.sort(key=lambda row: _sort_key(column.value(row)), reverse=self.descending)
+            self.rows = sort_rows(self.rows, column.value, descending=self.descending)
         ids = (index for index, row in enumerate(self.rows) if self._row_id(row) == chosen)
         self._cursor = next(ids, min(self._cursor, max(len(self.rows) - 1, 0)))
         self._scroll_to_cursor()
@@ -405,15 +427,17 @@ class RowTable(Widget, Generic[R], can_focus=True):
         available = self.size.width - _CURSOR
         shown = [column for column in self._columns if column.key not in self.hidden | self.omitted]
         widths = {column.key: self._needed(column) if self.wide else column.width for column in shown}
+        while not self.wide and any(c.rank for c in shown) and self._wanted_width(shown) > available:
+            shown.remove(max(shown, key=lambda column: column.rank))
         while (
             not self.wide and len(shown) > 1 and sum(c.width for c in shown) + sum(_gaps(shown)) > available
         ):
-            if not any(column.rank for column in shown) and (names := [c for c in shown if c.names]):
+            if names := [c for c in shown if c.names]:
                 excess = sum(c.width for c in shown) + sum(_gaps(shown)) - available
                 if names[-1].width - excess >= _NAMES_WIDTH_MIN:  # shorter names are better than none
                     widths[names[-1].key] -= excess
                     break
-            shown.remove(max(shown, key=lambda column: column.rank))
+            del shown[0]
         gaps = _gaps(shown)
         left = available - sum(widths[column.key] for column in shown) - sum(gaps)
         for of_names in (True, False):  # a shortened name is harder to read than a shortened sentence
@@ -423,6 +447,10 @@ class RowTable(Widget, Generic[R], can_focus=True):
                     widths[column.key] += 1
                     left -= 1
         return [_Placed(column, widths[column.key], gap) for column, gap in zip(shown, gaps, strict=True)]
+
+    def _wanted_width(self, columns: Sequence[Column[R]]) -> int:
+        widths = (max(c.width, self._useful_width(c)) if c.in_full else c.width for c in columns)
+        return sum(widths) + sum(_gaps(columns))
 
     def _useful_width(self, column: Column[R]) -> int:
         """Return the width up to which a flexible column grows. Names need no more than the longest has."""
@@ -543,13 +571,6 @@ class RowTable(Widget, Generic[R], can_focus=True):
 def _gaps(columns: Sequence[Column[Any]]) -> list[int]:
     """Return the space after each column. It is wider where a number would touch the text after it."""
     return [_GAP + (a.right and not b.right) for a, b in itertools.pairwise(columns)] + [0]
-
-
-def _sort_key(value: Any) -> tuple[bool, float, Any]:
-    """Return a key that sorts numbers before text and None last, and digits within text numerically."""
-    if isinstance(value, int | float):
-        return False, value, natural_sort_key("")
-    return value is None, 0.0, natural_sort_key("" if value is None else str(value))
 
 
 def _fitted_text(text: Text, width: int, *, right: bool) -> Text:

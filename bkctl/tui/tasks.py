@@ -4,11 +4,12 @@ Each task gathers its input through dialogs and reports its result in a notifica
 """
 
 import io
-import shlex
+import os
 from dataclasses import replace
 from pathlib import Path
 
-from bkctl.errors import BkctlError
+from bkctl.errors import BadInputError, BkctlError
+from bkctl.formats.shell_words import split_command
 from bkctl.tui.actions import Action, Danger, Selection, actions_on
 from bkctl.tui.command_palette import entry_named
 from bkctl.tui.command_pane import CommandPane
@@ -16,11 +17,10 @@ from bkctl.tui.command_prompt import CommandPrompt
 from bkctl.tui.dialogs import ActionMenu, ContextMenu, Prompt, Question
 from bkctl.tui.host import TopHost
 from bkctl.tui.numbers import whole
-from bkctl.tui.saved_view import ENDINGS, as_csv, as_json, proposed_name, write_new
+from bkctl.tui.saved_view import ENDINGS, as_csv, as_json, proposed_name, resolve_path, write_new
 from bkctl.tui.screens.view import TITLES, View
 
 _HISTORY_LINES = 100
-_SHELL_OPERATORS = ("|", "||", "&&", ";", ">", ">>", "<")
 
 
 async def save(top: TopHost, view: View, place: str) -> None:
@@ -38,7 +38,7 @@ async def save(top: TopHost, view: View, place: str) -> None:
     words = [f"{whole(len(rows))} rows, {kinds} depending on the file extension, into {_where(top)}"]
     value = proposed_name(place, snapshot.taken_ms, ENDINGS[0])
     while (name := await top.push_screen_wait(Prompt("save", words, value=value))) is not None:
-        value, path = name, Path(name).expanduser()
+        value, path = name, Path(name)
         text = texts.get(path.suffix.lower())
         if text is None:
             words = [words[0], f"'{name}' does not end in {kinds}"]
@@ -47,16 +47,17 @@ async def save(top: TopHost, view: View, place: str) -> None:
             top.deliver_text(io.StringIO(text), save_filename=path.name)
             return
         try:
+            path = resolve_path(path)
             write_new(path, text)
         except (BkctlError, OSError) as error:
             words = [words[0], _error_text(error)]
             continue
-        top.notify(f"saved {path.absolute()}", timeout=6, markup=False)
+        top.notify(f"saved {path}", timeout=6, markup=False)
         return
 
 
-async def record(top: TopHost, directory: Path) -> None:
-    """Start recording to a new file in `directory`, or stop the current recording."""
+async def record(top: TopHost) -> None:
+    """Start recording to a new file in the working directory, or stop the current recording."""
     feed = top.feed
     if feed.recording is not None:
         path = feed.recording.absolute()
@@ -68,8 +69,8 @@ async def record(top: TopHost, directory: Path) -> None:
         top.notify("a browser cannot record; use: bkctl top --record FILE", timeout=6)
         return
     now_ms = feed.now_ms()
-    path = directory / proposed_name("top", now_ms, ".jsonl")
     try:
+        path = resolve_path(Path(proposed_name("top", now_ms, ".jsonl")))
         feed.start_recording(path)
     except (BkctlError, OSError) as error:
         top.notify(_error_text(error), severity="error", timeout=8, markup=False)
@@ -122,14 +123,12 @@ async def run_line(top: TopHost, history: list[str]) -> None:
         top.call_later(entry)
         return
     try:
-        words = shlex.split(line)
-    except ValueError as error:
-        top.notify(f"{str(error).lower()} in this line", severity="error", timeout=6)
+        words = split_command(line, os.path.expanduser)
+    except BadInputError as error:
+        top.notify(str(error), severity="error", timeout=6, markup=False)
         return
-    if operator := next((word for word in line.split() if word in _SHELL_OPERATORS and word in words), None):
-        top.notify(f"this line is not a shell, so {operator} does not work; run it in a terminal", timeout=6)
-        return
-    await perform(top, Action(line, Danger.UNDECLARED, tuple(words[words[:1] == ["bkctl"] :])))
+    if words:
+        await perform(top, Action(line, Danger.UNDECLARED, tuple(words)))
 
 
 async def switch_context(top: TopHost) -> None:
@@ -161,7 +160,10 @@ async def switch_context(top: TopHost) -> None:
 
 
 def _where(top: TopHost) -> str:
-    return "the browser's downloads" if top.is_web else str(Path.cwd())
+    try:
+        return "the browser's downloads" if top.is_web else str(Path.cwd())
+    except OSError:
+        return "a working directory that no longer exists"
 
 
 def _error_text(error: Exception) -> str:

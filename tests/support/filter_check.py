@@ -42,11 +42,11 @@ def all_columns_filterable() -> Iterator[None]:
 
     def create_and_keep(writer, kind, columns, *arguments, **options):
         create(writer, kind, columns, *arguments, **options)
-        writer.checked_columns = columns
+        writer.checked_kind, writer.checked_columns = kind, columns
 
     def sample(writer, row):
         for column in writer.checked_columns:
-            key = writer._kind, column.key, type(row.get(column.key))
+            key = writer.checked_kind, column.key, type(row.get(column.key))
             if column.key in row:
                 samples.setdefault(key, (column, row))
         return row

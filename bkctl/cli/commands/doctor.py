@@ -16,6 +16,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.shared.symbols import status_symbol
 from bkctl.doctor.check import Check, CheckArea, CheckState
@@ -333,8 +334,7 @@ def _users(settings: "BookieSettings") -> dict[Path, int]:
 
 
 def _show(found: list[Check]) -> None:
-    options = global_options()
-    if options.output is not None or options.columns or options.filters or options.sort or options.limit:
+    if global_options().output is not None or has_row_options():
         emit("DoctorCheckList", map(_row, found), _COLUMNS)
         return
     for check in found:

@@ -13,6 +13,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
+from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.cli.standard_input import InputFile
 from bkctl.errors import BadInputError, MetadataStoreError
@@ -96,6 +97,8 @@ def events(
             )
         _print_recorded(writer, replay, parse_since(since, time_ms) if since else 0, ledgers=ledgers)
         return
+    if follow:
+        warn_if_held_back()
     run(_print_events(writer, since_ms, follow=follow, refresh_s=refresh, ledgers=ledgers), follows=follow)
     writer.end()
 

@@ -8,7 +8,9 @@ import typer
 
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_notice
-from bkctl.cli.render import Column
+from bkctl.cli.render import Column, Row
+from bkctl.filters.conditions import UNKNOWN, Field
+from bkctl.filters.values import ValueType
 from bkctl.operations.ledgers.scan import SkipReport
 from bkctl.pulsar.owners import Owner, describe_owner, owner_of
 from bkctl.runtime.text import format_bytes
@@ -19,19 +21,36 @@ if TYPE_CHECKING:
     from bkctl.streams.owners import StreamOwner
 
 
+class _FinalValueColumn(Column):
+    """Shows on a terminal that a value is unknown until the ledger is closed, and not that it is empty."""
+
+    def plain_cell(self, row: Row) -> str:
+        is_unknown = row.get(self.key) is None and row.get("state") in ("OPEN", "IN_RECOVERY")
+        return UNKNOWN if is_unknown else super().plain_cell(row)
+
+
+_SEGMENT_COUNT: Field[Row] = Field(
+    ("segment_count",), lambda row: len(row.get("segments") or ()), ValueType.NUMBER
+)
+
 LEDGER_COLUMNS = [
     Column("ledger_id"),
     Column("state", words=MetadataState.__members__),
     Column("ensemble_size"),
     Column("write_quorum_size"),
     Column("ack_quorum_size"),
-    Column("last_entry_id"),
-    Column("length", text=format_bytes),
+    _FinalValueColumn("last_entry_id"),
+    _FinalValueColumn("length", text=format_bytes),
     Column("ctime"),
     Column("digest_type", wide=True),
     Column("format_version", wide=True),
     Column("custom_metadata", wide=True),
-    Column("segments", wide=True, text=lambda segments: "; ".join(map(_segment_text, segments))),
+    Column(
+        "segments",
+        wide=True,
+        text=lambda segments: "; ".join(map(_segment_text, segments)),
+        derived=(_SEGMENT_COUNT,),
+    ),
     Column("owner"),
     Column("component", wide=True),
     Column("topic", wide=True),

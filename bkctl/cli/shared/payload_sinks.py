@@ -1,13 +1,14 @@
 """Prints the entries of a ledger or the records of a stream, as raw bytes or as rows."""
 
 import sys
-from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Generic, TypeVar
 
 from bkctl.cli.options import Output, global_options
-from bkctl.cli.render import Column, RowWriter
+from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.row_batch import RowBatch
+from bkctl.cli.rows.options import FORMAT_OPTIONS, warn_unused
+from bkctl.cli.rows.selection import RowSelection
 from bkctl.operations.ledgers.framing import Framing, frame_entries
 
 _BATCH_BYTES = 256 << 10  # of the payloads that are formatted at once; their JSON can be six times as long
@@ -16,48 +17,66 @@ _LARGE_BYTES = 1 << 20  # a larger payload is formatted in pieces
 Item = TypeVar("Item")
 """What belongs to each payload: a record, or the id of an entry."""
 
+Fields = Callable[[Sequence[Item], list[int]], dict[str, list[Any]]]
+"""Returns the fields that precede the payload, by column, for items and the lengths of their payloads."""
+
 
 class RawPayloadSink(Generic[Item]):
-    """Prints payloads as raw bytes, up to --limit."""
+    """Prints the payloads of the selected rows as raw bytes.
 
-    is_document = False
+    Attributes:
+        is_document: Whether the output is complete only after `end`.
+    """
 
-    def __init__(self, framing: Framing) -> None:
+    def __init__(self, columns: Sequence[Column], fields: Fields[Item], framing: Framing) -> None:
+        self._selection = RowSelection(columns, global_options())
+        self._fields = fields
         self._framing = framing
-        self._left = global_options().limit
+        self.is_document = self._selection.waits
+        warn_unused("with --raw", FORMAT_OPTIONS)
 
     @property
     def full(self) -> bool:
-        return self._left == 0
+        return self._selection.full
 
     def write(self, items: Sequence[Item], payloads: list[bytes]) -> None:
-        if self._left is not None:
-            payloads = payloads[: self._left]
-            self._left -= len(payloads)
-        if payloads:
-            sys.stdout.buffer.write(self._frame(payloads, items[0]))
+        if self._selection.reads_values:
+            fields = self._fields(items, list(map(len, payloads)))
+            fields |= payload_fields(payloads, hexadecimal=False)
+            self._print(self._selection.select(RowBatch(fields | {"item": [*items], "bytes": payloads})))
+        elif count := self._selection.take(len(payloads)):
+            selected = payloads if count == len(payloads) else payloads[:count]
+            sys.stdout.buffer.write(self._frame(selected, items[0]))
 
     def flush(self) -> None:
         sys.stdout.buffer.flush()
 
     def end(self) -> None:
+        self._print(self._selection.finish())
         self.flush()
+
+    def _print(self, rows: Iterable[Row]) -> None:
+        for row in rows:
+            sys.stdout.buffer.write(self._frame([row["bytes"]], row["item"]))
 
     def _frame(self, payloads: Sequence[bytes], first: Item) -> bytes:
         """Join the payloads of consecutive items, which begin with `first`."""
         return frame_entries(payloads, self._framing)
 
 
-class PayloadRowSink(ABC, Generic[Item]):
+class PayloadRowSink(Generic[Item]):
     """Prints a row for each item in the format of -o, with `payload` or `payload_hex` as its last field.
 
     Attributes:
         is_document: Whether the output is usable only after `end`.
     """
 
-    def __init__(self, kind: str, columns: Sequence[Column], *, hexadecimal: bool, empty: str) -> None:
+    def __init__(
+        self, kind: str, columns: Sequence[Column], fields: Fields[Item], *, hexadecimal: bool, empty: str
+    ) -> None:
         options, default = global_options(), Output.TABLE if sys.stdout.isatty() else Output.JSONL
         self._rows = RowWriter(kind, columns, options, default=default, stream=sys.stdout, empty=empty)
+        self._fields = fields
         self._hexadecimal = hexadecimal
         self.is_document = self._rows.waits or options.output is Output.JSON
 
@@ -71,12 +90,11 @@ class PayloadRowSink(ABC, Generic[Item]):
     def flush(self) -> None:
         self._rows.flush()
 
+    def query_omits_rows(self) -> bool:
+        return self._rows.query_omits_rows()
+
     def end(self) -> None:
         self._rows.end()
-
-    @abstractmethod
-    def _fields(self, items: Sequence[Item], lengths: list[int]) -> dict[str, list[Any]]:
-        """Return the fields that precede the payload, by column. `lengths` are those of the payloads."""
 
     def _write(self, items: Sequence[Item], payloads: list[bytes], lengths: list[int]) -> None:
         size = sum(lengths)
@@ -84,23 +102,24 @@ class PayloadRowSink(ABC, Generic[Item]):
             for half in slice(len(items) // 2), slice(len(items) // 2, None):
                 self._write(items[half], payloads[half], lengths[half])
             return
-        forms = self._payload_fields(payloads)
+        forms = payload_fields(payloads, hexadecimal=self._hexadecimal)
         batch = RowBatch(self._fields(items, lengths) | forms, tuple(forms) if len(forms) > 1 else ())
         (self._rows.write_large if size > _LARGE_BYTES else self._rows.write)(batch)
 
-    def _payload_fields(self, payloads: Sequence[bytes]) -> dict[str, list[Any]]:
-        """Return the column `payload` or `payload_hex`, or both if only some payloads are valid UTF-8."""
-        if not self._hexadecimal:
-            try:
-                return {"payload": list(map(bytes.decode, payloads))}
-            except UnicodeDecodeError:
-                pass
-            texts = list(map(_text_of, payloads))
-            if texts.count(None) < len(texts):
-                pairs = zip(payloads, texts, strict=True)
-                digits = [payload.hex() if text is None else None for payload, text in pairs]
-                return {"payload": texts, "payload_hex": digits}
-        return {"payload_hex": list(map(bytes.hex, payloads))}
+
+def payload_fields(payloads: Sequence[bytes], *, hexadecimal: bool) -> dict[str, list[Any]]:
+    """Return the column `payload` or `payload_hex`, or both if only some payloads are valid UTF-8."""
+    if not hexadecimal:
+        try:
+            return {"payload": list(map(bytes.decode, payloads))}
+        except UnicodeDecodeError:
+            pass
+        texts = list(map(_text_of, payloads))
+        if texts.count(None) < len(texts):
+            pairs = zip(payloads, texts, strict=True)
+            digits = [payload.hex() if text is None else None for payload, text in pairs]
+            return {"payload": texts, "payload_hex": digits}
+    return {"payload_hex": list(map(bytes.hex, payloads))}
 
 
 def _text_of(payload: bytes) -> str | None:

@@ -216,7 +216,8 @@ class _LedgerLog(_Log):
         reader = self._readers.get(self._ledger_id)
         if reader is None or reader.deleted:
             return "deleted"
-        return count_of(reader.last_add_confirmed + 1, "entry")
+        entries = count_of(reader.last_add_confirmed + 1, "entry")
+        return entries if reader.closed else f"{entries} confirmed"
 
     def parse_position(self, text: str) -> Dlsn:
         found = _ENTRY_LABEL.fullmatch(text.strip().replace(",", ""))

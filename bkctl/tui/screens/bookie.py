@@ -14,6 +14,7 @@ from bkctl.tui import numbers
 from bkctl.tui.actions import Selection
 from bkctl.tui.bookie_text import directory_state_text, maintenance_text, scrub_text
 from bkctl.tui.disk_usage import OUT_OF_SERVICE, used_ratio
+from bkctl.tui.equivalents import Equivalent
 from bkctl.tui.frame import Frame, disk_bar, state_text
 from bkctl.tui.graph_panel import GraphPanel, plot_traffic
 from bkctl.tui.palette import Palette
@@ -58,8 +59,8 @@ class BookieView(View):
         self.set_class(self.size.height >= 32, "tall")
 
     @property
-    def command(self) -> str:
-        return f"bkctl bookie show {self.subject}"
+    def equivalent(self) -> Equivalent:
+        return Equivalent.of("bookie", "show", self.subject)
 
     @property
     def bookie(self) -> Bookie | None:

@@ -9,10 +9,18 @@ from bkctl.monitoring.snapshot import Bookie, BookieStatistics
 from bkctl.tui import graphs, numbers
 from bkctl.tui.bookie_text import note_text
 from bkctl.tui.disk_usage import fullest
+from bkctl.tui.equivalents import ListCommand
 from bkctl.tui.failures import state_of
 from bkctl.tui.frame import Frame, disk_bar, state_text
 from bkctl.tui.palette import Palette
 from bkctl.tui.table import Column, RowTable
+
+BOOKIE_LIST: ListCommand[Bookie] = ListCommand(
+    ("bookie", "list"),
+    lambda bookie: {"bookie_id": bookie.bookie_id},
+    {"bookie": "bookie_id"},
+    layout=("-o", "wide"),
+)
 
 _SPARK = 12  # characters of a sparkline
 

@@ -5,8 +5,9 @@ from typing import ClassVar
 from textual.app import ComposeResult
 
 from bkctl.monitoring.snapshot import Bookie
+from bkctl.tui.equivalents import Equivalent
 from bkctl.tui.frame import Frame
-from bkctl.tui.screens.bookie_table import BookieTable
+from bkctl.tui.screens.bookie_table import BOOKIE_LIST, BookieTable
 from bkctl.tui.screens.view import Target, View
 
 
@@ -23,8 +24,8 @@ class Bookies(View):
         return self.query_one(BookieTable)
 
     @property
-    def command(self) -> str:
-        return "bkctl bookie list -o wide"
+    def equivalent(self) -> Equivalent:
+        return BOOKIE_LIST.for_table(self.table)
 
     def draw(self, frame: Frame) -> None:
         self.table.draw(frame, frame.snapshot.bookies)

@@ -14,6 +14,7 @@ from bkctl.tui import numbers
 from bkctl.tui.actions import Selection
 from bkctl.tui.bookie_text import directory_state_text, scrub_text
 from bkctl.tui.disk_usage import OUT_OF_SERVICE, used_ratio
+from bkctl.tui.equivalents import Equivalent, ListCommand
 from bkctl.tui.frame import Frame, disk_bar
 from bkctl.tui.palette import Palette
 from bkctl.tui.panel import Panel
@@ -51,6 +52,29 @@ def disks_of(bookie: Bookie) -> list[Disk]:
     if space is None:
         return []
     return [Disk(bookie, Directory(_ALL, "ledgers", space.total_bytes, space.free_bytes))]
+
+
+def _disk_identity(disk: Disk) -> dict[str, str] | None:
+    if disk.directory.kind != "ledgers" or disk.directory.path == _ALL or disk.state == "unknown":
+        return None
+    return {"bookie_id": disk.bookie.bookie_id, "path": disk.directory.path}
+
+
+_DISK_LIST = ListCommand(
+    ("disk", "list"),
+    _disk_identity,
+    {
+        "bookie": "bookie_id",
+        "path": "path",
+        "used": "used_ratio",
+        "free": "free_bytes",
+        "size": "total_bytes",
+    },
+    omits="journal and index directories, and those that no admin service reports",
+)
+_GC_LIST: ListCommand[Bookie] = ListCommand(
+    ("gc", "status"), lambda bookie: {"bookie_id": bookie.bookie_id}, {"bookie": "bookie_id"}
+)
 
 
 class Disks(View):
@@ -104,8 +128,15 @@ class Disks(View):
         return self.query_one("#disks", RowTable)
 
     @property
-    def command(self) -> str:
-        return "bkctl gc status"
+    def equivalent(self) -> Equivalent:
+        collections: RowTable[Bookie] = self.query_one("#gc", RowTable)
+        if self.table_in_use is collections:
+            return (
+                _GC_LIST.for_rows(collections.rows)
+                if self._lacks_bookies(collections)
+                else _GC_LIST.for_table(collections)
+            )
+        return _DISK_LIST.for_table(self.table)
 
     def draw(self, frame: Frame) -> None:
         palette, bookies = frame.palette, frame.snapshot.bookies
@@ -133,6 +164,9 @@ class Disks(View):
         if isinstance(row, Disk):
             return {"bookie_id": row.bookie.bookie_id, **to_document(row.directory)}
         return {"bookie_id": row.bookie_id, **to_document(_gc(row)), "scrub": to_document(row.scrub)}
+
+    def _lacks_bookies(self, table: RowTable[Bookie]) -> bool:
+        return self.frame is not None and table.total < len(self.frame.snapshot.bookies)
 
     def _scrub_column(self) -> Column[Bookie]:
         def text(bookie: Bookie) -> Text:

@@ -1,6 +1,5 @@
 """The screens that browse the entries of one ledger or the records of one stream."""
 
-import shlex
 from collections.abc import Sequence
 from typing import Any, ClassVar
 
@@ -11,6 +10,7 @@ from bkctl.tui import entry_browser
 from bkctl.tui.actions import Selection
 from bkctl.tui.entry_browser import EntryBrowser
 from bkctl.tui.entry_table import EntryTable, item_document
+from bkctl.tui.equivalents import Equivalent
 from bkctl.tui.frame import Frame
 from bkctl.tui.screens.view import View
 from bkctl.tui.table import RowTable
@@ -48,9 +48,10 @@ class Entries(View):
         return True
 
     @property
-    def command(self) -> str:
+    def equivalent(self) -> Equivalent:
         item = self.table.chosen
-        return f"bkctl ledger read {self.subject}{'' if item is None else f':{item.position.entry_id}'}"
+        entries = self.subject if item is None else f"{self.subject}:{item.position.entry_id}"
+        return Equivalent.of("ledger", "read", entries)
 
     @property
     def status(self) -> str:
@@ -93,6 +94,6 @@ class Records(Entries):
     HELP = Entries.HELP.replace("entries", "records").replace("entry", "record").replace("ledger", "stream")
 
     @property
-    def command(self) -> str:
+    def equivalent(self) -> Equivalent:
         item = self.table.chosen
-        return shlex.join(["bkctl", "log", "read", self.subject, *(("--from", item.label) if item else ())])
+        return Equivalent.of("log", "read", self.subject, *(("--from", item.label) if item else ()))

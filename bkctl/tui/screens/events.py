@@ -1,5 +1,6 @@
 """The screen that lists the newest events."""
 
+from collections.abc import Sequence
 from typing import Any, ClassVar
 
 from rich.text import Text
@@ -8,13 +9,16 @@ from textual.app import ComposeResult
 from bkctl.filters.values import ValueType
 from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import Event, Severity
+from bkctl.runtime.timestamps import iso_time
 from bkctl.tui import numbers
+from bkctl.tui.equivalents import Equivalent, ListCommand
 from bkctl.tui.frame import Frame
 from bkctl.tui.palette import SEVERITY_SIGNS, Palette
 from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
 
 _RANKS = {"error": 0, "warning": 1, "info": 2}
+_OBSERVED = "the events that only this view has observed"
 
 
 class Events(View):
@@ -34,8 +38,11 @@ class Events(View):
         )
 
     @property
-    def command(self) -> str:
-        return "bkctl events --follow"
+    def equivalent(self) -> Equivalent:
+        table = self.table
+        is_complete = not table.is_filtered and table.sort_key in ("number", "ago")
+        order = "-time" if table.descending else "time"
+        return events_equivalent([event for _, event in table.rows], order if is_complete else None)
 
     @property
     def table(self) -> RowTable[tuple[int, Event]]:
@@ -76,6 +83,29 @@ class Events(View):
             ),
             Column("text", "WHAT", 40, lambda item: item[1].text, flexible=True, width_max=200),
         ]  # fmt: skip
+
+
+def events_equivalent(events: Sequence[Event], order: str | None) -> Equivalent:
+    """Return the command that lists those of the events that are stored, which are the ones with a host.
+
+    `order` is the value of --sort if these are all recent events by time, and None if they are a selection.
+    """
+    stored_ms = [event.time_ms for event in events if event.host]
+    words = ("events", "--since", iso_time(min(stored_ms, default=0)), "--no-ledgers", "--filter", "host!=-")
+    if order is None:
+        return ListCommand(words, _identity, omits=_OBSERVED).for_rows(events)
+    remark = f"It omits {_OBSERVED}." if len(stored_ms) < len(events) else ""
+    if not stored_ms:
+        return Equivalent.of("events", "--follow", remark=remark)
+    return Equivalent.of(*words, "--sort", order, remark=remark)
+
+
+def _identity(event: Event) -> dict[str, str] | None:
+    return (
+        {"time": iso_time(event.time_ms), "kind": event.kind, "subject": event.subject}
+        if event.host
+        else None
+    )
 
 
 def event_target(event: Event) -> Target | None:

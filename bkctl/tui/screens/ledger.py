@@ -13,6 +13,7 @@ from bkctl.tui import entry_browser, numbers, ribbon
 from bkctl.tui.actions import Selection
 from bkctl.tui.entry_browser import EntryBrowser
 from bkctl.tui.entry_table import item_document
+from bkctl.tui.equivalents import Equivalent, ListCommand
 from bkctl.tui.failures import state_of
 from bkctl.tui.frame import Frame, state_text
 from bkctl.tui.host import TopHost
@@ -114,8 +115,21 @@ class LedgerScreen(View):
         return self.query_one("#replicas", RowTable)
 
     @property
-    def command(self) -> str:
-        return f"bkctl ledger replicas {self.subject}"
+    def equivalent(self) -> Equivalent:
+        if self._browser.has_focus_within and (item := self._browser.table.chosen) is not None:
+            return Equivalent.of("ledger", "read", f"{self.subject}:{item.position.entry_id}")
+        segments: RowTable[SegmentView] = self.query_one("#segments", RowTable)
+        if self.table_in_use is segments:
+            return ListCommand[SegmentView](
+                ("ledger", "show", self.subject),
+                lambda segment: {"first_entry_id": segment.first_entry_id},
+                path="items[0].segments",
+            ).for_table(segments)
+        return ListCommand[ReplicaView](
+            ("ledger", "replicas", self.subject),
+            lambda replica: {"bookie_id": replica.bookie_id},
+            {"bookie": "bookie_id"},
+        ).for_table(self.table)
 
     @property
     def status(self) -> str:
@@ -261,8 +275,8 @@ def _facts(
     yield _line(
         palette,
         ("state", Text(row.state.lower(), style)),
-        ("entries", numbers.whole(view.last_entry_id + 1)),
-        ("size", numbers.size(row.length_bytes)),
+        ("entries", _entries_text(view)),
+        *((("size", numbers.size(row.length_bytes)),) if row.state == "CLOSED" else ()),
         *((("rate", f"{numbers.count(rate)}/s"),) if rate is not None else ()),
         *((("owner", row.owner),) if row.owner else ()),
     )
@@ -276,6 +290,18 @@ def _facts(
     custom = ", ".join(f"{key}={value}" for key, value in view.custom_metadata.items())
     trouble = "" if reading is None else frame.error_text(reading)
     yield Text(trouble, palette.error) if trouble else _line(palette, ("custom", custom or "-"))
+
+
+def _entries_text(view: LedgerView) -> str:
+    """Format the number of entries, of which the LAC of an open ledger is only a lower bound."""
+    count = numbers.whole(view.last_entry_id + 1)
+    if view.row.state == "CLOSED":
+        return count
+    lacs = [replica.lac.value for replica in view.replicas if replica.bookie_id in view.row.bookies]
+    if view.last_entry_id < 0 and all(lac is None for lac in lacs):
+        return "unknown"
+    confirmed = f"at least {count} confirmed" if None in lacs else f"{count} confirmed"
+    return f"{confirmed}, {view.beyond_lac:,} beyond the LAC" if view.beyond_lac else confirmed
 
 
 def _line(palette: Palette, *facts: tuple[str, str | Text]) -> Text:

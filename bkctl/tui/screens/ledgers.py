@@ -6,37 +6,17 @@ from typing import ClassVar
 from rich.text import Text
 from textual.app import ComposeResult
 
-from bkctl.filters.search import split_inverse
-from bkctl.monitoring.ledger_filter import parse_ledger_filter
-from bkctl.monitoring.ledger_scan import SORT_KEYS, WINDOW_MAX
+from bkctl.filters.conditions import UNKNOWN
+from bkctl.monitoring.ledger_filter import ledger_test, query_of
+from bkctl.monitoring.ledger_scan import SORT_KEYS, WINDOW_MAX, sort_ledgers
 from bkctl.monitoring.snapshot import LedgerPage, LedgerQuery, LedgerRow
+from bkctl.runtime.timestamps import now_ms
 from bkctl.tui import numbers
+from bkctl.tui.equivalents import Equivalent, ledgers_by_query
 from bkctl.tui.frame import Frame
 from bkctl.tui.palette import Palette
 from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
-
-_STATES = {"open": "OPEN", "in_recovery": "IN_RECOVERY", "closed": "CLOSED"}
-
-
-def query_of(text: str, query: LedgerQuery) -> LedgerQuery:
-    """Convert a filter line to a query. It accepts `bookie=…` and all terms of `ledger_filter`.
-
-    Raises BadInputError.
-    """
-    wanted, inverse = split_inverse(text)
-    state, bookie_id, words = "", "", []
-    for word in wanted.split():
-        key, separator, value = word.partition("=")
-        if key == "state" and value.lower() in _STATES and not state:
-            state = _STATES[value.lower()]
-        elif separator and key == "bookie":
-            bookie_id = value
-        else:
-            words.append(word)
-    parse_ledger_filter(" ".join(words), 0)  # so that the user sees an error before the scan starts
-    inverse = inverse and bool(wanted)
-    return replace(query, state=state, bookie_id=bookie_id, text=" ".join(words), inverse=inverse, offset=0)
 
 
 class Ledgers(View):
@@ -52,6 +32,7 @@ class Ledgers(View):
     def __init__(self, subject: str = "") -> None:
         super().__init__(subject)
         self.asked = LedgerQuery(bookie_id=subject)
+        self._matches = ledger_test(self.asked, now_ms())
 
     def compose(self) -> ComposeResult:
         yield RowTable(
@@ -61,6 +42,7 @@ class Ledgers(View):
             sorts=list(SORT_KEYS),
             empty="loading …",
             alarm=self._is_under_replicated,
+            on_other_page=self._is_on_other_page,
         )
 
     @property
@@ -72,13 +54,8 @@ class Ledgers(View):
         return f"bookie={self.subject}" if self.subject else ""
 
     @property
-    def command(self) -> str:
-        words = ["bkctl ledger list"]
-        if self.asked.state:
-            words.append(f"--state {self.asked.state.lower()}")
-        if self.asked.bookie_id:
-            words.append(f"--bookie {self.asked.bookie_id}")
-        return " ".join(words)
+    def equivalent(self) -> Equivalent:
+        return ledgers_by_query(self.asked)
 
     @property
     def status(self) -> str:
@@ -107,6 +84,7 @@ class Ledgers(View):
 
     def filter_by(self, text: str) -> None:
         self.ask_for(query_of(text, self.asked))
+        self._matches = ledger_test(self.asked, now_ms())
 
     def on_row_table_sorted(self, message: RowTable.Sorted) -> None:
         message.stop()
@@ -123,6 +101,16 @@ class Ledgers(View):
 
     def target_of(self, row: LedgerRow) -> Target:
         return "ledger", str(row.ledger_id)
+
+    def _is_on_other_page(self, row: LedgerRow) -> bool:
+        """Return whether a ledger belongs before or after this page. If it belongs on it, it is gone."""
+        page = self._page
+        if page is None or not page.rows or not self._matches(row):
+            return False
+        first, _, last = sort_ledgers([page.rows[0], page.rows[-1], row], page.query)
+        if row is first:
+            return page.query.offset > 0
+        return row is last and page.query.offset + len(page.rows) < page.matched
 
     def _is_under_replicated(self, row: LedgerRow) -> bool:
         return self.frame is not None and self.frame.failures.is_under_replicated(row)
@@ -144,9 +132,7 @@ class Ledgers(View):
                 "quorums", "E/Qw/Qa", 7, lambda r: r.ensemble_size,
                 lambda r, p, w: f"{r.ensemble_size}/{r.write_quorum_size}/{r.ack_quorum_size}", rank=4,
             ),
-            Column(
-                "entries", "ENTRIES", 9, _entries, lambda r, p, w: numbers.whole(_entries(r), w), right=True,
-            ),
+            Column("entries", "ENTRIES", 9, _entries, _entries_cell, right=True),
             Column(
                 "rate", "+/s", 5, lambda r: r.entries_per_second,
                 lambda r, p, w: Text(numbers.count(r.entries_per_second), p.adds), right=True, rank=3,
@@ -174,4 +160,13 @@ class Ledgers(View):
 def _entries(row: LedgerRow) -> int | None:
     """Return the number of entries, as far as it is known."""
     last = row.last_entry_id if row.last_entry_id is not None else row.lac
-    return None if last is None else last + 1
+    if last is None or (last < 0 and row.state != "CLOSED"):  # it may have entries beyond its LAC
+        return None
+    return last + 1
+
+
+def _entries_cell(row: LedgerRow, _palette: Palette, width: int) -> str:
+    count = _entries(row)
+    if count is None:
+        return UNKNOWN
+    return numbers.whole(count, width) if row.state == "CLOSED" else f"{numbers.whole(count, width - 1)}+"

@@ -14,15 +14,16 @@ from bkctl.monitoring.causes import Incident, incidents_of
 from bkctl.monitoring.event_log import is_routine
 from bkctl.monitoring.history import CLUSTER
 from bkctl.monitoring.serialization import to_document
-from bkctl.monitoring.snapshot import Bookie, Event, LedgerRow, Severity, Snapshot
+from bkctl.monitoring.snapshot import Bookie, Event, LedgerRow, Problem, Severity, Snapshot
 from bkctl.tui import numbers
+from bkctl.tui.equivalents import Equivalent, ListCommand, ledgers_by_id
 from bkctl.tui.frame import Frame
 from bkctl.tui.graph_panel import GraphPanel, plot_traffic
 from bkctl.tui.palette import SEVERITY_SIGNS, Palette
 from bkctl.tui.panel import Panel
-from bkctl.tui.screens.bookie_table import BookieTable
+from bkctl.tui.screens.bookie_table import BOOKIE_LIST, BookieTable
 from bkctl.tui.screens.cluster_facts import fact_line, fact_lines
-from bkctl.tui.screens.events import event_target, is_failure
+from bkctl.tui.screens.events import event_target, events_equivalent, is_failure
 from bkctl.tui.screens.overview_layout import BOXED_FROM, WIDE_FROM, divide
 from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
@@ -31,6 +32,7 @@ _BOOKIE_COLUMNS = ("bookie", "state", "disk", "adds", "trend", "reads", "p99", "
 _TWO_GRAPH_ROWS_FROM = 16  # lines
 _CRUMB_WIDTH = 13  # the part of the status line that the screen's name takes
 _SEVERITY_RANKS = {Severity.ERROR: 0, Severity.WARNING: 1}
+_PROBLEM_LIST: ListCommand[Problem] = ListCommand(("health",), lambda problem: {"code": problem.code})
 
 
 class Overview(View):
@@ -56,7 +58,7 @@ class Overview(View):
     Overview.wide.boxed #facts { display: block; }
     Overview #bottom { height: 1fr; }
     Overview.wide #bottom { layout: horizontal; }
-    Overview.wide #ledgers { width: 11fr; }
+    Overview.wide #ledgers { width: 12fr; }
     Overview.wide #events { width: 8fr; }
     """
 
@@ -109,8 +111,18 @@ class Overview(View):
         return [("P", "problem")] if self.frame is not None and self.frame.snapshot.problems else []
 
     @property
-    def command(self) -> str:
-        return "bkctl cluster status"
+    def equivalent(self) -> Equivalent:
+        table: RowTable[Any] = self.table_in_use or self.table
+        match table.id:
+            case "problems":
+                return _PROBLEM_LIST.for_rows([problem for row in table.rows for problem in row.problems])
+            case "ledgers":
+                return ledgers_by_id([row.ledger_id for row in table.rows])
+            case "events":
+                return events_equivalent(table.rows, None if table.sort_key else "-time")
+        if table.is_filtered or table.sort_key:
+            return BOOKIE_LIST.for_table(table)
+        return Equivalent.of("cluster", "status")
 
     @property
     def status(self) -> Text | str:
@@ -222,7 +234,10 @@ class Overview(View):
                 lambda r, p, w: Text(f"{r.ensemble_size}/{r.write_quorum_size}/{r.ack_quorum_size}", p.muted),
                 rank=4, filtered=lambda r: f"{r.ensemble_size}/{r.write_quorum_size}/{r.ack_quorum_size}",
             ),
-            Column("bookies", "ENSEMBLE", 42, lambda r: " ".join(r.bookies), flexible=True, names=True),
+            Column(
+                "bookies", "ENSEMBLE", 42, lambda r: " ".join(r.bookies), flexible=True, names=True,
+                in_full=True,
+            ),
             Column(
                 "owner", "OWNER", 12, lambda r: r.owner or None,
                 lambda r, p, w: Text(numbers.tail(r.owner or "-", w), p.muted),

@@ -15,6 +15,7 @@ from bkctl.monitoring.remedies import AffectedLedger, Remedy, affected_bookie, n
 from bkctl.monitoring.snapshot import LedgerQuery, Problem
 from bkctl.runtime.text import one_line
 from bkctl.tui.actions import Action, Danger, Selection
+from bkctl.tui.equivalents import Equivalent, ledgers_by_id
 from bkctl.tui.frame import Frame
 from bkctl.tui.host import TopHost
 from bkctl.tui.palette import SEVERITY_SIGNS, Palette
@@ -63,9 +64,11 @@ class ProblemView(View):
         return ""
 
     @property
-    def command(self) -> str:
+    def equivalent(self) -> Equivalent:
+        if self._ledgers.has_focus:
+            return ledgers_by_id([row.ledger_id for row in self._ledgers.rows])
         remedy = self._remedies.chosen
-        return "bkctl health --detail" if remedy is None else _command_of(remedy)
+        return Equivalent.of("health", "--detail") if remedy is None else Equivalent.of(*remedy.words)
 
     @property
     def selection(self) -> Selection | None:
@@ -154,10 +157,6 @@ def _finding(problem: Problem, palette: Palette) -> Text:
     return Text.assemble(
         (heading, palette.of_severity(problem.severity)), (one_line(problem.text), palette.text)
     )
-
-
-def _command_of(remedy: Remedy) -> str:
-    return shlex.join(["bkctl", *remedy.words])
 
 
 _REMEDY_COLUMNS: list[Column[Remedy]] = [

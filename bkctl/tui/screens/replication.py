@@ -11,8 +11,14 @@ from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import Shortener
 from bkctl.monitoring.history import CLUSTER
 from bkctl.monitoring.snapshot import Replication, ReplicationMarker, Snapshot
-from bkctl.monitoring.under_replication import describe_maintenance, describe_replication, under_replicated
+from bkctl.monitoring.under_replication import (
+    describe_maintenance,
+    describe_replication,
+    under_replicated,
+    unmarked_ledgers,
+)
 from bkctl.tui import numbers
+from bkctl.tui.equivalents import Equivalent, ListCommand, ledgers_by_id
 from bkctl.tui.frame import Frame
 from bkctl.tui.graph_panel import GraphPanel
 from bkctl.tui.palette import Palette, styled
@@ -21,17 +27,28 @@ from bkctl.tui.replication_text import autorecovery_text, time_remaining_text, u
 from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
 
+_MARKER_LIST: ListCommand[ReplicationMarker] = ListCommand(
+    ("autorecovery", "list"),
+    lambda marker: {"ledger_id": marker.ledger_id},
+    {"ledger": "ledger_id", "worker": "worker_id"},
+)
+
 
 class ReplicationView(View):
     """Shows the under-replicated ledgers and the workers that are re-replicating them."""
 
     HELP: ClassVar[str] = (
-        "Ledgers that the auditor has marked, and the workers that hold them. Enter opens one. If there "
-        "are very many, those being re-replicated and some others are listed."
+        "Under-replicated ledgers, and the workers that hold them. MARKED is `not yet` until the auditor has "
+        "marked one. Enter opens it. If there are very many, those being re-replicated and some others are "
+        "listed."
     )
     DEFAULT_CSS = """
     ReplicationView Horizontal { height: 9; }
     """
+
+    def __init__(self, subject: str = "") -> None:
+        super().__init__(subject)
+        self._unmarked_ids: set[int] = set()
 
     def compose(self) -> ComposeResult:
         with Horizontal():
@@ -50,15 +67,18 @@ class ReplicationView(View):
         return self.query_one(RowTable)
 
     @property
-    def command(self) -> str:
-        return "bkctl autorecovery list"
+    def equivalent(self) -> Equivalent:
+        table = self.table
+        if any(map(self._is_unmarked, table.rows)):  # `autorecovery list` has only the marked ledgers
+            return ledgers_by_id([row.ledger_id for row in table.rows])
+        return _MARKER_LIST.for_table(table)
 
     @property
     def status(self) -> Text | str:
-        replication = None if self.frame is None else self.frame.snapshot.replication.value
-        if replication is None or replication.mark_count <= len(replication.marks):
+        found = None if self.frame is None else under_replicated(self.frame.snapshot)
+        if found is None or found.ledgers <= self.table.total:
             return super().status
-        return f"{len(self.table.rows):,} of {replication.mark_count:,}{'' if replication.complete else '+'}"
+        return f"{len(self.table.rows):,} of {found.ledgers:,}{'' if found.complete else '+'}"
 
     def draw(self, frame: Frame) -> None:
         palette, reading = frame.palette, frame.snapshot.replication
@@ -69,10 +89,21 @@ class ReplicationView(View):
         self.query_one(GraphPanel).plot(frame, CLUSTER, colour)
         replication = reading.value
         self.table.empty = frame.error_text(reading) or _empty_text(frame.snapshot)
-        self.table.show(() if replication is None else replication.marks, palette)
+        marked = () if replication is None else replication.marks
+        # Once a bookie is audited, its ledgers without a marker have been repaired since the last scan.
+        audited = {bookie_id for marker in marked for bookie_id in marker.missing}
+        unmarked = [each for each in unmarked_ledgers(frame.snapshot) if not audited.issuperset(each.missing)]
+        self._unmarked_ids = {each.ledger_id for each in unmarked}
+        self.table.show(sorted([*marked, *unmarked], key=lambda each: each.ledger_id), palette)
 
     def target_of(self, row: ReplicationMarker) -> Target:
         return "ledger", str(row.ledger_id)
+
+    def _is_unmarked(self, row: ReplicationMarker) -> bool:
+        return row.ledger_id in self._unmarked_ids
+
+    def _marked_cell(self, row: ReplicationMarker, _palette: Palette, _width: int) -> str:
+        return "not yet" if self._is_unmarked(row) else numbers.span(self._ago_ms(row.marked_ms))
 
     def _ago_ms(self, time_ms: int | None) -> int | None:
         return None if time_ms is None or self.frame is None else self.frame.now_ms - time_ms
@@ -81,8 +112,7 @@ class ReplicationView(View):
         return [
             Column("ledger", "LEDGER", 10, lambda m: m.ledger_id, right=True, type=ValueType.NUMBER),
             Column(
-                "marked", "MARKED", 8, lambda m: self._ago_ms(m.marked_ms),
-                lambda m, p, w: numbers.span(self._ago_ms(m.marked_ms)), right=True,
+                "marked", "MARKED", 8, lambda m: self._ago_ms(m.marked_ms), self._marked_cell, right=True,
                 type=ValueType.MILLISECONDS,
             ),
             Column(

@@ -8,10 +8,15 @@ from textual.app import ComposeResult
 from bkctl.filters.values import ValueType
 from bkctl.monitoring.snapshot import StreamRow
 from bkctl.tui import numbers
+from bkctl.tui.equivalents import Equivalent, ListCommand
 from bkctl.tui.frame import Frame
 from bkctl.tui.palette import Palette
 from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
+
+_STREAM_LIST: ListCommand[StreamRow] = ListCommand(
+    ("log", "list"), lambda row: {"stream": row.name}, {"stream": "stream"}
+)
 
 
 class Streams(View):
@@ -32,8 +37,8 @@ class Streams(View):
         )
 
     @property
-    def command(self) -> str:
-        return "bkctl log list"
+    def equivalent(self) -> Equivalent:
+        return _STREAM_LIST.for_table(self.table)
 
     @property
     def table(self) -> RowTable[StreamRow]:

@@ -15,6 +15,7 @@ from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import LedgerQuery
 from bkctl.tui.actions import Action, Selection
 from bkctl.tui.actions import Target as Target
+from bkctl.tui.equivalents import Equivalent
 from bkctl.tui.frame import Frame
 from bkctl.tui.panel import Panel
 from bkctl.tui.table import RowTable
@@ -78,9 +79,9 @@ class View(Vertical):
         return None
 
     @property
-    def command(self) -> str:
-        """The bkctl command that prints the same information."""
-        return "bkctl top --once -o json"
+    def equivalent(self) -> Equivalent:
+        """The bkctl command that prints the same information, and the rows of the table in use."""
+        raise NotImplementedError
 
     @property
     def hints(self) -> Sequence[tuple[str, str]]:

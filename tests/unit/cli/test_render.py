@@ -271,13 +271,13 @@ def test_sorted_rows_beyond_the_limit_are_not_kept(sort: str) -> None:
     out = {}
     for limit in (None, 120):
         options = GlobalOptions(limit=limit, sort=sort, output=Output.JSONL)
-        writer = RowWriter("LedgerList", COLUMNS, options, stream=io.StringIO())
+        stream = io.StringIO()
+        writer = RowWriter("LedgerList", COLUMNS, options, stream=stream)
         for start in range(0, len(rows), 1000):
             writer.write(rows[start : start + 1000])
-            assert limit is None or len(writer._held) <= 6_000
+            assert limit is None or len(writer._selection._unsorted) <= 6_000
         writer.end()
-        assert isinstance(writer._stream, io.StringIO)
-        out[limit] = writer._stream.getvalue().splitlines()
+        out[limit] = stream.getvalue().splitlines()
     assert len(out[120]) == 120
     assert out[None][:120] == out[120]
 

@@ -77,7 +77,7 @@ def test_enter_goes_deeper_and_escape_comes_back_to_the_same_row(recording: Path
         await stage.press("2", "down", "down", "enter")
         assert stage.crumbs == "Bookies › Bookie 10.0.0.3:3181"
         await stage.press("l")
-        assert stage.crumbs == "Bookies › Bookie 10.0.0.3:3181 › Ledgers 10.0.0.3:3181"
+        assert stage.crumbs == "… › Ledgers 10.0.0.3:3181"
         await stage.press("escape")  # ends the filter for that bookie
         await stage.press("escape", "escape")
         assert stage.crumbs == "Bookies"
@@ -450,12 +450,12 @@ def test_pace_and_refresh_reach_the_feed(last: Snapshot) -> None:
     ("keys", "command"),
     [
         ("1", "bkctl cluster status"),
-        ("2", "bkctl bookie list -o wide"),
+        ("2", "bkctl bookie list --sort bookie_id -o wide"),
         ("3", "bkctl bookie show 10.0.0.1:3181"),
-        ("4", "bkctl ledger list"),
+        ("4", "bkctl ledger list --sort -state,-ledger_id"),
         ("5", f"bkctl ledger replicas {WATCHED}"),
-        ("6", "bkctl autorecovery list"),
-        ("7", "bkctl gc status"),
+        ("6", "bkctl autorecovery list --sort worker_id"),
+        ("7", "bkctl disk list --sort -used_ratio"),
         ("9", "bkctl events --follow"),
     ],
 )

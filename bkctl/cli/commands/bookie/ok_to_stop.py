@@ -11,6 +11,7 @@ from bkctl.cli.context import metadata_uri
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, RowWriter, emit
+from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.symbols import status_symbol
 from bkctl.operations.bookies.common import parse_bookie_ids
@@ -122,6 +123,10 @@ def ok_to_stop(
     reserves nothing; `bookie maintenance start` checks and reserves in one step.
     """
     uri, stopping = metadata_uri(), parse_bookie_ids(bookies)
+    options = global_options()
+    max_listed = options.limit or _SHOWN
+    if _is_report() and (options.filters or options.sort):
+        max_listed = sys.maxsize  # the selection must see all blocking ledgers before it is limited
     check = run_admin(
         uri,
         lambda admin, progress: admin.check_stop(
@@ -129,7 +134,7 @@ def ok_to_stop(
             for_restart=for_restart,
             ensemble_size=ensemble,
             trust_registration=trust_registration,
-            max_listed=global_options().limit or _SHOWN,
+            max_listed=max_listed,
             progress=progress,
         ),
     )
@@ -161,10 +166,15 @@ def _row(check: "StopCheck") -> dict[str, Any]:
     }
 
 
+def _is_report() -> bool:
+    options = global_options()
+    return options.output in (None, Output.TABLE) and not options.columns
+
+
 def _show(row: Mapping[str, Any], explain: bool) -> None:
     """Print a text report by default, and the usual output formats on request."""
     options = global_options()
-    if options.output not in (None, Output.TABLE) or options.columns:
+    if not _is_report():
         emit("BookieStopCheck", [row], _COLUMNS)
         return
     act = "restart" if row["for_restart"] else "stop"
@@ -193,6 +203,8 @@ def _show(row: Mapping[str, Any], explain: bool) -> None:
         writer = RowWriter("LedgerList", _LEDGER_COLUMNS, options, stream=sys.stdout)
         writer.write(shown)
         writer.end()
+    else:
+        warn_unused("because no ledger blocks the stop", ("--filter", "--sort"))
     if len(shown) < row["blocking"]:
         print(f"… and {row['blocking'] - len(shown):,} more; --limit shows them")
 

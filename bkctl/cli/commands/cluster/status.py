@@ -12,6 +12,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter, colored, emit, is_for_people, use_color
+from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots, take_snapshot
 from bkctl.errors import MetadataUnreachableError
 from bkctl.runtime.text import format_bytes, one_line
@@ -93,6 +94,7 @@ async def _watch(refresh_s: float) -> None:
     writer = None
     if not _as_screen():
         writer = RowWriter("ClusterStatus", _COLUMNS, global_options(), stream=sys.stdout)
+        warn_if_held_back()
     screens = 0
     async with aclosing(poll_snapshots(refresh_s, history=True)) as snapshots:
         async for snapshot in snapshots:
@@ -117,7 +119,10 @@ async def _watch(refresh_s: float) -> None:
 
 def _as_screen() -> bool:
     options = global_options()
-    return options.output is None and not (options.columns or options.filters or options.sort)
+    shapes_rows = (
+        options.columns or options.filters or options.sort or options.no_headers
+    )  # --limit counts screens
+    return options.output is None and not shapes_rows
 
 
 def _colored() -> bool:

@@ -13,6 +13,7 @@ from bkctl.cli.description import Description, emit_descriptions, fields_of
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.shared.cookie_lookup import fetch_cookie
 from bkctl.cli.traits import Traits
@@ -113,6 +114,7 @@ def show(
         assert bookie is not None
         where, data = f"the cookie of {bookie}", run(_stored(metadata_uri(), bookie)).value
     if raw:
+        warn_unused("with --raw")
         sys.stdout.flush()
         sys.stdout.buffer.write(data)
         return

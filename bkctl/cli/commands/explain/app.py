@@ -20,6 +20,7 @@ from bkctl.cli.exit_codes import (
 )
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
+from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
@@ -76,8 +77,7 @@ def explain(
             raise BadInputError(f"no such option '{code}'; see 'bkctl explain --help'")
         if not found:
             raise NotFoundError(f"no code '{code}'; 'bkctl explain' lists all")
-    options = global_options()
-    if code is None or options.output is not None or options.columns:
+    if code is None or global_options().output is not None or has_row_options():
         rows = [{key: value for key, value in asdict(each).items() if key != "also"} for each in found]
         emit("ExplanationList", rows, _COLUMNS)
     else:

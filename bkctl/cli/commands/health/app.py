@@ -14,6 +14,7 @@ from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit, is_for_people
+from bkctl.cli.rows.options import has_row_options, warn_unused
 from bkctl.cli.shared.health_report import (
     HealthReport,
     build_report,
@@ -123,6 +124,8 @@ def health(
     if codes or explain is not None:
         _emit_explanations(explain)
         return
+    if form is not None:
+        warn_unused("with --format")
     if form is Format.NAGIOS:
         raise typer.Exit(_nagios(mute or [], unmute or [], no_ledgers=no_ledgers))
     report = _report(mute or [], unmute or [], no_ledgers=no_ledgers)
@@ -130,21 +133,17 @@ def health(
         from bkctl.cli.shared.health_formats import prometheus_text
 
         sys.stdout.write(prometheus_text(report))
-    elif is_for_people() and not (detail or _selects_rows()) and _is_only_stopped(report):
+    elif is_for_people() and not (detail or has_row_options()) and _is_only_stopped(report):
         sys.stdout.write(f"{report.stopped}\n")
     else:
         rows = list(_rows(report, detail=detail))
         for_people = global_options().output is None and not global_options().columns
-        if rows or not for_people:
+        if rows or not for_people or has_row_options():
             emit("HealthProblemList", rows, _COLUMNS)
         _summarize(report)
         if for_people:
             _print_next_steps(report)
     raise typer.Exit(report.exit_code)
-
-
-def _selects_rows() -> bool:
-    return bool(global_options().columns or global_options().filters)
 
 
 def _is_only_stopped(report: HealthReport) -> bool:

@@ -13,6 +13,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.symbols import status_symbol
 from bkctl.filters.quantities import parse_duration_s
 from bkctl.runtime.connection_errors import not_responding
@@ -82,7 +83,7 @@ def diagnose(
     ledger_id, watch_s = parse_ledger_id(ledger), parse_duration_s(watch)
     facts = run(_facts(metadata_uri(), ledger_id, read_password(password_file), watch_s))
     found = _advise_start(facts, diagnosis.diagnose(facts))
-    if global_options().output in (None, Output.TABLE, Output.WIDE) and not global_options().columns:
+    if global_options().output in (None, Output.TABLE, Output.WIDE) and not has_row_options():
         sys.stdout.writelines(f"{line}\n" for line in _lines(facts, found))
     else:
         emit("LedgerDiagnosis", [_row(facts, found)], _COLUMNS)

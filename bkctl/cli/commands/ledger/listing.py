@@ -1,6 +1,7 @@
 """`bkctl ledger list`: lists or counts ledgers."""
 
 import sys
+from collections.abc import Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -11,7 +12,7 @@ from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import listing_events
-from bkctl.cli.options import Output, global_options
+from bkctl.cli.options import global_options
 from bkctl.cli.render import RowCounter, RowWriter, emit_count, row_filters
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.ledger_rows import (
@@ -33,7 +34,13 @@ if TYPE_CHECKING:
     from bkctl.streams.owners import StreamOwner
 
 
-@Traits(watch=True, columns=lambda: LEDGER_COLUMNS)
+_COLUMNS = [*LEDGER_COLUMNS, *STREAM_COLUMNS]
+_BRIEF_KEYS = [column.key for column in _COLUMNS if not column.wide]
+
+_LedgerTest = Callable[[LedgerId, LedgerMetadata, "StreamOwner | None"], bool]
+
+
+@Traits(watch=True, columns=lambda: _COLUMNS)
 def list_(
     state: Annotated[
         str | None,
@@ -53,6 +60,10 @@ def list_(
         str | None,
         typer.Option("--older-than", metavar="DURATION", help="Only ledgers created longer ago: 12h, 30d."),
     ] = None,
+    match: Annotated[
+        str | None,
+        typer.Option("--match", metavar="LINE", help="Only ledgers that this filter line of 'top' selects."),
+    ] = None,
     count: Annotated[bool, typer.Option("--count", help="Print only their number.")] = False,
 ) -> None:
     """List ledgers in ascending order of their ids.
@@ -64,7 +75,7 @@ def list_(
 
     `owner` is the ledger's stream, or else the application that its custom metadata names. Pulsar's ledgers
     also have `component`, `topic` and `subscription`, and those of streams have `stream`, `namespace` and
-    `stream_segment`.
+    `stream_segment`. The last entry and the size are unknown until a ledger is closed.
     """
     pairs = parse_custom_metadata(meta)
     if len(pairs) < len(set(meta or ())):
@@ -72,8 +83,9 @@ def list_(
     wanted = LedgerFilter.of(state, bookie, pairs)
     # The unit is required, because `30` that was meant as days would select almost everything.
     age_ms = None if older_than is None else parse_duration_ms(older_than, bare_unit=None)
-    if not count or row_filters(global_options(), "count"):
-        run(_list(metadata_uri(), wanted, age_ms, count=count))
+    test = None if match is None else _parse_match(match)
+    if not count or test is not None or row_filters(global_options(), "count"):
+        run(_list(metadata_uri(), wanted, age_ms, test, count=count))
         return
     found = run_admin(
         metadata_uri(),
@@ -86,26 +98,45 @@ def list_(
         raise typer.Exit(ExitCode.PARTIAL)
 
 
+def _parse_match(line: str) -> _LedgerTest:
+    """Return the test that the ledger screen of `top` applies for a filter line. Raises BadInputError."""
+    from bkctl.filters.search import split_inverse
+    from bkctl.monitoring import ledger_filter, ledger_scan
+    from bkctl.monitoring.snapshot import LedgerQuery
+    from bkctl.monitoring.stream_ledgers import describe_stream
+    from bkctl.runtime.timestamps import now_ms
+
+    terms, _ = split_inverse(line.strip())
+    if not terms:  # an unset variable must not select all ledgers
+        raise BadInputError("--match is empty; give words or conditions, such as 'orders size>1G'")
+    matches = ledger_filter.ledger_test(ledger_filter.query_of(line, LedgerQuery()), now_ms())
+
+    def test(ledger_id: LedgerId, metadata: LedgerMetadata, stream: "StreamOwner | None") -> bool:
+        return matches(ledger_scan.ledger_row(ledger_id, metadata, describe_stream(stream)))
+
+    return test
+
+
 def _full_row(ledger_id: LedgerId, metadata: LedgerMetadata, stream: "StreamOwner | None") -> dict[str, Any]:
     return with_stream(ledger_row(ledger_id, metadata), stream)
 
 
-async def _list(uri: str, wanted: LedgerFilter, age_ms: int | None, *, count: bool) -> None:
+async def _list(
+    uri: str, wanted: LedgerFilter, age_ms: int | None, test: _LedgerTest | None, *, count: bool
+) -> None:
     from bkctl.streams.owners import stream_owners
 
     options = global_options()
-    columns = [*LEDGER_COLUMNS, *STREAM_COLUMNS]
     writer = (
-        RowCounter("LedgerCount", "count", columns, options)
+        RowCounter("LedgerCount", "count", _COLUMNS, options)
         if count
-        else RowWriter("LedgerList", columns, options, stream=sys.stdout, empty="no ledgers")
+        else RowWriter("LedgerList", _COLUMNS, options, stream=sys.stdout, empty="no ledgers")
     )
     skipped = SkippedLedgers()
-    by_name = options.output is Output.NAME and not options.filters and not options.sort
     async with metadata_store(uri) as store:
         wanted = await wanted.older_than(age_ms, store)
         with listing_events(waits=writer.waits) as events:
-            if by_name and wanted.selects_all:
+            if wanted.selects_all and test is None and writer.needs_only("ledger_id"):
                 with report_step(events, "ledgers", None) as update:
                     listed = 0
                     async for ledger_ids in store.ledgers.ranges(skipped.stray):
@@ -116,9 +147,11 @@ async def _list(uri: str, wanted: LedgerFilter, age_ms: int | None, *, count: bo
                             break
             else:
                 streams = await stream_owners(store.tree, store.root)
-                row = brief_ledger_row if writer.is_brief else _full_row
+                row = brief_ledger_row if writer.needs_only(*_BRIEF_KEYS) else _full_row
                 async with aclosing(select_ledgers(store.ledgers, wanted, skipped, events)) as groups:
                     async for group in groups:
+                        if test is not None:
+                            group = [(i, each) for i, each in group if test(i, each, streams.get(i))]
                         writer.write([row(i, metadata, streams.get(i)) for i, metadata in group])
                         if writer.full:
                             break

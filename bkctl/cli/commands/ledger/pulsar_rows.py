@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from bkctl.cli.commands.ledger.sinks import RowSink
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS, preview
+from bkctl.cli.shared.payload_sinks import payload_fields
 from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.pulsar.compression import DecodeLimitError
 from bkctl.pulsar.entry_rows import EntryDecoder
@@ -63,8 +64,8 @@ class PulsarSink(RowSink):
     def _of(self, entry_id: int, payload: bytes) -> Iterator[Row]:
         common: dict[str, Any] = dict.fromkeys(column.key for column in _COLUMNS)
         common |= {"entry_id": entry_id, "length": len(payload)}
-        if self._marked:
-            common["confirmed"] = self.confirmed
+        if self.entries.marked:
+            common["confirmed"] = self.entries.confirmed
         try:
             for row in self._decoder.rows(payload):
                 if isinstance(row.get("payload"), bytes):
@@ -76,4 +77,5 @@ class PulsarSink(RowSink):
             yield common | self._payload(payload) | {"error": str(error)}
 
     def _payload(self, payload: bytes) -> dict[str, Any]:
-        return {key: value for key, (value,) in self._payload_fields([payload]).items()}
+        fields = payload_fields([payload], hexadecimal=self._hexadecimal)
+        return {key: value for key, (value,) in fields.items()}

@@ -22,6 +22,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.next_steps import suggest_diagnosis
+from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
@@ -141,7 +142,7 @@ def _sink_factory(
         if rows is not None:
             return rows
         if raw:
-            return RawSink(framing, UnterminatedLines.of(metadata))
+            return RawSink(framing, UnterminatedLines.of(metadata), marked=marked)
         from bkctl.cli.commands.ledger.pulsar_rows import pulsar_sink
 
         return await pulsar_sink(client, metadata, hexadecimal=hexadecimal, marked=marked)
@@ -214,8 +215,7 @@ async def _print_with_unconfirmed(
     confirmed = end if wanted.last is None else EntryId(min(end, wanted.last))
     if wanted.first <= confirmed:
         await _print_range(reader, wanted.first, confirmed, sink)
-    if isinstance(sink, RowSink):
-        sink.confirmed = False
+    sink.entries.confirmed = False
     next_id = max(wanted.first, end + 1)
     while not sink.full and (wanted.last is None or next_id <= wanted.last):
         try:
@@ -273,6 +273,8 @@ async def _tail(
     async with await BookKeeper.connect(uri) as client:
         reader = await open_reader(client, ledger_id, password, follows=True)
         sink = await sink_of(client, reader.metadata)
+        if not reader.closed:
+            warn_if_held_back()
         if first is None:
             first = max(0, reader.last_add_confirmed + 1 - count)
         async with aclosing(reader.tail(EntryId(first))) as entries:

@@ -14,6 +14,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.rows.options import has_row_options
 from bkctl.errors import BadInputError, NoSuchEntryError, ReadError
 from bkctl.formats.loss_record import LossRecord
 from bkctl.runtime.connection_errors import describe_unresponsive, strip_bookie_prefix
@@ -210,7 +211,7 @@ def _emit_heat_map(survey: "ReplicaSurvey") -> None:
     from bkctl.cli.commands.ledger import heat_map
 
     views = heat_map.views(survey)
-    if global_options().output in (None, Output.TABLE, Output.WIDE):
+    if global_options().output in (None, Output.TABLE, Output.WIDE) and not has_row_options():
         sys.stdout.writelines(f"{line}\n" for line in heat_map.lines(survey, views))
         return
     rows: list[dict[str, Any]] = [

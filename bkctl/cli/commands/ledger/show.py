@@ -104,13 +104,12 @@ async def _read_bookies(
 
 
 def _describe(row: Row, found: _Found) -> Description:
-    last, lac = row["last_entry_id"], found.lacs.get(row["ledger_id"])
-    size = None if last is None else f"{count_of(last + 1, 'entry')}, {format_bytes(row['length'])}"
+    lac = found.lacs.get(row["ledger_id"])
     return Description(
         f"ledger {row['ledger_id']}",
         [
             ("state", Highlighted(_STATES[row["state"]], {"in recovery": "amber"})),
-            ("size", size),
+            ("size", _size_text(row, lac)),
             ("LAC", _lac_text(row, lac)),
             ("E/Qw/Qa", quorums_text(row)),
             ("digest", row["digest_type"]),
@@ -121,6 +120,16 @@ def _describe(row: Row, found: _Found) -> Description:
             ("segments", list(_segment_lines(row, found.registered, lac))),
         ],
     )
+
+
+def _size_text(row: Row, current: "CurrentLac | None") -> str:
+    if row["last_entry_id"] is not None:
+        return f"{count_of(row['last_entry_id'] + 1, 'entry')}, {format_bytes(row['length'])}"
+    if current is None or current.lac is None:
+        return "unknown"
+    at_least = "at least " if current.reports < row["ensemble_size"] else ""
+    confirmed = f"{at_least}{count_of(current.lac + 1, 'entry')} confirmed"
+    return f"{confirmed}, {current.beyond_lac:,} beyond the LAC" if current.beyond_lac else confirmed
 
 
 def _lac_text(row: Row, current: "CurrentLac | None") -> str:

@@ -20,6 +20,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column
+from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS
 from bkctl.cli.shared.payload_sinks import PayloadRowSink, RawPayloadSink
 from bkctl.cli.traits import Traits
@@ -143,6 +144,8 @@ def tail(
     start, follows = _start(first, txid, since) or Last(count), follow or retry
     request = _Request(namespace, stream, start, subscriber, no_commit, follows=follows, waits=retry)
     _check_subscriber(request, sink)
+    if follows:
+        warn_if_held_back()
     run(_read(request, sink), busy=not follows, follows=follows)
 
 
@@ -171,10 +174,7 @@ def _check_subscriber(request: _Request, sink: "_Sink") -> None:
         return
     options = global_options()
     if options.filters or (options.sort and options.limit is not None):
-        raise BadInputError(
-            f"{'--filter' if options.filters else '--sort with --limit'} would make the subscriber skip"
-            " records that are not printed; select them later in the pipeline, or add --no-commit"
-        )
+        raise _skipping_error("--filter" if options.filters else "--sort with --limit")
     if request.follows and sink.is_document:
         raise BadInputError(
             "a follower cannot commit output that is complete only at its end; use -o jsonl, without --sort"
@@ -184,6 +184,13 @@ def _check_subscriber(request: _Request, sink: "_Sink") -> None:
     except RefusedError as error:
         error.add_note("to read without moving the subscriber, add --no-commit")
         raise
+
+
+def _skipping_error(option: str) -> BadInputError:
+    return BadInputError(
+        f"{option} would make the subscriber skip records that are not printed; select them later in the"
+        " pipeline, or add --no-commit"
+    )
 
 
 def _start(first: str | None, txid: int | None, since: str | None) -> "Start | None":
@@ -199,17 +206,18 @@ def _start(first: str | None, txid: int | None, since: str | None) -> "Start | N
     return None if txid is None else AtTxid(txid)
 
 
+def _fields(records: "Sequence[LogRecord]", lengths: list[int]) -> dict[str, list[Any]]:
+    return {
+        "dlsn": dlsn.format_positions([record.dlsn for record in records]),
+        "txid": [record.txid for record in records],
+        "sequence_id": [record.sequence_id for record in records],
+        "length": lengths,
+    }
+
+
 class _RowSink(PayloadRowSink["LogRecord"]):
     def __init__(self, *, hexadecimal: bool) -> None:
-        super().__init__("LogRecordList", _COLUMNS, hexadecimal=hexadecimal, empty="no records")
-
-    def _fields(self, items: "Sequence[LogRecord]", lengths: list[int]) -> dict[str, list[Any]]:
-        return {
-            "dlsn": dlsn.format_positions([item.dlsn for item in items]),
-            "txid": [item.txid for item in items],
-            "sequence_id": [item.sequence_id for item in items],
-            "length": lengths,
-        }
+        super().__init__("LogRecordList", _COLUMNS, _fields, hexadecimal=hexadecimal, empty="no records")
 
 
 _Sink = RawPayloadSink["LogRecord"] | _RowSink
@@ -220,7 +228,7 @@ def _sink(raw: bool, framing: Framing, hexadecimal: bool) -> _Sink:
         raise BadInputError("this command does not write files; use --entry-per line, len or none")
     if raw and hexadecimal:
         raise BadInputError("--raw and --hex are mutually exclusive")
-    return RawPayloadSink(framing) if raw else _RowSink(hexadecimal=hexadecimal)
+    return RawPayloadSink(_COLUMNS, _fields, framing) if raw else _RowSink(hexadecimal=hexadecimal)
 
 
 async def _read(request: _Request, sink: _Sink) -> None:
@@ -318,6 +326,8 @@ async def _print_records(
         else:
             if reader.gaps:  # a gap at the end is reported only once
                 last = reader.position
+    if subscription is not None and isinstance(sink, _RowSink) and sink.query_omits_rows():
+        raise _skipping_error("--query")
     sink.end()
     if subscription is not None and last is not None:
         subscription.flushed = last

@@ -14,6 +14,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, RowWriter, emit, sort_for_output
+from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.shared.node_rows import decode_node_or_error
 from bkctl.cli.traits import Traits
 from bkctl.errors import NoNodeError, NotFoundError
@@ -82,6 +83,7 @@ def get(
     """
     row, data = run(_get(metadata_uri(), path))
     if raw:
+        warn_unused("with --raw")
         sys.stdout.flush()
         sys.stdout.buffer.write(data)
         return
