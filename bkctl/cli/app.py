@@ -17,8 +17,9 @@ from typer.core import TyperCommand, TyperGroup
 from bkctl import __version__
 from bkctl.cli.apache_script import SCRIPT
 from bkctl.cli.conventions import apply_conventions
+from bkctl.cli.option_checks import WORDS_KEY
 from bkctl.cli.option_groups import expand_option_groups
-from bkctl.cli.options import add_shared_options
+from bkctl.cli.options import END_OF_INHERITED, add_shared_options
 from bkctl.cli.summaries import SUMMARIES
 from bkctl.cli.traits import Function, traits_of
 from bkctl.cli.verbs import equivalents_of, resolve_alias, suggest
@@ -93,6 +94,7 @@ class BkctlGroup(TyperGroup):
         name = args[0]
         command = self.get_command(ctx, name)
         if command is not None:
+            ctx.meta[WORDS_KEY] = args[1:]
             return command.name, command, args[1:]
         if name == "help":  # like `git help commit`
             if args[1:]:
@@ -297,7 +299,7 @@ def root_command() -> LazyGroup:
         name="bkctl",
         help="Run, use and administer Apache BookKeeper bookies, ledgers and clusters.\n\n"
         f"{SCRIPT} is a different program. If you enter one of its commands, the error names the equivalent.",
-        params=[version],
+        params=[version, END_OF_INHERITED],
     )
     add_shared_options(root)
     return root

@@ -6,13 +6,14 @@ import sys
 import uuid
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
-from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO, NamedTuple
 
 import typer
 
-from bkctl.cli.standard_input import STDIN, claim_stdin, read_stdin_text
+from bkctl.cli.id_lists import read_list_lines
+from bkctl.cli.option_warnings import warn_ambiguous
+from bkctl.cli.standard_input import STDIN, claim_stdin
 from bkctl.errors import BadInputError
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime import text as user_text
@@ -72,7 +73,11 @@ PasswordFile = Annotated[
 EnsembleSize = Annotated[
     int | None,
     typer.Option(
-        "-E", "--ensemble", min=1, help="Ensemble size. Default: 3, or all bookies if there are fewer."
+        "-E",
+        "--ensemble",
+        min=1,
+        help="Ensemble size. Default: 3, or all bookies if there are fewer. During an outage: the writable "
+        "ones, with a warning.",
     ),
 ]
 WriteQuorumSize = Annotated[
@@ -129,10 +134,12 @@ def split_commas(word: str) -> list[str]:
     """Split `1,2` or `1,` into its ids. The path of a node stays whole. Raises BadInputError."""
     if "," not in word or word.startswith("/"):
         return [word]
-    if re.fullmatch(r"[0-9]{1,3}(,[0-9]{3})+", word) and ",0" in word:
-        raise BadInputError(
-            f"'{word[:100]}' looks like one number, but commas separate ledger ids; leave them out"
-        )
+    if re.fullmatch(r"[0-9]{1,3}(,[0-9]{3})+", word):
+        problem = f"'{word[:100]}' looks like one number, but commas separate ledger ids"
+        if ",0" in word:
+            raise BadInputError(f"{problem}; leave them out")
+        meaning = word[:100].replace(",", " and ")
+        warn_ambiguous(f"{problem}, so it means {meaning}; spaces are unambiguous", topic="commas")
     return [part for part in word.split(",") if part] or [word]
 
 
@@ -142,12 +149,10 @@ def _unquoted(word: str) -> str:
 
 def _words_on_stdin() -> list[str]:
     """Read ledger ids or node paths, without quotes and `#` comments. Raises BadInputError."""
-    text = read_stdin_text("ledger ids")
     found = []
-    for number, line in enumerate(text.splitlines(), 1):
-        words = takewhile(lambda word: not word.startswith("#"), line.split())
+    for number, line in enumerate(read_list_lines("ledger ids"), 1):
         try:
-            for word in words:
+            for word in line.split():
                 for part in map(_unquoted, split_commas(word)):
                     if not part.startswith("/"):
                         parse_ledger_id(part)
@@ -226,8 +231,10 @@ def parse_new_ledger(
     password: bytes | None,
 ) -> "NewLedger":
     """Parse the options that describe a new ledger. Raises BadInputError."""
+    from bkctl.client.replication import RequestedReplication
     from bkctl.operations.ledgers.create import NewLedger
 
+    RequestedReplication(ensemble, write_quorum, ack_quorum)  # validates the sizes
     return NewLedger(
         ensemble,
         write_quorum,

@@ -4,6 +4,7 @@ import errno
 import re
 import sys
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import click
 
@@ -11,15 +12,20 @@ from bkctl.cli.apache_script import hint_for
 from bkctl.cli.app import root_command
 from bkctl.cli.exit_codes import ExitCode, exit_code_of, java_shell_code
 from bkctl.cli.next_steps import next_step
+from bkctl.cli.option_warnings import warn_ambiguous
 from bkctl.cli.options import GlobalOptions
 from bkctl.cli.standard_streams import discard_output
 from bkctl.errors import BkctlError
+from bkctl.filters.quantities import duration_warnings
 from bkctl.runtime.text import one_line
 
+if TYPE_CHECKING:
+    from bkctl.config.contexts import Selection
 
-def run_command_line(arguments: Sequence[str]) -> int:
+
+def run_command_line(arguments: Sequence[str], inherited: "Selection | None" = None) -> int:
     """Run a command line, given without the program name, and return its exit code."""
-    options = GlobalOptions(arguments=tuple(arguments))
+    options = GlobalOptions(arguments=tuple(arguments), inherited=inherited)
     code = _run(arguments, options)
     return java_shell_code(code, options.java_failure) if options.java_exit else code
 
@@ -56,7 +62,10 @@ def _run(arguments: Sequence[str], options: GlobalOptions) -> int:
 def _invoke(arguments: Sequence[str], options: GlobalOptions) -> int:
     root = root_command()
     try:
-        with root.make_context("bkctl", list(arguments), obj=options) as ctx:
+        with (
+            duration_warnings(warn_ambiguous),
+            root.make_context("bkctl", list(arguments), obj=options) as ctx,
+        ):
             result = root.invoke(ctx)
     except click.exceptions.Exit as exit_request:
         return exit_request.exit_code

@@ -9,8 +9,10 @@ import click
 from typer.core import TyperOption
 
 from bkctl.cli.audit import audited_command
+from bkctl.cli.dry_run import dry_run_scope
 from bkctl.cli.event_loop import run
 from bkctl.cli.name_lists import accept_name_lists
+from bkctl.cli.option_checks import check_options
 from bkctl.cli.options import (
     NO_HEADERS,
     QUERY,
@@ -43,6 +45,9 @@ def apply_conventions(command: click.Command, path: tuple[str, ...]) -> click.Co
         if each.callback and traits_of(each).is_operation:  # only `shell` has loaded its commands by now
             each.callback = _in_change_scope(each.callback)
     if path[0] == "shell":  # its parser cannot distinguish --conf from its own -conf
+        assert isinstance(command, click.Group)
+        for name, each in command.commands.items():
+            _add_checks(each, f"shell {name}")
         return add_shared_options(command, omit=("-c", "--conf"))
     if isinstance(command, click.Group):
         return add_shared_options(command)
@@ -62,9 +67,10 @@ def apply_conventions(command: click.Command, path: tuple[str, ...]) -> click.Co
             command.params.append(QUERY)
         if traits.watch:
             command.params.extend(WATCH)
-        assert command.callback is not None
-        command.callback = _with_query_and_watch(command.callback)
-    accept_name_lists(command)  # last, so that --watch reads stdin only once
+            assert command.callback is not None
+            command.callback = _with_watch(command.callback)
+    accept_name_lists(command)  # outside --watch, which must read stdin only once
+    _add_checks(command, " ".join(path))
     return command
 
 
@@ -73,7 +79,9 @@ def _in_change_scope(callback: Callable[..., Any]) -> Callable[..., Any]:
     def invoke(**arguments: Any) -> Any:
         dry_run = is_dry_run() or arguments.get("dry_run")  # `shell` commands have flags of their own
         if dry_run:
-            return callback(**arguments)
+            with dry_run_scope():
+                callback(**arguments)
+            return None
         with change_scope(command_line()), audited_command(run):
             return callback(**arguments)
 
@@ -93,7 +101,11 @@ def _with_shared_conf(callback: Callable[..., Any]) -> Callable[..., Any]:
     return invoke
 
 
-def _with_query_and_watch(callback: Callable[..., Any]) -> Callable[..., Any]:
+def _add_checks(command: click.Command, name: str) -> None:
+    """Make the command check its options before it does anything else."""
+    callback = command.callback
+    assert callback is not None
+
     @functools.wraps(callback)
     def invoke(**arguments: Any) -> Any:
         options = global_options()
@@ -104,6 +116,16 @@ def _with_query_and_watch(callback: Callable[..., Any]) -> Callable[..., Any]:
                 if arguments.get(endless) is True:
                     raise BadInputError(f"--query needs the complete result; leave out --{endless}")
             prepare_query(options)
+        check_options(name, arguments)
+        return callback(**arguments)
+
+    command.callback = invoke
+
+
+def _with_watch(callback: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(callback)
+    def invoke(**arguments: Any) -> Any:
+        options = global_options()
         if not options.watch:
             return callback(**arguments)
         from bkctl.cli.watch import watch

@@ -2,12 +2,12 @@
 
 import functools
 from collections.abc import Callable
-from itertools import takewhile
 from typing import Any
 
 import click
 
-from bkctl.cli.standard_input import STDIN, read_stdin_text
+from bkctl.cli.id_lists import read_list_lines
+from bkctl.cli.standard_input import STDIN
 
 _NOUNS = {"BOOKIE": "bookie ids", "STREAM": "stream names"}  # by metavar
 
@@ -27,7 +27,9 @@ def _expanding(callback: Callable[..., Any], name: str, metavar: str) -> Callabl
         if not arguments[name]:
             return callback(**arguments)
         noun = _NOUNS[metavar]
-        names = [each for word in arguments[name] for each in (_on_stdin(noun) if word == STDIN else [word])]
+        names = [
+            each for word in arguments[name] for each in (_on_stdin(metavar) if word == STDIN else [word])
+        ]
         if metavar == "BOOKIE":  # the name of a stream may contain commas
             names = [part for word in names for part in [*filter(None, word.split(","))] or [word]]
         if names:
@@ -40,6 +42,6 @@ def _expanding(callback: Callable[..., Any], name: str, metavar: str) -> Callabl
     return invoke
 
 
-def _on_stdin(noun: str) -> list[str]:
-    lines = map(str.split, read_stdin_text(noun).splitlines())
-    return [word for line in lines for word in takewhile(lambda word: not word.startswith("#"), line)]
+def _on_stdin(metavar: str) -> list[str]:
+    lines = read_list_lines(_NOUNS[metavar], commas=metavar == "BOOKIE")
+    return [word for line in lines for word in line.split()]

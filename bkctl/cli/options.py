@@ -9,15 +9,19 @@ import dataclasses
 import enum
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from typer.core import TyperOption
 
 from bkctl.cli import quantities
 
+if TYPE_CHECKING:
+    from bkctl.config.contexts import Context, Selection
+
 _SHARED = "Global options"
 _ROWS = "Output"
+INHERITED = "--inherited"  # ends the options that a shell or a parent process passes to every command
 COMMON_PANELS = (_ROWS, _SHARED)  # of the help, in their order
 
 
@@ -38,6 +42,7 @@ class GlobalOptions:
     """The global options of one invocation. If `output` is None, the command chooses the format."""
 
     arguments: tuple[str, ...] = ()  # the whole command line; in the REPL it differs from sys.argv
+    given: frozenset[str] = frozenset()  # the long spellings of the options that are not inherited
     context: str | None = None
     metadata_uri: str | None = None
     bookie_conf: Path | None = None
@@ -63,6 +68,9 @@ class GlobalOptions:
     client_conf: str = ""  # overrides the context's file; only for `bkctl shell`
     java_exit: bool = False  # only for `bkctl shell`
     java_failure: int = 255  # the exit code of a failure with `java_exit`
+    inherited: "Selection | None" = None  # the cluster of the shell that runs this command
+    resolved: "dict[object, Context]" = dataclasses.field(default_factory=dict)  # see `resolve_context`
+    target: "Context | None" = None  # the cluster that prompts name
 
     @property
     def machine_readable_errors(self) -> bool:
@@ -80,7 +88,7 @@ def command_line() -> str:
     """Return the current command line, which labels its undo records."""
     import shlex
 
-    return shlex.join(["bkctl", *global_options().arguments])
+    return shlex.join(["bkctl", *(word for word in global_options().arguments if word != INHERITED)])
 
 
 def is_dry_run() -> bool:
@@ -103,6 +111,7 @@ def _store(ctx: click.Context, param: click.Parameter, value: Any) -> None:
     if value is None or value is False or value == 0 or value == ():
         return
     options = ctx.find_root().obj
+    options.given = options.given.union(param.opts[-1:])  # it has no spelling if the command has taken that
     if param.name == "output":
         value = Output(value)
     elif param.name == "columns":
@@ -138,7 +147,12 @@ SHARED_OPTIONS: tuple[TyperOption, ...] = (
         help="Output format: table, wide, json, jsonl, yaml, csv, or name (only the ids).",
     ),
     _option("--columns", panel=_ROWS, metavar="A,B,…", help="Show only these columns, in this order."),
-    _option("--sort", panel=_ROWS, metavar="COLUMN", help="Sort by this column; -COLUMN: descending."),
+    _option(
+        "--sort",
+        panel=_ROWS,
+        metavar="COLUMN",
+        help="Sort by these columns, separated by commas; -COLUMN: descending. Missing values come last.",
+    ),
     _option(
         "--filter",
         "filters",
@@ -213,6 +227,22 @@ WATCH = (
         metavar="DURATION",
         help="With --watch: the time between two runs. Default: 2s.",
     ),
+)
+
+
+def _forget_given(ctx: click.Context, _param: click.Parameter, value: bool) -> None:
+    if value:
+        ctx.obj.given = frozenset()
+
+
+# Click processes eager options in the order of the command line, so this affects only those before it.
+END_OF_INHERITED = TyperOption(
+    param_decls=[INHERITED],
+    is_flag=True,
+    hidden=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_forget_given,
 )
 
 

@@ -1,6 +1,6 @@
 """Declares what a command does, which determines its common options, its help and the suggestions for it."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -20,6 +20,7 @@ class Traits:
 
     Attributes:
         changes: It may change a cluster or files.
+        changes_if: Returns whether the arguments request a change, if the command can also just read.
         prompts: It may ask for a confirmation.
         dry_run: The help of a changing command's --dry-run. None is for servers and load generators, which
             have no single change to describe.
@@ -33,10 +34,13 @@ class Traits:
         one_row: It prints a single row, so that its help omits the options that select and order rows.
         endless: It prints rows until it is stopped, so that there is no complete document for --query.
         watch: --watch repeats it.
-        columns: Returns its columns, which the shell completes for --columns, --sort and --filter.
+        columns: Returns its columns, which the shell completes for --columns, --sort and --filter. A changing
+            command must declare them, because these options are checked before the change.
+        plan_columns: Returns the columns of its dry run, if they differ.
     """
 
     changes: bool = False
+    changes_if: Callable[[Mapping[str, Any]], object] = lambda _arguments: True
     prompts: bool = False
     dry_run: str | None = "Describe the change without making it."
     read_only: bool | None = None
@@ -48,6 +52,7 @@ class Traits:
     endless: bool = False
     watch: bool = False
     columns: "Callable[[], Sequence[Column]]" = tuple
+    plan_columns: "Callable[[], Sequence[Column]] | None" = None
 
     def __call__(self, function: Function) -> Function:
         vars(function)["traits"] = self

@@ -1,5 +1,6 @@
 """The file arguments of operations, and the checks and syncs that their writers share."""
 
+import errno
 import os
 from pathlib import Path
 from typing import BinaryIO
@@ -20,6 +21,15 @@ def require_new_file(path: Path) -> None:
         raise ConflictError(f"{path} exists; name a new file")
     if not path.parent.is_dir():
         raise BadInputError(f"cannot write {path}: there is no directory {path.parent}")
+
+
+def require_creatable_directory(directory: Path) -> None:
+    """Raise the OSError that creating the directory with its parents would raise, without creating it."""
+    existing = next(path for path in (directory, *directory.absolute().parents) if path.exists())
+    if not existing.is_dir():
+        raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(existing))
+    if existing != directory and not os.access(existing, os.W_OK):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(existing))
 
 
 def sync_directory(directory: Path) -> None:

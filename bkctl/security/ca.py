@@ -125,6 +125,13 @@ class CertificateAuthority:
         return pkcs12.serialize_java_truststore([trusted], encryption)
 
 
+def check_names(name: str, hosts: Sequence[str], roles: Sequence[str]) -> None:
+    """Raise BadInputError if a certificate cannot have this name, one of the hosts or one of the roles."""
+    _subject(name, roles)
+    for host in hosts:
+        _general_name(host)
+
+
 def _subject(name: str, roles: Sequence[str] = ()) -> x509.Name:
     if not name or len(name) > _NAME_CHARS_MAX or not name.isprintable():
         raise BadInputError(f"invalid certificate name {name[:80]!r}: use 1 to {_NAME_CHARS_MAX} characters")

@@ -21,7 +21,7 @@ from cryptography import x509
 
 from bkctl.errors import BadInputError
 from bkctl.runtime.files import replace_file
-from bkctl.security.ca import CertificateAuthority
+from bkctl.security.ca import CertificateAuthority, check_names
 
 _RENEWED_BEFORE = timedelta(days=30)
 
@@ -66,10 +66,7 @@ class CaDirectory:
         An existing certificate is kept if it is valid for more than 30 days, has the same hosts and role, and
         `renew` is not set.
         """
-        if name in ("authority", "authority-key", "trust", "") or not set(name).isdisjoint("/\0"):
-            raise BadInputError(
-                f"invalid certificate name {name!r}: it is reserved or is not a valid file name"
-            )
+        check_request(name, hosts, role)
         path = self.key_of(name)
         before = _certificate_in(path)
         if before is not None and not renew and self._suits(before, hosts, role):
@@ -115,6 +112,13 @@ class CaDirectory:
             replace_file(self.path / "trust.p12", self._authority.trust_store(password), 0o644)
             replace_file(file, password.encode())  # no newline, which Java would read as part of the password
         return file.read_text().strip()
+
+
+def check_request(name: str, hosts: Sequence[str], role: str) -> None:
+    """Raise BadInputError if these are invalid arguments for `ensure_certificate`."""
+    if name in ("authority", "authority-key", "trust", "") or not set(name).isdisjoint("/\0"):
+        raise BadInputError(f"invalid certificate name {name!r}: it is reserved or is not a valid file name")
+    check_names(name, hosts, [role] if role else [])
 
 
 def _certificate_in(path: Path) -> x509.Certificate | None:

@@ -9,7 +9,7 @@ from bkctl.streams.namespace import DEFAULT_PATH, bind_namespace
 _SEARCHED_NODES_MAX = 10_000
 
 
-async def bind_default_namespace(tree: MetadataTree, uri: ServiceUri) -> bool:
+async def bind_default_namespace(tree: MetadataTree, uri: ServiceUri, *, dry_run: bool = False) -> bool:
     """Bind the default namespace to the cluster `uri`. Return False if it is already bound.
 
     Raises:
@@ -27,7 +27,7 @@ async def bind_default_namespace(tree: MetadataTree, uri: ServiceUri) -> bool:
         elif found.unsearched:
             reason = f"the cluster may have one below {found.unsearched[0]}"
         else:
-            await bind_namespace(tree, uri, DEFAULT_PATH)
+            await bind_namespace(tree, uri, DEFAULT_PATH, dry_run=dry_run)
             return True
     raise NotFoundError(
         f"no namespace of log streams at {DEFAULT_PATH}, and none was created because {reason};"

@@ -14,7 +14,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import Self, Unpack
 from weakref import WeakSet
@@ -456,7 +456,7 @@ def _with_root(uri: ServiceUri, root: str) -> str:
     return f"memory://{root}"
 
 
-async def bind_namespace(tree: MetadataTree, uri: ServiceUri, path: str) -> Binding:
+async def bind_namespace(tree: MetadataTree, uri: ServiceUri, path: str, *, dry_run: bool = False) -> Binding:
     """Create a namespace at `path` that is bound to the cluster `uri` in the same store, unless it exists.
 
     Raises:
@@ -472,13 +472,15 @@ async def bind_namespace(tree: MetadataTree, uri: ServiceUri, path: str) -> Bind
     here = uri.servers if uri.driver is Driver.ZOOKEEPER else uri.driver.value
     binding = Binding(here, uri.root, reader_servers=here, log_servers=here, reader_log_servers=here)
     data = log_binding.encode_binding(binding)
-    try:
-        await tree.create(path, data, parents=True)
-        return binding
-    except NodeExistsError:
-        node = await tree.get(path)
+    if await tree.exists(path) is None:
+        with suppress(NodeExistsError):
+            if not dry_run:
+                await tree.create(path, data, parents=True)
+            return binding
+    node = await tree.get(path)
     if not node.data:
-        await tree.set(path, data, node.stat.version)
+        if not dry_run:
+            await tree.set(path, data, node.stat.version)
         return binding
     try:
         found = log_binding.decode_binding(node.data)

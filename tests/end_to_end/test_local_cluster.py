@@ -26,7 +26,7 @@ def write_until_acknowledged(writer, first, end):
     writer.stdin.write(b"".join(LINES[first:end]))
     writer.stdin.flush()
     for entry_id in range(first, end):
-        assert json.loads(writer.stdout.readline()) == {"entry_id": entry_id}
+        assert json.loads(writer.stdout.readline())["entry_id"] == entry_id
 
 
 def test_acknowledged_entries_survive_a_fence_and_the_kill_of_every_bookie(bkctl, cluster):

@@ -90,7 +90,7 @@ def test_no_input_makes_an_empty_closed_ledger(bkctl: CommandLine) -> None:
 
 def test_ids_stream_as_lines_of_json(bkctl: CommandLine) -> None:
     lines = bkctl.run("ledger", "write", "--ids", stdin=b"a\nb\nc\n").stdout.splitlines()
-    assert [json.loads(line) for line in lines] == [{"entry_id": 0}, {"entry_id": 1}, {"entry_id": 2}]
+    assert [json.loads(line)["entry_id"] for line in lines] == [0, 1, 2]
 
 
 def test_read_shows_text_as_text_and_the_rest_as_hex(bkctl: CommandLine) -> None:
@@ -184,7 +184,7 @@ def writing(bkctl: CommandLine, ledger_id: int, *arguments: str) -> "subprocess.
     assert process.stdout is not None
     process.stdin.write(b"first\n")
     process.stdin.flush()
-    assert process.stdout.readline() == b'{"entry_id":0}\n'
+    assert process.stdout.readline() == b'{"entry_id":0,"ledger_id":%d}\n' % ledger_id
     return process
 
 
@@ -350,6 +350,6 @@ def test_slow_input_is_stored_as_it_comes(bkctl: CommandLine) -> None:
     for number in range(3):
         writer.stdin.write(b"entry\n")
         writer.stdin.flush()
-        assert json.loads(writer.stdout.readline()) == {"entry_id": number}
+        assert json.loads(writer.stdout.readline())["entry_id"] == number
     writer.communicate(timeout=60)
     timer.cancel()

@@ -167,7 +167,7 @@ def test_inspection_disturbs_no_writer(inspector: Inspector, uri: str) -> None:
         for number in range(20):
             write(b"entry %d\n" % number)
             writer.stdin.flush()
-            assert json.loads(writer.stdout.readline()) == {"entry_id": number}
+            assert json.loads(writer.stdout.readline())["entry_id"] == number
         eventually(lambda: inspector.ask("lac", "42")[0]["lac"] == 19, "an explicit LAC")
         inspector.wait_fully_replicated("42")
         assert [r["state"] for r in inspector.ask("replicas", "42")] == ["ok"] * 3
@@ -181,7 +181,7 @@ def test_inspection_disturbs_no_writer(inspector: Inspector, uri: str) -> None:
             number += 1
             write(b"entry %d\n" % number)
             writer.stdin.flush()
-            assert json.loads(writer.stdout.readline()) == {"entry_id": number}
+            assert json.loads(writer.stdout.readline())["entry_id"] == number
             time.sleep(0.1)  # so that entries arrive between any two samples
         out, _ = watching.communicate(timeout=60)
         assert json.loads(out)["items"][0]["verdict"] == "WRITER_ALIVE"

@@ -93,7 +93,7 @@ async def _read_directories(store: "MetadataStore", bookie_id: BookieId) -> dict
 
 
 @app.command("offline")
-@Traits(changes=True, prompts=True, one_row=True)
+@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _COLUMNS)
 def offline(
     bookie: _Bookie,
     directory: _Directory,
@@ -135,7 +135,7 @@ def offline(
 
 
 @app.command("online")
-@Traits(changes=True, one_row=True)
+@Traits(changes=True, one_row=True, columns=lambda: _COLUMNS)
 def online(
     bookie: _Bookie,
     directory: _Directory,
@@ -177,7 +177,10 @@ def online(
         note(f"{found.path} is not offline")
     emit_sentences("LedgerDirectoryList", [_row(bookie, found)], _COLUMNS, _sentence)
     if found.state == "restoring":
-        note("to wait until it is restored: bkctl cluster wait-healthy --code DIRECTORY_RESTORING")
+        note(
+            "to wait until it is restored:"
+            f" bkctl cluster wait-healthy --code DIRECTORY_RESTORING --bookie {bookie}"
+        )
     if keep_data:
         note(
             "ledgers on the old disk that have been deleted are kept, and reported as LEDGERS_RETAINED;"

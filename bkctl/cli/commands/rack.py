@@ -69,7 +69,7 @@ def show() -> None:
 
 
 @app.command("set")
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, columns=lambda: _COLUMNS)
 def set_rack(
     rack: Annotated[
         str, typer.Argument(metavar="RACK", help="The rack: /rack, /region/rack or /zone/domain.")
@@ -95,7 +95,7 @@ def set_rack(
 
 
 @app.command("delete")
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, columns=lambda: _COLUMNS)
 def delete(bookies: Bookies) -> None:
     """Remove bookies from the rack mapping.
 

@@ -77,7 +77,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
 
 
 @app.command("start")
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def start(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -135,7 +135,7 @@ def start(
 
 
 @app.command("pause")
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def pause(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookies = False) -> None:
     """Pause scrubbing until `scrub resume` or `scrub start`, also across restarts.
 
@@ -152,7 +152,7 @@ def pause(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
 
 
 @app.command("resume")
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def resume(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookies = False) -> None:
     """Resume scrubbing where `scrub pause` stopped it.
 

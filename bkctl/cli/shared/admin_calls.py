@@ -9,8 +9,11 @@ import typer
 
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_store
+from bkctl.cli.dry_run import predict_failures
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.option_warnings import given_options
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Row, sort_for_output
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.operations.bookies import control
@@ -78,7 +81,8 @@ async def collect_rows(
     """
     async with metadata_store(uri) as store:
         wanted = await _wanted(store, bookies, conf, everyone=everyone)
-        if change:
+        if change and is_dry_run():
+            await _check_reachable(store, wanted)
             preview(f"{change} {', '.join(wanted)}")
         answers = BookieResponses()
         for bookie_id in wanted:
@@ -93,6 +97,17 @@ async def collect_rows(
         return answers
 
 
+async def _check_reachable(store: "MetadataStore", bookies: Sequence[BookieId]) -> None:
+    """Make a dry run fail as the change would, if an admin service cannot be reached."""
+    errors = []
+    for bookie_id in bookies:
+        try:
+            await control.read_mode(store, bookie_id)
+        except BkctlError as error:
+            errors.append(error)
+    predict_failures(errors, len(bookies))
+
+
 async def _wanted(
     store: "MetadataStore", bookies: Sequence[str] | None, conf: Path | None, *, everyone: bool
 ) -> list[BookieId]:
@@ -100,7 +115,7 @@ async def _wanted(
 
     if bookies:
         return parse_bookie_list(bookies)
-    if conf is not None:
+    if conf is not None and "--all" not in given_options():  # with --all, -c only selects the cluster
         return [control.resolve_own_bookie_id(load_bookie_settings(conf, {}))]
     if not everyone:
         raise BadInputError("which bookie? name it, or give -c FILE for this machine's bookie, or --all")

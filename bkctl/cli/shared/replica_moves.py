@@ -38,7 +38,7 @@ Grace = Annotated[
     ),
 ]
 
-_COLUMNS = [
+MOVE_RESULT_COLUMNS = [
     Column("ledger_id"),
     Column("state", words=("ok", "deleted", "skipped", "written", "failed", "left")),
     Column("size_bytes", text=format_bytes),
@@ -71,7 +71,7 @@ class MoveRows:
         self.result = MoveResult()
         self._states: Counter[str] = Counter()
         self._left = dict(sizes)
-        self._writer = live_row_writer(kind, _COLUMNS)
+        self._writer = live_row_writer(kind, MOVE_RESULT_COLUMNS)
         for ledger_id, error in (corrupt or {}).items():
             self._write(ledger_id, "failed", None, str(error))
 

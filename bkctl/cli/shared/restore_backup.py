@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING
 import typer
 
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.description import emit_descriptions
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
+from bkctl.cli.option_checks import check_columns
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
@@ -35,7 +36,7 @@ _COLUMNS = [
     Column("streams"),
     Column("open_ledgers"),
 ]
-_STEP_COLUMNS = [
+STEP_COLUMNS = [
     Column("kind"),
     Column("name"),
     Column("state"),
@@ -45,6 +46,8 @@ _STEP_COLUMNS = [
     Column("namespace", wide=True),
     Column("missing_replicas", wide=True),
 ]
+# A restore prints one of the two kinds of rows.
+RESTORE_COLUMNS = list({column.key: column for column in (*_COLUMNS, *STEP_COLUMNS)}.values())
 
 
 def restore_backup(
@@ -59,12 +62,14 @@ def restore_backup(
     from bkctl.operations.metadata.restore_plans import select_nodes
 
     if not (kinds or ledger_ids or streams):
+        check_columns(_COLUMNS)
         _restore_all(file, streams_under)
         return
+    check_columns(STEP_COLUMNS)
     select_nodes(kinds, ledger_ids, streams)  # bad arguments are reported before a cluster is needed
     if streams_under is not None:
         raise BadInputError("--streams-under needs a full restore, or two streams would share their ledgers")
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     read_head(file)
     plan = run_admin(
         uri,
@@ -83,7 +88,7 @@ def restore_backup(
 def _restore_all(file: Path, streams_under: str | None) -> None:
     from bkctl.operations import BookKeeperAdmin
 
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     with show_events() as progress:
         plan = run(BookKeeperAdmin.plan_restore(uri, file, streams_under=streams_under, progress=progress))
         if plan.missing_nodes and not is_dry_run():
@@ -138,7 +143,7 @@ def describe_consequences(steps: "Sequence[RestoreStep]") -> str:
 
 def report_steps(steps: "Sequence[RestoreStep]", *, done: bool) -> None:
     """Print the steps, and exit with the code for those that were not possible."""
-    emit("UndoStepList", [_step_row(step, done=done) for step in steps], _STEP_COLUMNS)
+    emit("UndoStepList", [_step_row(step, done=done) for step in steps], STEP_COLUMNS)
     note_under_replicated(steps, done=done)
     exit_if_blocked(steps)
 

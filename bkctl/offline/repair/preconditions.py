@@ -32,6 +32,13 @@ def exclusive_access(
 
     Raises RefusedError if a process uses one of the directories or one is offline, or OSError.
     """
+    require_unused(directories, allow_offline=allow_offline)
+    with locked(directories.all_directories(), databases=directories.indexes if databases else ()):
+        yield
+
+
+def require_unused(directories: BookieDirectories, *, allow_offline: bool = False) -> None:
+    """Run the checks of `exclusive_access` without taking a lock."""
     users = directories.users()
     if users:
         raise RefusedError(f"{users[0]}; stop the bookie first")
@@ -40,8 +47,6 @@ def exclusive_access(
         and all(os.path.exists(each / "VERSION") for each in (*directories.ledgers, *directories.indexes))
     ):
         require_no_state(directories, ServiceState.OFFLINE)
-    with locked(directories.all_directories(), databases=directories.indexes if databases else ()):
-        yield
 
 
 def require_no_state(directories: BookieDirectories, state: ServiceState) -> None:

@@ -38,6 +38,7 @@ class ReplicaOperations(AdminBase):
         bookie_id: str,
         *,
         only_if_down: bool = False,
+        also_leaving: str | Iterable[str] = (),
         on_move: "Callable[[FragmentMove], None] | None" = None,
         listed: Container[int] | None = None,
         progress: ProgressCallback | None = None,
@@ -47,6 +48,8 @@ class ReplicaOperations(AdminBase):
         Args:
             bookie_id: A bookie that is running or that is gone.
             only_if_down: Refuse a running bookie, and stop the decommission if the bookie returns.
+            also_leaving: Other bookies that you will decommission. They receive no replicas, and the
+                remaining bookies must be able to take their replicas too.
             on_move: Called during the scan with each move that `preview_recovery` would list.
             listed: With `on_move`, the only ledgers that the plan lists, which bounds its memory. Its totals
                 and `decommission` still cover all ledgers, but `plan_decommission_loss` does not.
@@ -64,12 +67,15 @@ class ReplicaOperations(AdminBase):
         from bkctl.operations.bookies.recover import StreamedScan, open_preview
 
         client, parsed = self._client, parse_bookie_id(bookie_id)
+        others = parse_bookie_ids(also_leaving) - {parsed}
         async with (
-            open_preview(client, frozenset([parsed]), on_move) if on_move else nullcontext() as preview
+            open_preview(client, frozenset([parsed]), on_move, others)
+            if on_move
+            else nullcontext() as preview
         ):
             streamed = StreamedScan(preview, listed) if preview else None
             return await plan_decommission(
-                client, parsed, progress, only_if_down=only_if_down, streamed=streamed
+                client, parsed, progress, only_if_down=only_if_down, streamed=streamed, also_leaving=others
             )
 
     async def plan_decommission_loss(
@@ -135,7 +141,9 @@ class ReplicaOperations(AdminBase):
         from bkctl.operations.bookies.decommission import Decommission, DecommissionResult
         from bkctl.operations.bookies.recover import RecoveryOptions
 
-        options = RecoveryOptions(bytes_per_second, grace_s, given_up=plan.accepted_loss)
+        options = RecoveryOptions(
+            bytes_per_second, grace_s, given_up=plan.accepted_loss, excluded=plan.also_leaving
+        )
         result = result or DecommissionResult()
         await Decommission(self._client, plan, options, result, progress).run()
         return result

@@ -20,15 +20,18 @@ async def create_cookie(
         await store.cookies.create(bookie_id, cookie)
 
 
-async def update_cookie(store: "MetadataStore", bookie_id: BookieId, cookie: "Cookie") -> None:
+async def update_cookie(
+    store: "MetadataStore", bookie_id: BookieId, cookie: "Cookie", *, dry_run: bool = False
+) -> None:
     """Replace a stored cookie. Raises NotFoundError if the bookie has none."""
     stored = await store.cookies.read_bytes(bookie_id)
     if stored is None:
         raise NotFoundError(f"bookie {bookie_id} has no cookie; create one with 'bkctl cookie create'")
-    await store.cookies.update(bookie_id, cookie, stored.version)
+    if not dry_run:
+        await store.cookies.update(bookie_id, cookie, stored.version)
 
 
-async def delete_cookie(store: "MetadataStore", bookie_id: BookieId) -> None:
+async def delete_cookie(store: "MetadataStore", bookie_id: BookieId, *, dry_run: bool = False) -> None:
     """Delete a cookie. Raises NotFoundError, or RefusedError if the bookie may be running."""
     stored = await store.cookies.read_bytes(bookie_id)
     if stored is None:
@@ -36,7 +39,8 @@ async def delete_cookie(store: "MetadataStore", bookie_id: BookieId) -> None:
     if bookie_id in (await store.registration.sets()).registered:
         raise RefusedError(f"bookie {bookie_id} is registered and running; stop it first")
     await store.shards.require_current(f"the cookie of {bookie_id} is kept")
-    await store.cookies.delete(bookie_id, stored.version)
+    if not dry_run:
+        await store.cookies.delete(bookie_id, stored.version)
 
 
 async def forget_cookie(store: "MetadataStore", bookie_id: BookieId) -> None:

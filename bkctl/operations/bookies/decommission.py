@@ -67,6 +67,7 @@ class DecommissionPlan:
         accepted_loss: The inclusive entry ranges of each ledger that may be given up. Entries in these
             ranges are still copied if they have an intact replica.
         only_if_down: Whether the decommission is refused, or stops, if the bookie is running.
+        also_leaving: Other bookies that are to be removed, and therefore receive no replicas.
     """
 
     bookie_id: BookieId
@@ -75,6 +76,7 @@ class DecommissionPlan:
     losses: Mapping[LedgerId, PlannedLoss] = field(default_factory=dict)
     accepted_loss: AcceptedLoss = field(default_factory=dict)
     only_if_down: bool = False
+    also_leaving: frozenset[BookieId] = frozenset()
 
     @property
     def recovery(self) -> RecoveryPlan:
@@ -110,12 +112,13 @@ async def plan_decommission(
     *,
     only_if_down: bool = False,
     streamed: StreamedScan | None = None,
+    also_leaving: frozenset[BookieId] = frozenset(),
 ) -> DecommissionPlan:
     """Find the bookie's ledgers, and check that the other bookies can take their replicas."""
     store = client.metadata
     reserved = await store.maintenance.active()
     reservation, writable = reserved.pop(bookie_id, None), frozenset(await store.registration.writable())
-    others = writable.difference([bookie_id], reserved)
+    others = writable.difference([bookie_id], reserved, also_leaving)
     hosts = await client.chooser.hosts()
     found = await find_affected_ledgers(
         store, frozenset([bookie_id]), others=others, progress=progress, streamed=streamed, hosts=hosts
@@ -133,12 +136,21 @@ async def plan_decommission(
     elif only_if_down and bookie_id in await registered_bookies(store):
         refusal = "it is running, and only a bookie that is down was to be removed"
     else:
-        refusal = await _lack_of_capacity(client, found, others, hosts) if found.count else None
+        moving = found
+        if also_leaving:  # the remaining bookies must take the replicas of all that leave
+            moving = await find_affected_ledgers(
+                store,
+                also_leaving | {bookie_id},
+                others=others,
+                progress=without_notices(progress),
+                hosts=hosts,
+            )
+        refusal = await _lack_of_capacity(client, moving, others, hosts) if moving.count else None
         if not refusal and bookie_id in writable:
             refusal = await _lack_of_ack_quorum(client, bookie_id, frozenset(reserved), progress)
         if refusal and reserved:
             refusal += f", or wait for the maintenance of {', '.join(sorted(reserved))}"
-    return DecommissionPlan(bookie_id, found, refusal, only_if_down=only_if_down)
+    return DecommissionPlan(bookie_id, found, refusal, only_if_down=only_if_down, also_leaving=also_leaving)
 
 
 async def _lack_of_capacity(
@@ -268,7 +280,11 @@ class Decommission:
 
     async def _check(self, _reserved: frozenset[BookieId]) -> None:
         current = await plan_decommission(
-            self._client, self._bookie_id, without_notices(self._progress), only_if_down=self._only_if_down
+            self._client,
+            self._bookie_id,
+            without_notices(self._progress),
+            only_if_down=self._only_if_down,
+            also_leaving=self._options.excluded,
         )
         current.require_possible()
 
@@ -325,7 +341,7 @@ class Decommission:
         found = await find_affected_ledgers(
             store,
             self._evacuating,
-            others=frozenset(await store.registration.writable()) - self._evacuating,
+            others=frozenset(await store.registration.writable()) - self._evacuating - self._options.excluded,
             progress=without_notices(self._progress),
             hosts=await self._client.chooser.hosts(),
         )

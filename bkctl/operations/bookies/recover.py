@@ -165,13 +165,15 @@ class MoveResult:
 class RecoveryOptions:
     """How replicas are moved.
 
-    `bytes_per_s` is 0 for no limit. A writer that adds nothing for `grace_s` may be fenced.
+    `bytes_per_s` is 0 for no limit. A writer that adds nothing for `grace_s` may be fenced. The `excluded`
+    bookies receive no replicas.
     """
 
     bytes_per_s: float = 0
     grace_s: float = 0
     skip_open: bool = False
     given_up: AcceptedLoss | None = None
+    excluded: frozenset[BookieId] = frozenset()
 
     def __post_init__(self) -> None:
         require_non_negative(bytes_per_second=self.bytes_per_s, grace_s=self.grace_s)
@@ -237,7 +239,8 @@ def _add_affected(
         if not metadata.closed:
             found.unclosed.append(ledger_id)
     if others is not None and any(
-        not hosts.count_replaceable(segment.ensemble, metadata.write_quorum_size, evacuating, others)
+        hosts.count_replaceable(segment.ensemble, metadata.write_quorum_size, evacuating, others)
+        < len(evacuating.intersection(segment.ensemble))
         for segment in metadata.segments
         if not evacuating.isdisjoint(segment.ensemble)
     ):
@@ -287,10 +290,13 @@ async def preview_moves(
 
 @asynccontextmanager
 async def open_preview(
-    client: BookKeeper, evacuating: frozenset[BookieId], on_move: Callable[[FragmentMove], None]
+    client: BookKeeper,
+    evacuating: frozenset[BookieId],
+    on_move: Callable[[FragmentMove], None],
+    excluded: frozenset[BookieId] = frozenset(),
 ) -> AsyncIterator[Callable[[LedgerId, LedgerMetadata], Awaitable[None]]]:
     """Yield a function that passes the moves of one ledger to `on_move`."""
-    async with open_evacuation(client, evacuating, RecoveryOptions()) as (_, replicator):
+    async with open_evacuation(client, evacuating, RecoveryOptions(excluded=excluded)) as (_, replicator):
         snapshot = await replicator.snapshot()
 
         async def preview(ledger_id: LedgerId, metadata: LedgerMetadata) -> None:
@@ -417,7 +423,7 @@ async def open_evacuation(
 ) -> AsyncIterator[tuple[Evacuation, FragmentReplicator]]:
     """Create an evacuation with its connections. `factory` can create a subclass of `Evacuation`."""
     throttle = _CountingThrottle(options.bytes_per_s, on_bytes)
-    async with replication_components(client, throttle, evacuating) as parts:
+    async with replication_components(client, throttle, evacuating | options.excluded) as parts:
         evacuation = factory(
             parts,
             evacuating,

@@ -95,7 +95,8 @@ class EntryAppender:
         self.entries += last - first + 1
         if self._ids is not None:
             try:
-                self._ids.writelines(f'{{"entry_id":{entry_id}}}\n' for entry_id in range(first, last + 1))
+                end = f',"ledger_id":{self._writer.ledger_id}}}\n'
+                self._ids.writelines(f'{{"entry_id":{entry_id}{end}' for entry_id in range(first, last + 1))
                 self._ids.flush()
             except OSError as error:  # for example, the pipe that receives the ids was closed
                 self._fail(error)

@@ -1,6 +1,6 @@
 """Creates ledgers with default quorum sizes, and opens writers and readers for existing ledgers."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
@@ -9,6 +9,7 @@ from bkctl.client.replication import RequestedReplication
 from bkctl.errors import (
     ConflictError,
     LedgerClosedError,
+    LedgerExistsError,
     MetadataVersionError,
     UnauthorizedAccessError,
 )
@@ -56,19 +57,23 @@ class NewLedger:
         ledger_id, ledgers = self.ledger_id, client.metadata.ledgers
         if ledger_id is None or await ledgers.exists(ledger_id):
             return await self._create(client, progress, unclaimed=unclaimed)
-        if holders := await bookies_with_entries(client, ledger_id):
-            danger = (
-                f"{holders[0]} still has entries of a deleted ledger {ledger_id}, and a recovery of the new "
-                "ledger would treat them as its own"
-            )
-            if unclaimed or keep_open:
-                raise ConflictError(f"{danger}; choose another id, or run 'bkctl gc run --all --wait'")
-            notify(progress, f"{danger}; if this command is interrupted, delete the new ledger")
+        is_reused = await _check_reuse(client, ledger_id, progress, stays_open=unclaimed or keep_open)
         with ledgers.recreating(ledger_id):
             writer = await self._create(client, progress, unclaimed=unclaimed)
-        if holders:  # a garbage collection that began earlier must not delete the new entries
+        if is_reused:  # a garbage collection that began earlier must not delete the new entries
             await bookies_with_entries(client, ledger_id)
         return writer
+
+    async def check(
+        self, client: "BookKeeper", progress: ProgressCallback | None, *, stays_open: bool
+    ) -> None:
+        """Report the errors and warnings that `create` would report now, without creating the ledger."""
+        requested = RequestedReplication(self.ensemble, self.write_quorum, self.ack_quorum)
+        await check_placement(client, requested, self.custom_metadata, progress)
+        if self.ledger_id is not None:
+            if await client.metadata.ledgers.exists(self.ledger_id):
+                raise LedgerExistsError(f"ledger {self.ledger_id} already exists; choose another id")
+            await _check_reuse(client, self.ledger_id, progress, stays_open=stays_open)
 
     async def _create(
         self, client: "BookKeeper", progress: ProgressCallback | None, *, unclaimed: bool
@@ -90,8 +95,48 @@ class NewLedger:
         return writer
 
 
+async def _check_reuse(
+    client: "BookKeeper", ledger_id: LedgerId, progress: ProgressCallback | None, *, stays_open: bool
+) -> bool:
+    """Return whether bookies have old entries under this id. Raises ConflictError if that is unsafe."""
+    from bkctl.operations.ledgers.reused_id import bookies_with_entries
+
+    holders = await bookies_with_entries(client, ledger_id)
+    if holders:
+        danger = (
+            f"{holders[0]} still has entries of a deleted ledger {ledger_id}, and a recovery of the new "
+            "ledger would treat them as its own"
+        )
+        if stays_open:
+            raise ConflictError(f"{danger}; choose another id, or run 'bkctl gc run --all --wait'")
+        notify(progress, f"{danger}; if this command is interrupted, delete the new ledger")
+    return bool(holders)
+
+
+async def check_placement(
+    client: "BookKeeper",
+    requested: RequestedReplication,
+    custom_metadata: Mapping[str, bytes],
+    progress: ProgressCallback | None,
+) -> None:
+    """Raise NotEnoughBookiesError if such a ledger gets no ensemble now, and report reduced sizes."""
+    from bkctl.quorum.schedule import RoundRobinSchedule
+
+    chosen = await requested.choose(client.metadata.registration)
+    sizes = chosen.sizes
+    schedule = RoundRobinSchedule(sizes.ensemble_size, sizes.write_quorum_size, sizes.ack_quorum_size)
+    await client.chooser.ensemble(schedule, custom_metadata)
+    if chosen.shortfall:
+        notify(progress, f"warning: {chosen.shortfall}")
+
+
 async def claim_ledger(
-    ledgers: "LedgerManager", ledger_id: LedgerId, password: bytes | None
+    ledgers: "LedgerManager",
+    ledger_id: LedgerId,
+    password: bytes | None,
+    added_metadata: Mapping[str, bytes] | None = None,
+    *,
+    dry_run: bool = False,
 ) -> Versioned[LedgerMetadata]:
     """Become the only writer of a ledger that `ledger create` created, and return its metadata.
 
@@ -112,7 +157,10 @@ async def claim_ledger(
         )
     if password is not None and password != (metadata.password or b""):
         raise UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
-    rest = {key: value for key, value in metadata.custom_metadata.items() if key != UNCLAIMED}
+    if dry_run:
+        return found
+    merged = {**metadata.custom_metadata, **(added_metadata or {})}
+    rest = {key: value for key, value in merged.items() if key != UNCLAIMED}
     try:
         return await ledgers.write(ledger_id, replace(metadata, custom_metadata=rest), found.version)
     except MetadataVersionError as error:

@@ -25,7 +25,7 @@ from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.operations.files import FilePath
 from bkctl.operations.ledgers.appender import EntryAppender
 from bkctl.operations.ledgers.archive import ArchivedLedger, read_archive
-from bkctl.operations.ledgers.create import attach_writer
+from bkctl.operations.ledgers.create import attach_writer, check_placement
 from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.text import count_of
@@ -118,6 +118,27 @@ async def import_ledgers(
     return LedgerImportResult(tuple(outcomes))
 
 
+async def check_import(
+    client: "BookKeeper",
+    source: FilePath | BinaryIO,
+    sizes: QuorumSizes,
+    progress: ProgressCallback | None,
+    *,
+    new_ids: bool,
+) -> LedgerImportResult:
+    """Verify the archive, and report which of its ledgers could not be imported now."""
+    outcomes = []
+    complete = (found for found, _ in read_archive(source) if found.complete)
+    while (found := await in_thread(next, complete, None)) is not None:
+        try:
+            await _LedgerImport(client, found, sizes, progress, new_ids=new_ids).check()
+        except BkctlError as error:
+            outcomes.append(_outcome(found, None, "failed", error))
+        else:
+            outcomes.append(_outcome(found, None, "can be imported"))
+    return LedgerImportResult(tuple(outcomes))
+
+
 class _LedgerImport:
     """Imports one ledger. After an `error`, its remaining entries are skipped."""
 
@@ -144,6 +165,21 @@ class _LedgerImport:
 
     def outcome(self) -> ImportedLedger:
         return _outcome(self._source, self._ledger_id, self._state or "failed", self.error)
+
+    async def check(self) -> None:
+        """Raise the error with which the import would begin."""
+        ledger_id, ledgers = self._source.ledger_id, self._client.metadata.ledgers
+        if not self._new_ids and await ledgers.exists(ledger_id):
+            self._check_existing(ledger_id, (await ledgers.read(ledger_id)).value)
+        else:
+            await check_placement(
+                self._client, self._replication(), self._source.metadata.custom_metadata, self._progress
+            )
+
+    def _replication(self) -> RequestedReplication:
+        metadata = self._source.metadata
+        archived = Replication(metadata.ensemble_size, metadata.write_quorum_size, metadata.ack_quorum_size)
+        return RequestedReplication(*self._sizes, archived)
 
     async def take(self, payloads: list[bytes], *, is_last: bool) -> None:
         if self.error or self._state:
@@ -177,16 +213,15 @@ class _LedgerImport:
 
     async def _create(self, ledger_id: LedgerId | None) -> LedgerWriter:
         metadata = self._source.metadata
-        original = Replication(metadata.ensemble_size, metadata.write_quorum_size, metadata.ack_quorum_size)
-        requested = RequestedReplication(*self._sizes, original)
+        requested = self._replication()
         chosen = await requested.choose(self._client.metadata.registration)
         sizes, name = chosen.sizes, f"ledger {self._source.ledger_id}"
         if chosen.shortfall:
             notify(self._progress, f"warning: {name}: {chosen.shortfall}")
-        elif requested.ensemble is None and sizes.ensemble_size < original.ensemble_size:
+        elif requested.ensemble is None and sizes.ensemble_size < metadata.ensemble_size:
             notify(
                 self._progress,
-                f"the cluster has fewer than {original.ensemble_size} bookies, so the ensemble size of"
+                f"the cluster has fewer than {metadata.ensemble_size} bookies, so the ensemble size of"
                 f" {name} is {sizes.ensemble_size}",
             )
         return await self._client.create_ledger(
@@ -199,26 +234,34 @@ class _LedgerImport:
             ledger_id=ledger_id,
         )
 
-    async def _resume(self, ledger_id: LedgerId, found: Versioned[LedgerMetadata]) -> LedgerWriter | None:
-        """Return a writer for an existing ledger, or None if it is complete.
+    def _check_existing(self, ledger_id: LedgerId, there: LedgerMetadata) -> bool:
+        """Return whether an existing ledger has all archived entries.
 
         Raises ConflictError if it is another ledger, or if it was closed before the import finished.
         """
-        there, wanted = found.value, self._source.metadata
+        wanted = self._source.metadata
         ours = there.custom_metadata.get(IMPORTING_KEY) == self._mark
         if there.closed and (there.last_entry_id, there.length) == (wanted.last_entry_id, wanted.length):
-            if ours:
-                await self._unmark(ledger_id)
-            elif (there.password, there.ctime_ms) != (wanted.password, wanted.ctime_ms):
+            if not ours and (there.password, there.ctime_ms) != (wanted.password, wanted.ctime_ms):
                 raise ConflictError(f"another ledger has the id {ledger_id}; use --new-ids")
-            self._state = "imported" if ours else "there already"
-            return None
+            return True
         if not ours:
             raise ConflictError(f"another ledger has the id {ledger_id}; use --new-ids")
         if there.state is not MetadataState.OPEN:
             raise ConflictError(
                 f"ledger {ledger_id} was closed before its import finished; delete it, and import it again"
             )
+        return False
+
+    async def _resume(self, ledger_id: LedgerId, found: Versioned[LedgerMetadata]) -> LedgerWriter | None:
+        """Return a writer for an existing ledger, or None if it is complete. Raises ConflictError."""
+        there = found.value
+        if self._check_existing(ledger_id, there):
+            is_marked = there.custom_metadata.get(IMPORTING_KEY) == self._mark
+            if is_marked:
+                await self._unmark(ledger_id)
+            self._state = "imported" if is_marked else "there already"
+            return None
         begun = replace(there, segments=(Segment(FIRST_ENTRY_ID, there.last_segment.ensemble),))
         ledgers = self._client.metadata.ledgers
         return attach_writer(self._client, ledger_id, await ledgers.write(ledger_id, begun, found.version))

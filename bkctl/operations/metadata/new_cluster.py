@@ -1,6 +1,9 @@
 """Creates a cluster, also at a root where an earlier cluster has left streams behind."""
 
+from contextlib import suppress
+
 from bkctl.client.factory import new_tree
+from bkctl.errors import NoClusterError
 from bkctl.formats import service_uri
 from bkctl.formats.layout import DEFAULT_LAYOUT, layout_of
 from bkctl.formats.ledger_path import ManagerType
@@ -19,6 +22,13 @@ async def create_cluster(metadata_uri: str) -> bool:
         if created := (await init_cluster(tree, uri.root, layout)).created:
             await skip_ledger_ids_of_streams(tree, uri.root, layout.manager)
     return created
+
+
+async def check_store(metadata_uri: str) -> None:
+    """Raise the error of `create_cluster` for an invalid URI or an unreachable store, and create nothing."""
+    with suppress(NoClusterError):
+        async with tree_session(new_tree(service_uri.parse(metadata_uri), create=False)):
+            pass
 
 
 async def skip_ledger_ids_of_streams(tree: MetadataTree, root: str, manager: ManagerType) -> None:

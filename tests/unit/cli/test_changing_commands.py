@@ -3,6 +3,7 @@
 import json
 import re
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -59,7 +60,9 @@ def test_a_dry_run_describes_the_change_and_changes_nothing(cluster: SmallCluste
         "rack set /r2 a --yes -o name",
     ],
 )
-def test_other_dry_runs_stop_before_the_change(cluster: SmallCluster, line: str) -> None:
+def test_other_dry_runs_stop_before_the_change(cluster: SmallCluster, line: str, monkeypatch) -> None:
+    # These bookies have no admin service, so any other call would fail.
+    monkeypatch.setattr("bkctl.operations.bookies.control.read_mode", AsyncMock())
     cluster.bring_back("filled")
     before = cluster.everything()
     previewed = cluster.run(*cluster.words(line), "--dry-run")
@@ -177,5 +180,6 @@ def test_every_command_that_changes_metadata_has_a_row() -> None:
         for name, traits in TRAITS.items()
         if traits.prompts or (traits.changes and traits.applies("--read-only"))
     }
+    changing -= {"autorecovery start", "bookie start", "cluster up", "cluster down"}  # they run processes
     assert changing - {"index compact"} == ROWS.keys() | OTHERS.keys()  # a compaction keeps all contents
     assert [other.test for other in OTHERS.values() if not (_ROOT / other.test).exists()] == []

@@ -171,7 +171,8 @@ def test_a_bookie_that_runs_is_left_alone(
         assert (result.code, result.out, result.err.count("\n")) == (4, "", 1)
         assert "in use by" in result.err
         assert "stop the bookie first" in result.err
-        assert bkctl(*line, "--dry-run").code == 0
+        previewed = bkctl(*line, "--dry-run")
+        assert (previewed.code, "STATE" in previewed.out) == (4, True)
         assert contents(home) == before
     finally:
         os.kill(child, 9)

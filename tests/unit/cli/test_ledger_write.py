@@ -1,4 +1,4 @@
-"""`ledger write` and `ledger create` during and after an outage of the metadata store."""
+"""The options of `ledger write` and `ledger create`, and their behaviour in an outage."""
 
 import asyncio
 import io
@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from bkctl.__main__ import main
 from bkctl.cli import confirm
 from bkctl.cli.commands.ledger.write import _write
 from bkctl.cli.shared.entry_source import EntrySource
@@ -19,7 +20,11 @@ from bkctl.operations.ledgers.unterminated_lines import UNTERMINATED_LINES_KEY, 
 from bkctl.types import BookieId, DigestType
 from tests.support.polling import eventually_async
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items
+from tests.unit.cli.terminal_output import four_bookies
 from tests.unit.client.fake_cluster import FakeCluster
+
+__all__ = ["four_bookies"]  # fixtures
 
 
 class _Endless(EntrySource):
@@ -88,3 +93,39 @@ def test_fewer_replicas_than_usual_are_reported(bkctl: Bkctl, uri: str, there: i
     made = bkctl("ledger", "create", "-u", uri)
     assert (made.code, told in made.err) == (0, there < 3)
     assert told not in bkctl("ledger", "create", "-u", uri, "--ensemble", "2").err
+
+
+async def test_an_interrupted_writer_keeps_its_ledger_open_on_request(four_bookies, uri, monkeypatch):
+    monkeypatch.setattr(confirm, "note", lambda _text: None)
+    wanted, ids = NewLedger(3, 3, 2, DigestType.CRC32C, {}, 7, None), io.StringIO()
+    writing = asyncio.create_task(_write(uri, wanted, None, _Endless(Framing.LINE, ()), True, ids))
+    await eventually_async(ids.getvalue)
+    writing.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await writing
+    assert ids.getvalue() == '{"entry_id":0,"ledger_id":7}\n'
+    async with await BookKeeper.connect(uri) as client:
+        assert not (await client.metadata.ledgers.read(7)).value.closed
+
+
+def test_an_existing_ledger_takes_files_and_metadata_but_keeps_its_quorums(
+    bkctl, four_bookies, tmp_path, capsys
+):
+    (tmp_path / "a.bin").write_text("payload")
+    bkctl("ledger", "create", "--id", "101", "--meta", "team=a")
+    options = ["--meta", "app=audit", "-E", "3", "-Q", "2", "--digest", "mac"]
+    # The fixture would require an undo record, which a writer does not keep.
+    assert main(["ledger", "write", "101", "--entry-per", "file", str(tmp_path / "a.bin"), *options]) == 0
+    assert [line.split()[1] for line in capsys.readouterr().err.splitlines()] == [
+        "--write-quorum",
+        "--digest",
+    ]
+    (row,) = items(bkctl("ledger", "list", "--meta", "team=a", "--meta", "app=audit", "-o", "json"))
+    assert (row["ledger_id"], row["last_entry_id"]) == (101, 0)
+
+
+def test_a_file_with_a_number_as_its_name_remains_a_file(bkctl, four_bookies, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "101").write_text("payload")
+    result = bkctl("ledger", "write", "--entry-per", "file", "101", "101", "-o", "name")
+    assert (result.out, "for the ledger, write 0x65" in result.err) == ("0\n", True)

@@ -89,7 +89,7 @@ def test_a_ledger_writer_with_idle_input_exits_when_an_add_fails(
 ) -> None:
     writer = processes.start("ledger", "write", "--ids", "-u", uri)
     send(writer, b"one\n")
-    assert next_line(writer) == b'{"entry_id":0}\n'
+    assert next_line(writer).startswith(b'{"entry_id":0,"ledger_id":')
     assert bkctl("ledger", "recover", "0", "--yes").code == 0
     send(writer, b"two\n")
     assert writer.wait(30) == 8

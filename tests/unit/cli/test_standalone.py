@@ -128,7 +128,8 @@ def test_on_a_local_cluster_it_prints_commands_that_work(
     result = bkctl("bookie", "start")
     assert (result.code, started) == (BookieExitCode.CONFIGURATION, [])
     assert "bkctl bookie start --standalone" in result.err
-    assert bkctl(*shlex.split(result.err.rpartition(": bkctl ")[2]), "--dry-run", "-C", "local").code == 0
+    advised = bkctl(*shlex.split(result.err.rpartition(": bkctl ")[2]), "--dry-run", "-C", "local")
+    assert advised.out.startswith("dry run: this adds bookie 1")
 
 
 def test_a_lost_metadata_store_is_not_replaced_by_an_empty_one(

@@ -10,11 +10,13 @@ import typer
 from bkctl.cli import quantities
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.autorecovery.underreplicated import list_marked
-from bkctl.cli.confirm import note, preview
+from bkctl.cli.confirm import note, preview, require_changes_allowed
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change, open_admin
 from bkctl.cli.description import Description, emit_descriptions, emit_sentences, fields_of
+from bkctl.cli.dry_run import check_cluster
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.option_checks import check_columns
 from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row
@@ -58,6 +60,8 @@ _STATUS_COLUMNS = [
 _CHECK_COLUMNS = [Column("auditor"), *(Column(c.key) for c in _STATUS_COLUMNS if c.key.endswith("_checked"))]
 _AUDITOR_COLUMNS = [Column("auditor"), Column("auditor_since")]
 
+_DELAY_COLUMNS = [Column("lost_bookie_delay_s")]
+
 
 class CheckName(enum.StrEnum):
     """The auditor's periodic checks, named like the members of `formats.underreplication.Check`."""
@@ -68,7 +72,7 @@ class CheckName(enum.StrEnum):
 
 
 @app.command("start")
-@Traits(changes=True, dry_run=None, read_only=False, rows=False)
+@Traits(changes=True, dry_run=None, rows=False)
 def start(local: Annotated[LocalBookie, OptionGroup("conf", "bookie_id", "settings")]) -> None:
     """Run the auditor and a replication worker until SIGTERM or Ctrl-C.
 
@@ -88,6 +92,7 @@ def start(local: Annotated[LocalBookie, OptionGroup("conf", "bookie_id", "settin
     httpServerEnabled or statsProviderClass serve metrics and the HTTP admin API. With the configuration of a
     bookie the port is left to that bookie, unless --bookie-id gives this process a name of its own.
     """
+    require_changes_allowed()
     loaded = local.load()
     os.nice(max(0, _NICENESS - os.nice(0)))
     try:
@@ -118,7 +123,7 @@ async def _start(settings: "BookieSettings") -> None:
 
 
 @app.command("on")
-@Traits(changes=True, one_row=True)
+@Traits(changes=True, one_row=True, columns=lambda: _STATUS_COLUMNS)
 def on() -> None:
     """Enable re-replication.
 
@@ -132,7 +137,7 @@ def on() -> None:
 
 
 @app.command("off")
-@Traits(changes=True, one_row=True)
+@Traits(changes=True, one_row=True, columns=lambda: _STATUS_COLUMNS)
 def off() -> None:
     """Disable re-replication until it is enabled again.
 
@@ -217,7 +222,7 @@ async def read_auditor(store: "MetadataStore") -> Row | None:
 
 
 @app.command("audit")
-@Traits(changes=True, one_row=True)
+@Traits(changes=True, one_row=True, columns=lambda: [*_AUDITOR_COLUMNS, *_CHECK_COLUMNS[1:]])
 def audit(
     checks: Annotated[
         list[CheckName] | None,
@@ -242,8 +247,10 @@ def audit(
     """
     from bkctl.formats.underreplication import Check
 
+    check_columns(_CHECK_COLUMNS if checks else _AUDITOR_COLUMNS)
     uri = metadata_uri_to_change()
     if checks:
+        check_cluster(uri)
         preview(f"makes these checks due now: {', '.join(check.value for check in checks)}")
         run_on_store(uri, lambda store: control.make_checks_due(store, [Check[c.name] for c in checks]))
         due = f"these checks are due now: {', '.join(check.value for check in checks)}"
@@ -268,7 +275,12 @@ async def _ask(store: "MetadataStore") -> Row:
 
 
 @app.command("delay")
-@Traits(changes=True, one_row=True)
+@Traits(
+    changes=True,
+    one_row=True,
+    columns=lambda: _DELAY_COLUMNS,
+    changes_if=lambda arguments: arguments["seconds"] is not None,
+)
 def delay(
     seconds: Annotated[
         int | None,
@@ -294,9 +306,7 @@ def delay(
         preview(f"sets the lost-bookie recovery delay to {seconds} s")
         run_on_store(uri, lambda store: control.set_recovery_delay(store, seconds))
         now = seconds
-    emit_sentences(
-        "LostBookieDelay", [{"lost_bookie_delay_s": now}], [Column("lost_bookie_delay_s")], _delay_sentence
-    )
+    emit_sentences("LostBookieDelay", [{"lost_bookie_delay_s": now}], _DELAY_COLUMNS, _delay_sentence)
     if now is None:
         note("not set yet: the first auditor takes it from its configuration")
     elif before is not None and before != now:

@@ -9,8 +9,10 @@ from bkctl.cli import quantities
 from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.confirm import confirm_change, preview
 from bkctl.cli.context import metadata_uri_to_change, open_admin
+from bkctl.cli.dry_run import predict_failures
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column
 from bkctl.cli.shared.empty_lists import report_empty_list
@@ -27,7 +29,7 @@ _STATES = ("restored", "whole", "gone", "busy", "failed")
 _COLUMNS = [Column("ledger_id"), Column("state", words=_STATES), Column("error")]
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, columns=lambda: _COLUMNS)
 def replicate(
     ledgers: LedgerArguments,
     rate: Annotated[
@@ -70,6 +72,8 @@ def replicate(
 async def _replicate(uri: str, wanted: list[LedgerId], bytes_per_s: float) -> Counter[str]:
     states = Counter[str]()
     async with open_admin(uri) as admin:
+        if is_dry_run() and len(wanted) == 1:  # among several ledgers, a deleted one is no error
+            predict_failures((await assess_impact(uri, wanted)).missing, 1)
         plan = await admin.plan_replication(wanted)
         closing = f", and fences and closes {len(plan.closing):,} open ones" if plan.closing else ""
         fenced = set(plan.closing)

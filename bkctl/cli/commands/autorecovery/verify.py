@@ -9,7 +9,8 @@ import typer
 
 from bkctl.cli.arguments import parse_ledger_ids
 from bkctl.cli.confirm import note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change, open_admin
+from bkctl.cli.context import metadata_uri, open_admin
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
@@ -50,7 +51,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _COLUMNS, changes_if=lambda arguments: arguments["clear_healthy"])
 def verify(
     ledgers: Annotated[
         list[str] | None,
@@ -80,7 +81,7 @@ def verify(
         report_empty_list("MarkedLedgerVerificationList")
         return
     clear = clear_healthy and not is_dry_run()
-    uri = metadata_uri_to_change() if clear else metadata_uri()
+    uri = metadata_uri_to_plan() if clear_healthy else metadata_uri()
     states = run(_verify(uri, wanted, clear), busy=True)
     if clear_healthy and not clear:
         note("dry run: --clear-healthy removes the markers of the ledgers that lack no replica")

@@ -16,8 +16,10 @@ from bkctl.cli.render import emit
 from bkctl.cli.traits import Traits
 from bkctl.types import BookieId
 
+_COLUMNS = columns("per_s", "cpu_us_per_entry", ("digest", "proto", "batch", "outstanding"), name="operation")
 
-@Traits(changes=True, dry_run=None)
+
+@Traits(changes=True, dry_run=None, columns=lambda: _COLUMNS)
 def bookie(
     name: Annotated[
         str, typer.Argument(metavar="BOOKIE", help="Bookie id, as 'bkctl bookie list' shows it.")
@@ -49,7 +51,4 @@ def bookie(
             ),
             busy=True,
         )
-    shown = columns(
-        "per_s", "cpu_us_per_entry", ("digest", "proto", "batch", "outstanding"), name="operation"
-    )
-    emit("BenchBookieList", rows, shown)
+    emit("BenchBookieList", rows, _COLUMNS)

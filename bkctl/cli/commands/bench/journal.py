@@ -17,8 +17,15 @@ from bkctl.errors import BadInputError
 _SIZES = [100, 1024, 65536]
 _OUTSTANDING = [1, 1000]
 
+_COLUMNS = columns(
+    "per_s",
+    "cpu_us_per_entry",
+    ("outstanding", "appends_per_sync", "sync_p50_ms", "sync_p99_ms", "sync_max_ms", "write_p50_ms"),
+    name="name",
+)
 
-@Traits(changes=True, dry_run=None, read_only=False, cluster=False)
+
+@Traits(changes=True, dry_run=None, read_only=False, cluster=False, columns=lambda: _COLUMNS, timeout=True)
 def journal(
     directory: Annotated[
         Path,
@@ -84,5 +91,4 @@ def journal(
 
                     load = JournalLoad(entry_bytes, window, entries, None if entries else seconds, alignment)
                     rows.append(measure_journal(scratch, load, shown))
-    more = ("outstanding", "appends_per_sync", "sync_p50_ms", "sync_p99_ms", "sync_max_ms", "write_p50_ms")
-    emit("BenchJournalList", rows, columns("per_s", "cpu_us_per_entry", more, name="name"))
+    emit("BenchJournalList", rows, _COLUMNS)

@@ -1,5 +1,6 @@
 """The options that the benchmarks share."""
 
+import os
 from pathlib import Path
 from typing import Annotated
 
@@ -21,6 +22,15 @@ class _WarmUp(click.ParamType):  # type: ignore[type-arg] # not generic before C
             return f"{parse_duration_s(value, bare_unit=None):.6f}s"
         except BadInputError:
             return value
+
+
+def _check_output_file(path: Path | None) -> Path | None:
+    """Reject a file that could not be written after the measurement."""
+    if path is not None and not path.parent.is_dir():
+        raise BadInputError(f"cannot write {path}: there is no directory {path.parent}")
+    if path is not None and (path.is_dir() or not os.access(path if path.exists() else path.parent, os.W_OK)):
+        raise BadInputError(f"cannot write {path}: {'it is a directory' if path.is_dir() else 'denied'}")
+    return path
 
 
 Size = Annotated[
@@ -60,6 +70,9 @@ WarmUp = Annotated[
 HdrOut = Annotated[
     Path | None,
     typer.Option(
-        "--hdr-out", metavar="FILE", help="Write the latencies to a file for HdrHistogram's plotter."
+        "--hdr-out",
+        callback=_check_output_file,
+        metavar="FILE",
+        help="Write the latencies to a file for HdrHistogram's plotter.",
     ),
 ]

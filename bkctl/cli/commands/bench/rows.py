@@ -7,6 +7,7 @@ from bkctl.cli.description import Description, emit_descriptions
 from bkctl.cli.render import Column, Row
 
 CREATOR = ["application=bkctl", "component=bench"]  # custom metadata, in case a ledger is left over
+LEDGER_KEYS = ("ensemble_size", "write_quorum_size", "ack_quorum_size", "digest", "proto")
 _NARROW_TIMES = ("p50_ms", "p99_ms", "p999_ms", "max_ms")
 _COSTS = (
     "client_cpu_s",

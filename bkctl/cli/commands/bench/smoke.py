@@ -30,7 +30,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, dry_run=None, one_row=True)
+@Traits(changes=True, dry_run=None, one_row=True, columns=lambda: _COLUMNS)
 def smoke(
     entries: Annotated[
         int, typer.Option("--entries", "-n", min=1, metavar="N", help="Number of entries, of 100 bytes.")

@@ -17,7 +17,7 @@ from bkctl.cli.arguments import (
     read_password,
 )
 from bkctl.cli.commands.bench.options import Entries, HdrOut, Seconds, Size, WarmUp
-from bkctl.cli.commands.bench.rows import CREATOR, columns, emit_result
+from bkctl.cli.commands.bench.rows import CREATOR, LEDGER_KEYS, columns, emit_result
 from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
@@ -25,8 +25,14 @@ from bkctl.cli.traits import Traits
 
 _OUTSTANDING = 2000
 
+_COLUMNS = columns(
+    "deliveries_per_s",
+    "cpu_us_per_delivery",
+    (*LEDGER_KEYS, "rate", "missed", "warmup_entries", "add_p50_ms", "add_p99_ms", "add_max_ms"),
+)
 
-@Traits(changes=True, dry_run=None, one_row=True)
+
+@Traits(changes=True, dry_run=None, one_row=True, columns=lambda: _COLUMNS)
 def tail(
     size: Size = 1024,
     entries: Entries = None,
@@ -84,6 +90,4 @@ def tail(
         )
     if hdr_out is not None:
         write_hdr(hdr_out, latencies)
-    more = ("ensemble_size", "write_quorum_size", "ack_quorum_size", "digest", "proto", "rate", "missed")
-    last = ("warmup_entries", "add_p50_ms", "add_p99_ms", "add_max_ms")
-    emit_result("BenchTail", row, columns("deliveries_per_s", "cpu_us_per_delivery", more + last))
+    emit_result("BenchTail", row, _COLUMNS)

@@ -17,7 +17,7 @@ from bkctl.cli.arguments import (
     read_password,
 )
 from bkctl.cli.commands.bench.options import Batch, Entries, HdrOut, Outstanding, Seconds, Size, WarmUp
-from bkctl.cli.commands.bench.rows import CREATOR, columns, emit_result
+from bkctl.cli.commands.bench.rows import CREATOR, LEDGER_KEYS, columns, emit_result
 from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
@@ -36,8 +36,14 @@ Rate = Annotated[
 ]
 Keep = Annotated[bool, typer.Option("--keep", help="Keep the ledgers at the end.")]
 
+_COLUMNS = columns(
+    "adds_per_s",
+    "cpu_us_per_add",
+    (*LEDGER_KEYS, "batch", "outstanding", "ledgers", "rate", "missed", "warmup_entries", "ensemble_changes"),
+)
 
-@Traits(changes=True, dry_run=None, one_row=True)
+
+@Traits(changes=True, dry_run=None, one_row=True, columns=lambda: _COLUMNS)
 def write(
     size: Size = 1024,
     entries: Entries = None,
@@ -87,14 +93,4 @@ def write(
         )
     if hdr_out is not None:
         write_hdr(hdr_out, latencies)
-    more = (
-        "ensemble_size",
-        "write_quorum_size",
-        "ack_quorum_size",
-        "digest",
-        "proto",
-        "batch",
-        "outstanding",
-    )
-    last = ("ledgers", "rate", "missed", "warmup_entries", "ensemble_changes")
-    emit_result("BenchWrite", row, columns("adds_per_s", "cpu_us_per_add", more + last))
+    emit_result("BenchWrite", row, _COLUMNS)

@@ -28,6 +28,15 @@ if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations import BookKeeperAdmin
 
+_FLUSH_COLUMNS = [
+    Column("bookie_id"),
+    Column("state"),
+    Column("took_ms", text="{:.1f}".format),
+    Column("error"),
+]
+
+_LEVEL_COLUMNS = [Column("bookie_id"), Column("log_level"), Column("error")]
+
 
 class Mode(enum.StrEnum):
     """The argument of `bookie readonly`."""
@@ -55,7 +64,9 @@ _MODE_COLUMNS = [
 ]
 
 
-@Traits(changes=True)
+@Traits(
+    changes=True, columns=lambda: _MODE_COLUMNS, changes_if=lambda arguments: arguments["mode"] != Mode.STATUS
+)
 def readonly(
     mode: Annotated[
         Mode, typer.Argument(help="on: reject adds; off: accept them again; status: show the mode.")
@@ -99,7 +110,7 @@ def readonly(
         raise RefusedError(f"still read-only, for other reasons: {', '.join(held)}")
 
 
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _FLUSH_COLUMNS)
 def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookies = False) -> None:
     """Flush bookies' memory to their entry logs and indexes: `bkctl bookie flush b1:3181`.
 
@@ -111,12 +122,11 @@ def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
         return {"state": "ok", "took_ms": await admin.flush_bookie(bookie_id)}
 
     answers = _change_each(bookies, conf, call, everyone=all_bookies, change="flushes the ledger storage of")
-    columns = [Column("bookie_id"), Column("state"), Column("took_ms", text="{:.1f}".format), Column("error")]
-    emit_sentences("BookieFlushList", answers.rows, columns, _flush_sentence)
+    emit_sentences("BookieFlushList", answers.rows, _FLUSH_COLUMNS, _flush_sentence)
     answers.finish()
 
 
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _LEVEL_COLUMNS)
 def log_level(
     level: Annotated[Level, typer.Argument(help="The lowest level of messages to log.")],
     bookies: Bookies = None,
@@ -134,7 +144,7 @@ def log_level(
     emit_sentences(
         "BookieLogLevelList",
         answers.rows,
-        [Column("bookie_id"), Column("log_level"), Column("error")],
+        _LEVEL_COLUMNS,
         _level_sentence,
     )
     answers.finish()

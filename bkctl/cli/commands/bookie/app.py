@@ -67,6 +67,8 @@ app.commands_of("bkctl.cli.commands.bookie.admin", "readonly", "flush", "log-lev
 
 Confirm = Annotated[str | None, confirm_option("ID", "the bookie id")]
 
+_FORMAT_COLUMNS = [Column("bookie_id"), Column("emptied"), Column("cookie_deleted")]
+
 
 class _StartCommand(TyperCommand):
     """A command that also accepts the flags of Apache BookKeeper's bookie."""
@@ -78,7 +80,7 @@ class _StartCommand(TyperCommand):
 
 
 @app.command("start", _StartCommand)
-@Traits(changes=True, dry_run=None, read_only=False, timeout=False, rows=False)
+@Traits(changes=True, dry_run=None, timeout=False, rows=False)
 def start(
     local: BookieOptions,
     force_read_only: Annotated[
@@ -129,6 +131,10 @@ def start(
     done. With --accept-missing, it runs without that directory instead. It never accepts directories with
     another bookie's data.
     """
+    if global_options().read_only:
+        raise RefusedError(
+            "--read-only forbids starting a bookie; to serve only reads, use --force-read-only"
+        )
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # else numpy starts an unused thread for each core
     from bkctl.cli.commands.bookie.replay_bar import replay_bar
     from bkctl.cli.commands.bookie.standalone import announce_standalone, choose_standalone
@@ -200,7 +206,7 @@ def check_new(loaded: "BookieSettings") -> Row:
 
 
 @app.command("format")
-@Traits(changes=True, prompts=True, one_row=True)
+@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _FORMAT_COLUMNS)
 def format_bookie(
     local: BookieOptions,
     delete_cookie: Annotated[
@@ -232,8 +238,7 @@ def format_bookie(
         confirm.confirm_destruction(plan, what="the bookie id", expected=identity, given=confirmed)
 
     row = erase_bookie(loaded, confirm_format, delete_cookie=delete_cookie)
-    columns = [Column("bookie_id"), Column("emptied"), Column("cookie_deleted")]
-    emit_sentences("BookieFormat", [row], columns, _format_sentence)
+    emit_sentences("BookieFormat", [row], _FORMAT_COLUMNS, _format_sentence)
 
 
 def _format_sentence(row: Row) -> str:

@@ -65,6 +65,8 @@ _IDENTITY = frozenset(
 Stated = dict[str, tuple[str, str]]
 """{key: (value, where it was set)}"""
 
+_CHANGE_COLUMNS = [Column("key"), Column("before"), Column("value")]
+
 
 @app.command("get")
 def get(
@@ -179,7 +181,7 @@ def lint(conf: ConfFile = None) -> None:
 
 
 @app.command("set")
-@Traits(changes=True, prompts=True, cluster=False)
+@Traits(changes=True, prompts=True, cluster=False, columns=lambda: _CHANGE_COLUMNS)
 def set_(
     pairs: Annotated[list[str], typer.Argument(metavar="KEY=VALUE...", help="New values.")],
     conf: ConfFile = None,
@@ -226,7 +228,7 @@ def set_(
         {"key": key, "before": before.get(key, ("", ""))[0], "value": after.get(key, (wanted[key], ""))[0]}
         for key in wanted
     ]
-    emit("SettingChangeList", rows, [Column("key"), Column("before"), Column("value")])
+    emit("SettingChangeList", rows, _CHANGE_COLUMNS)
     note("a running bookie applies this at its next start")
 
 

@@ -11,23 +11,25 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.arguments import parse_ledger_range, read_words
-from bkctl.cli.commands.bookie.recover import end_plan, plan_writer, write_move
+from bkctl.cli.commands.bookie.recover import PLAN_COLUMNS, end_plan, plan_writer, write_move
 from bkctl.cli.confirm import confirm_change, confirm_loss, note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, Output, global_options, is_dry_run
-from bkctl.cli.render import Column, RowWriter
+from bkctl.cli.render import Column, RowWriter, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.shared.replica_moves import Grace, Rate, describe_fencing
 from bkctl.cli.traits import Traits
+from bkctl.errors import BadInputError
 from bkctl.filters.quantities import parse_duration_s
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId
 
 if TYPE_CHECKING:
+    from bkctl.operations import BookKeeperAdmin, ProgressCallback
     from bkctl.operations.bookies.decommission import DecommissionPlan, DecommissionResult
     from bkctl.operations.bookies.evacuation import PlannedLoss
 
@@ -49,9 +51,17 @@ _COLUMNS = [
 _LEDGER_COLUMNS = [Column("ledger_id"), Column("reason"), Column("lost"), Column("lost_with")]
 
 
-@Traits(changes=True, prompts=True, dry_run="Show what would move, and check it; change nothing.")
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Show what would move, and check it; change nothing.",
+    columns=lambda: _COLUMNS,
+    plan_columns=lambda: PLAN_COLUMNS,
+)
 def decommission(
-    bookie: Annotated[str, typer.Argument(metavar="BOOKIE", help="A bookie that is running or lost.")],
+    bookies: Annotated[
+        list[str], typer.Argument(metavar="BOOKIE...", help="Bookies that are running or lost.")
+    ],
     rate: Rate = None,
     grace: Grace = "30s",
     accept_loss: Annotated[
@@ -66,14 +76,17 @@ def decommission(
         bool, typer.Option("--if-down", help="Refuse a running bookie, and stop if the bookie returns.")
     ] = False,
 ) -> None:
-    """Remove a bookie: move its replicas to other bookies, then delete its cookie.
+    """Remove bookies: move their replicas to other bookies, then delete their cookies.
 
     `bkctl bookie decommission b1:3181 --dry-run`
-    `bkctl bookie decommission b1:3181 --rate 50M --yes`
+    `bkctl bookie decommission b1:3181 b2:3181 --rate 50M --yes`
     `bkctl bookie decommission b1:3181 --if-down --yes`
 
     A running bookie is made read-only first, and serves as a source. For a lost bookie, the other replicas
     are read. Autorecovery may run at the same time. If the command is interrupted, run it again to resume.
+
+    To scale down, name all bookies that leave. They are removed in that order, and none of them receives the
+    replicas of another.
 
     To replace a dead bookie, use --if-down. The command then keeps the bookie if it returns (exit code 4).
 
@@ -91,73 +104,95 @@ def decommission(
     """
     from bkctl.operations.bookies.decommission import DecommissionResult
 
-    bookie_id = parse_bookie_id(bookie)
+    bookie_ids = list(dict.fromkeys(map(parse_bookie_id, bookies)))
+    if accept_loss is not None and len(bookie_ids) > 1:
+        raise BadInputError("--accept-loss needs a single bookie; run the command for each one")
     given_up = {} if accept_loss is None else _read_entry_ranges(accept_loss)
     bytes_per_s, grace_s = math.ceil(rate or 0), parse_duration_s(grace)
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     if is_dry_run():
-        planned = _plan(uri, bookie_id, given_up, if_down)
-        if loss := _plan_loss(uri, planned, given_up)[1]:
+        plans = _plan(uri, bookie_ids, given_up, if_down)
+        if loss := _plan_loss(uri, plans[0], given_up)[1]:
             note(f"without --dry-run, this {loss}")
-        planned.require_possible()
+        for plan in plans:
+            plan.require_possible()
+        if any(plan.ledgers.corrupt for plan in plans):
+            note("no bookie would be removed, because ledgers with corrupt metadata may need it")
+            raise typer.Exit(ExitCode.PARTIAL)
         return
-    writer = RowWriter("BookieDecommission", _COLUMNS, global_options(), stream=sys.stdout)
-    planned, result = confirm_decommission(uri, bookie_id, given_up, if_down=if_down), DecommissionResult()
+    plans = confirm_decommission(uri, bookie_ids, given_up, if_down=if_down)
+    results = {bookie_ids[0]: DecommissionResult()}
+
+    async def remove(admin: "BookKeeperAdmin", progress: "ProgressCallback") -> None:
+        for plan in plans:
+            result = results.setdefault(plan.bookie_id, DecommissionResult())
+            await admin.decommission(
+                plan, bytes_per_second=bytes_per_s, grace_s=grace_s, result=result, progress=progress
+            )
+
     try:
-        run_admin(
-            uri,
-            lambda admin, progress: admin.decommission(
-                planned, bytes_per_second=bytes_per_s, grace_s=grace_s, result=result, progress=progress
-            ),
-            busy=True,
-        )
+        run_admin(uri, remove, busy=True)
     finally:
-        _show(writer, result_row(bookie_id, result))
-    require_removed(result)
+        _show([result_row(bookie_id, result) for bookie_id, result in results.items()])
+    require_removed(*results.values())
 
 
 def confirm_decommission(
-    uri: str, bookie_id: BookieId, given_up: "_EntryRanges", *, if_down: bool = False
-) -> "DecommissionPlan":
-    """Plan the decommission, and ask for confirmation. Raises RefusedError."""
+    uri: str, bookie_ids: list[BookieId], given_up: "_EntryRanges", *, if_down: bool = False
+) -> "list[DecommissionPlan]":
+    """Plan the decommissions, and ask once. `given_up` applies to the first bookie. Raises RefusedError."""
     from bkctl.operations.bookies.decommission import parse_entry_ranges
 
-    plan = _plan(uri, bookie_id, given_up, if_down)
-    plan.require_possible()
-    plan, loss = _plan_loss(uri, plan, given_up)
-    closes = describe_fencing(uri, plan.ledgers)
-    change = (
-        f"moves {plan.ledgers}, from {bookie_id} to other bookies,"
-        f" and permanently removes {bookie_id}{closes}"
+    plans = _plan(uri, bookie_ids, given_up, if_down)
+    for plan in plans:
+        plan.require_possible()
+    first, loss = _plan_loss(uri, plans[0], given_up)
+    change = "; then it ".join(
+        f"moves {plan.ledgers}, from {plan.bookie_id} to other bookies,"
+        f" and permanently removes {plan.bookie_id}{describe_fencing(uri, plan.ledgers)}"
+        for plan in plans
     )
     if loss:
-        confirm_loss(f"{loss}; it also {change}", what="the bookie id", expected=bookie_id)
+        confirm_loss(f"{loss}; it also {change}", what="the bookie id", expected=first.bookie_id)
     else:
         confirm_change(change)
     # At a prompt the operator agrees to the loss that was shown; with --yes, to all that the file names.
-    return replace(plan, accepted_loss=parse_entry_ranges(given_up)) if global_options().yes else plan
+    if global_options().yes:
+        first = replace(first, accepted_loss=parse_entry_ranges(given_up))
+    return [first, *plans[1:]]
 
 
-def require_removed(result: "DecommissionResult") -> None:
-    """Exit with an error code if ledgers still need the bookie."""
-    if result.remaining:
-        lost = any(ledger_id in result.lost for ledger_id in result.remaining)
+def require_removed(*results: "DecommissionResult") -> None:
+    """Exit with an error code if ledgers still need one of the bookies."""
+    if any(result.remaining for result in results):
+        lost = any(ledger_id in result.lost for result in results for ledger_id in result.remaining)
         raise typer.Exit(ExitCode.INTEGRITY if lost else ExitCode.PARTIAL)
 
 
-def _plan(uri: str, bookie_id: BookieId, given_up: "_EntryRanges", if_down: bool) -> "DecommissionPlan":
-    """Make the plan. A dry run prints its moves during the scan, and keeps only the ledgers of `given_up`."""
+def _plan(
+    uri: str, bookie_ids: list[BookieId], given_up: "_EntryRanges", if_down: bool
+) -> "list[DecommissionPlan]":
+    """Make the plans. A dry run prints moves during the scan, and keeps only the ledgers of `given_up`."""
     writer = plan_writer() if is_dry_run() else None
     on_move = partial(write_move, writer) if writer else None
-    plan = run_admin(
-        uri,
-        lambda admin, progress: admin.plan_decommission(
-            bookie_id, only_if_down=if_down, on_move=on_move, listed=given_up, progress=progress
-        ),
-    )
+
+    async def plan_each(admin: "BookKeeperAdmin", progress: "ProgressCallback") -> "list[DecommissionPlan]":
+        return [
+            await admin.plan_decommission(
+                bookie_id,
+                only_if_down=if_down,
+                also_leaving=bookie_ids,
+                on_move=on_move,
+                listed=given_up,
+                progress=progress,
+            )
+            for bookie_id in bookie_ids
+        ]
+
+    plans = run_admin(uri, plan_each)
     if writer:
-        end_plan(writer, plan.ledgers)
-    return plan
+        end_plan(writer, *(plan.ledgers for plan in plans))
+    return plans
 
 
 def _plan_loss(
@@ -226,9 +261,13 @@ def result_row(bookie_id: BookieId, result: "DecommissionResult") -> dict[str, A
     }
 
 
-def _show(writer: RowWriter, row: dict[str, Any]) -> None:
-    writer.write([row])
-    writer.end()
+def _show(rows: list[dict[str, Any]]) -> None:
+    emit("BookieDecommission", rows, _COLUMNS)
+    for row in rows:
+        _show_ledgers(row)
+
+
+def _show_ledgers(row: dict[str, Any]) -> None:
     options = global_options()
     if not row["ledgers"] or options.output not in (None, Output.TABLE):
         return

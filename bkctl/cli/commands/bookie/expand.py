@@ -2,6 +2,7 @@
 
 from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
 from bkctl.cli.description import emit_descriptions
+from bkctl.cli.dry_run import precondition
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column
 from bkctl.cli.run_admin import run_on_store
@@ -9,7 +10,7 @@ from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.traits import Traits
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 
-_COLUMNS = [
+EXPANSION_COLUMNS = [
     Column("bookie_id"),
     Column("state"),
     Column("added"),
@@ -19,7 +20,13 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show what would be done.", one_row=True)
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Only show what would be done.",
+    one_row=True,
+    columns=lambda: EXPANSION_COLUMNS,
+)
 def expand(local: BookieOptions) -> None:
     """Add empty directories to a stopped bookie: `bkctl bookie expand -c FILE --dry-run`.
 
@@ -43,14 +50,21 @@ def expand(local: BookieOptions) -> None:
     }
     if plan.change.done:
         note("the bookie already has these directories")
-        emit_descriptions("BookieExpansion", [columns | {"state": "unchanged", "backups": []}], _COLUMNS)
+        emit_descriptions(
+            "BookieExpansion", [columns | {"state": "unchanged", "backups": []}], EXPANSION_COLUMNS
+        )
         return
     with plan.locked():
+        with precondition():
+            require_changes_allowed()
         if is_dry_run():
-            emit_descriptions("BookieExpansion", [columns | {"state": "planned", "backups": []}], _COLUMNS)
+            emit_descriptions(
+                "BookieExpansion", [columns | {"state": "planned", "backups": []}], EXPANSION_COLUMNS
+            )
             return
-        require_changes_allowed()
         confirm_change(f"changes the cookie of bookie {identity}, for {', '.join(plan.change.added)}")
         hint = "this cannot be reverted: the bookie keeps its new directories"
         backups = run_on_store(loaded.metadata_uri, plan.execute, rollback_hint=hint)
-    emit_descriptions("BookieExpansion", [columns | {"state": "expanded", "backups": backups}], _COLUMNS)
+    emit_descriptions(
+        "BookieExpansion", [columns | {"state": "expanded", "backups": backups}], EXPANSION_COLUMNS
+    )

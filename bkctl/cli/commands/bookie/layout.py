@@ -12,6 +12,7 @@ from bkctl.cli.confirm import (
     confirm_change,
     confirm_destruction,
     confirm_option,
+    note,
     preview,
     require_changes_allowed,
 )
@@ -33,7 +34,7 @@ _COLUMNS = [Column("directory"), Column("state"), Column("files")]
 
 
 @app.command("upgrade")
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, columns=lambda: _COLUMNS)
 def upgrade(conf: Conf) -> None:
     """Move the files of a stopped bookie to `current`: `bkctl bookie layout upgrade -c bk_server.conf`.
 
@@ -52,7 +53,7 @@ def upgrade(conf: Conf) -> None:
 
 
 @app.command("finalize")
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, columns=lambda: _COLUMNS)
 def finalize(conf: Conf) -> None:
     """Delete the old names of upgraded files: `bkctl bookie layout finalize -c bk_server.conf`.
 
@@ -65,7 +66,7 @@ def finalize(conf: Conf) -> None:
 
 
 @app.command("rollback")
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, columns=lambda: _COLUMNS)
 def rollback(
     conf: Conf,
     confirmed: Annotated[str | None, confirm_option("ID", "the bookie id")] = None,
@@ -76,17 +77,19 @@ def rollback(
 
     What the bookie has stored since then is deleted, and its cookie, too.
     """
-    from bkctl.cli.shared.impact import describe_ledgers
+    from bkctl.cli.shared.impact import assess_replicas
     from bkctl.offline.repair import old_layout
     from bkctl.operations.bookies import layout
     from bkctl.operations.bookies.cookies import forget_cookie
 
     with _stopped(conf) as (loaded, identity, paths):
         newer = sum(map(old_layout.newer_files, paths))
-        stake = run(describe_ledgers(loaded.metadata_uri, identity)) if confirmed is None else ""
+        replicas = run(assess_replicas(loaded.metadata_uri, identity))
+        if confirmed is not None and replicas.last_replicas:
+            note(f"warning: bookie {identity} loses what it has stored since the upgrade; {replicas}")
         confirm_destruction(
             f"deletes its cookie and all entries that bookie {identity} has stored since the upgrade:"
-            f" {newer} files{stake}",
+            f" {newer} files; {replicas}",
             what="the bookie id",
             expected=identity,
             given=confirmed,

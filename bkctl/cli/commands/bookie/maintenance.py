@@ -10,6 +10,7 @@ from bkctl.cli.app import CommandGroup
 from bkctl.cli.arguments import Ignore
 from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.dry_run import check_cluster, metadata_uri_to_plan
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
@@ -36,7 +37,7 @@ _COLUMNS = [
 
 
 @app.command("start")
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def start(
     bookies: Annotated[
         list[str], typer.Argument(metavar="BOOKIE...", help="The bookies that will be down at the same time.")
@@ -79,7 +80,7 @@ def start(
     request = MaintenanceRequest(parse_bookie_ids(bookies), duration_s, reason, ignored, extend)
     if is_dry_run():
         check = run_admin(
-            metadata_uri(),
+            metadata_uri_to_plan(),
             lambda admin, progress: admin.check_maintenance(bookies, extend=extend, progress=progress),
         )
         if check is not None and request.objections(check):
@@ -103,7 +104,7 @@ def start(
 
 
 @app.command("stop")
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def stop(
     bookies: Annotated[
         list[str] | None, typer.Argument(metavar="[BOOKIE]...", help="The bookies that are back in service.")
@@ -121,6 +122,7 @@ def stop(
         raise BadInputError("name the bookies, or use --all")
     chosen = None if everything else sorted(parse_bookie_ids(bookies or ()))
     uri = metadata_uri_to_change()
+    check_cluster(uri)
     preview(f"ends the maintenance of {'all bookies' if chosen is None else ', '.join(chosen)}")
     ended = run_admin(uri, lambda admin, progress: admin.stop_maintenance(chosen, progress=progress))
     _emit(ended, None)

@@ -12,7 +12,7 @@ from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit, sort_for_output
 from bkctl.cli.shared.admin_calls import AllBookies, Bookies
 from bkctl.cli.traits import Traits
@@ -38,7 +38,9 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, recorded=False)
+@Traits(
+    changes=True, recorded=False, columns=lambda: _COLUMNS, changes_if=lambda arguments: arguments["write"]
+)
 def ping(
     bookies: Bookies = None,
     everyone: AllBookies = False,
@@ -71,13 +73,21 @@ def ping(
     from bkctl.operations.bookies.ping import PingResult
 
     uri = metadata_uri_to_change() if write else metadata_uri()
-    if write:
-        preview("pings the bookies, and writes to and deletes a temporary ledger on each")
     result, interrupted = PingResult(), False
+    if write and is_dry_run():
+        run(_ping(result, uri, bookies, everyone, count=1, interval_s=0, write=False))
+        if all(latency.ok for latency in result.latencies):
+            preview("pings the bookies, and writes to and deletes a temporary ledger on each")
+        _report(result, interrupted=False)
+        return
     try:
         run(_ping(result, uri, bookies, everyone, count, interval, write), follows=count == 0)
     except KeyboardInterrupt:
         interrupted = True
+    _report(result, interrupted=interrupted)
+
+
+def _report(result: "PingResult", *, interrupted: bool) -> None:
     emit("BookiePing", [_row(latency) for latency in result.latencies], _COLUMNS)
     if interrupted:
         raise typer.Exit(ExitCode.INTERRUPTED)

@@ -12,8 +12,10 @@ from bkctl.cli.confirm import preview
 from bkctl.cli.context import configure_client_security, metadata_store, metadata_uri, metadata_uri_to_change
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import global_options
+from bkctl.cli.option_warnings import warn_ignored
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, emit
+from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.bookie_options import ConfFile, LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.config.contexts import Context
@@ -42,7 +44,13 @@ _EXIT_CODES = {
 }
 
 
-@Traits(changes=True, recorded=False, one_row=True)
+@Traits(
+    changes=True,
+    recorded=False,
+    one_row=True,
+    columns=lambda: _COLUMNS,
+    changes_if=lambda arguments: arguments["write"],
+)
 def probe(
     bookie: Annotated[
         str | None,
@@ -89,12 +97,16 @@ def probe(
     if not (live or ready or write):
         live, ready = True, address is None or bookie is not None or conf is not None
     bookie_id, where, uri = _resolve_target(bookie, conf, address, ready=ready, write=write)
-    if write:
-        preview(f"probes {bookie_id or address}, and writes to and deletes a temporary ledger on it")
+    if not ready:
+        warn_ignored("--allow-readonly", "without --ready")
+    is_preview = write and is_dry_run()
+    if is_preview:  # the other checks show whether the bookie could take the write
+        live, write = True, False
     session = metadata_store(uri, recorded=False) if uri else nullcontext()
     row = asdict(run(run_probe(Probe(bookie_id, where, live, ready, write, allow_readonly, within), session)))
-    options = global_options()
-    if options.output is None and not options.columns:
+    if is_preview and row["state"] == ProbeState.OK:
+        preview(f"probes {bookie_id or address}, and writes to and deletes a temporary ledger on it")
+    if global_options().output is None and not has_row_options():
         print(one_line(_sentence(row)))
     else:
         emit("BookieProbe", [row], _COLUMNS)

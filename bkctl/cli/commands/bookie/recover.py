@@ -1,14 +1,13 @@
 """`bkctl bookie recover`: moves the replicas of running or lost bookies to other bookies."""
 
 import math
-from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from bkctl.cli.arguments import OnlyLedgers
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
@@ -16,7 +15,14 @@ from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.empty_lists import selected_ledgers
 from bkctl.cli.shared.impact import assess_impact
-from bkctl.cli.shared.replica_moves import Grace, MoveRows, Rate, describe_fencing, live_row_writer
+from bkctl.cli.shared.replica_moves import (
+    MOVE_RESULT_COLUMNS,
+    Grace,
+    MoveRows,
+    Rate,
+    describe_fencing,
+    live_row_writer,
+)
 from bkctl.cli.traits import Traits
 from bkctl.filters.quantities import parse_duration_s
 from bkctl.operations.bookies.common import parse_bookie_ids
@@ -26,7 +32,7 @@ from bkctl.types import BookieId, LedgerId
 if TYPE_CHECKING:
     from bkctl.operations.bookies.recover import AffectedLedgers, FragmentMove, RecoveryPlan
 
-_PLAN_COLUMNS = [
+PLAN_COLUMNS = [
     Column("ledger_id"),
     Column("state"),
     Column("what", words=("copy", "close")),
@@ -39,7 +45,13 @@ _PLAN_COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Show what would change, and change nothing.")
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Show what would change, and change nothing.",
+    columns=lambda: MOVE_RESULT_COLUMNS,
+    plan_columns=lambda: PLAN_COLUMNS,
+)
 def recover(
     bookies: Annotated[
         list[str], typer.Argument(metavar="BOOKIE...", help="Bookies that are running or lost.")
@@ -70,15 +82,23 @@ def recover(
     evacuating = parse_bookie_ids(bookies)
     bytes_per_s, grace_s = math.ceil(rate or 0), parse_duration_s(grace)
     only = selected_ledgers(ledger)
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     planned = plan_recovery(uri, evacuating, only, skip_open=skip_open)
     if is_dry_run():
         writer = plan_writer()
-        on_move = partial(write_move, writer)
+        is_blocked = bool(planned.ledgers.corrupt)
+
+        def on_move(move: "FragmentMove") -> None:
+            nonlocal is_blocked
+            is_blocked |= move.error is not None
+            write_move(writer, move)
+
         run_admin(
             uri, lambda admin, progress: admin.preview_recovery(planned, on_move=on_move, progress=progress)
         )
         end_plan(writer, planned.ledgers)
+        if is_blocked:
+            raise typer.Exit(ExitCode.PARTIAL)
         return
     if planned.ledgers.sizes:
         confirm_recovery(uri, planned)
@@ -128,12 +148,12 @@ def confirm_recovery(uri: str, plan: "RecoveryPlan") -> None:
 
 
 def plan_writer() -> RowWriter:
-    return live_row_writer("BookieRecoveryPlan", _PLAN_COLUMNS)
+    return live_row_writer("BookieRecoveryPlan", PLAN_COLUMNS)
 
 
-def end_plan(writer: RowWriter, ledgers: "AffectedLedgers") -> None:
+def end_plan(writer: RowWriter, *ledgers: "AffectedLedgers") -> None:
     writer.end()
-    note(f"{ledgers}; nothing was changed")
+    note(f"{'; then '.join(map(str, ledgers))}; nothing was changed")
 
 
 def write_move(writer: RowWriter, move: "FragmentMove") -> None:

@@ -12,17 +12,28 @@ from bkctl.cli.app import CommandGroup
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change, resolve_context
 from bkctl.cli.description import Description, emit_descriptions, emit_sentences, fields_of
 from bkctl.cli.event_loop import run
-from bkctl.cli.options import global_options
-from bkctl.cli.render import Column
+from bkctl.cli.options import global_options, is_dry_run
+from bkctl.cli.render import Column, emit
+from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.cli.traits import Traits
 from bkctl.config.contexts import read_contexts
+from bkctl.errors import RefusedError
 
 app = CommandGroup("Inspect a cluster, or run one on this machine.")
 
+_INIT_COLUMNS = [Column("instance_id"), Column("layout"), Column("created"), Column("metadata_uri")]
+_DOWN_COLUMNS = [Column("directory"), Column("state"), Column("data_kept"), Column("killed")]
+
+
+def _up_columns() -> list[Column]:
+    from bkctl.cli.commands.cluster.up import COLUMNS
+
+    return COLUMNS
+
 
 @app.command("up")
-@Traits(changes=True, dry_run=None, read_only=False, cluster=False, timeout=True, endless=True)
+@Traits(changes=True, dry_run=None, cluster=False, timeout=True, endless=True, columns=_up_columns)
 def up(
     bookies: Annotated[
         int | None,
@@ -66,6 +77,7 @@ def up(
     from bkctl.localcluster import tls
     from bkctl.localcluster.cluster import plan_cluster
 
+    confirm.require_changes_allowed()
     if directory is None:
         directory, temporary = Path(tempfile.mkdtemp(prefix="bkctl-")), True
     directory = directory.absolute()
@@ -86,7 +98,7 @@ def up(
 
 
 @app.command("down")
-@Traits(changes=True, read_only=False, timeout=False, rows=False)
+@Traits(changes=True, recorded=False, timeout=False, one_row=True, columns=lambda: _DOWN_COLUMNS)
 def down(
     directory: Annotated[
         Path | None,
@@ -105,7 +117,13 @@ def down(
     from bkctl.cli.local_context import leave_context, report_previous_context
     from bkctl.localcluster.state import directory_of, finish_shutdown, read_state, stop_cluster
 
-    directory = (directory or directory_of(resolve_context(global_options()).metadata_uri)).absolute()
+    confirm.require_changes_allowed()
+    if directory is None:
+        context = resolve_context(global_options())
+        if context.read_only:
+            raise RefusedError(f"cluster '{context.name}' is read-only here, so it keeps running")
+        directory = directory_of(context.metadata_uri)
+    directory = directory.absolute()
     state = read_state(directory)
     data = "deletes" if state.temporary else "keeps"
     confirm.preview(f"stops the processes of the local cluster, and {data} its data in {directory}")
@@ -119,6 +137,14 @@ def down(
     finish_shutdown(directory, state)
     if not state.temporary:
         confirm.note(f"the data is kept; to restart the cluster: bkctl cluster up -d --dir {directory}")
+    if global_options().output or has_row_options():
+        row = {
+            "directory": str(directory),
+            "state": "stopped",
+            "data_kept": not state.temporary,
+            "killed": killed,
+        }
+        emit("LocalClusterShutdown", [row], _DOWN_COLUMNS)
 
 
 app.group_of("bkctl.cli.commands.cluster.bookie", "bookie")
@@ -133,22 +159,25 @@ app.commands_of("bkctl.cli.commands.metadata.removal", "nuke")
 
 
 @app.command("init")
-@Traits(changes=True, recorded=False, one_row=True)
+@Traits(changes=True, recorded=False, one_row=True, columns=lambda: _INIT_COLUMNS)
 def init() -> None:
     """Create the cluster's metadata. An existing cluster is not changed.
 
     `bkctl cluster init -u 'zk://h1:2181;h2:2181/ledgers'`
     """
     uri = metadata_uri_to_change()
+    if is_dry_run():
+        from bkctl.operations.metadata.new_cluster import check_store
+
+        run(check_store(uri))
     confirm.preview(f"creates the metadata of a new cluster at {uri}, unless a cluster exists there")
     row = run(initialize_cluster(uri))
     if not row["created"]:
         confirm.note("the cluster already exists; nothing was changed")
-    columns = [Column("instance_id"), Column("layout"), Column("created"), Column("metadata_uri")]
     sentence = (
         f"cluster {row['instance_id']}: {'created' if row['created'] else 'exists'} at {row['metadata_uri']}"
     )
-    emit_sentences("Cluster", [row], columns, lambda _: sentence)
+    emit_sentences("Cluster", [row], _INIT_COLUMNS, lambda _: sentence)
 
 
 @app.command("info")

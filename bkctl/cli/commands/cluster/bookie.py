@@ -10,8 +10,11 @@ import typer
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_uri_to_change, resolve_context
+from bkctl.cli.dry_run import precondition
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
+from bkctl.cli.render import Column, emit
+from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError
 
@@ -22,12 +25,13 @@ app = CommandGroup("Stop, kill, start or add a bookie of a local cluster, or rea
 
 _NAMING = "number (from 1), id or port"
 _FOLLOW_S = 0.2
+_COLUMNS = [Column("bookie_id"), Column("number"), Column("state")]
 
 Bookies = Annotated[list[str], typer.Argument(metavar="BOOKIE...", help=f"Each bookie's {_NAMING}.")]
 
 
 @app.command("stop")
-@Traits(changes=True, rows=False)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def stop(bookies: Bookies) -> None:
     """Shut down bookies of a local cluster: `bkctl cluster bookie stop 2`.
 
@@ -38,7 +42,7 @@ def stop(bookies: Bookies) -> None:
 
 
 @app.command("kill")
-@Traits(changes=True, rows=False)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def kill(bookies: Bookies) -> None:
     """Crash bookies of a local cluster with SIGKILL: `bkctl cluster bookie kill 2`.
 
@@ -49,7 +53,7 @@ def kill(bookies: Bookies) -> None:
 
 
 @app.command("start")
-@Traits(changes=True, rows=False)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def start(bookies: Bookies) -> None:
     """Start stopped bookies of a local cluster: `bkctl cluster bookie start 2`.
 
@@ -59,17 +63,21 @@ def start(bookies: Bookies) -> None:
 
 
 @app.command("add")
-@Traits(changes=True, rows=False)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def add() -> None:
     """Add an empty bookie to a local cluster: `bkctl cluster bookie add`.
 
     The bookie gets the next number and a free port. The command waits until it is ready.
     """
-    from bkctl.localcluster.control import Action, send_request
+    from bkctl.localcluster.control import Action, require_supervisor, send_request
 
     directory, state = _local_cluster(metadata_uri_to_change(stored=False))
+    with precondition():
+        require_supervisor(directory, state)
     preview(f"adds bookie {len(state.bookies) + 1} to the local cluster in {directory}")
     note(run(send_request(directory, state, Action.ADD)))
+    _, grown = _local_cluster(state.metadata_uri)
+    _emit(grown, [len(grown.bookies)], "running")
 
 
 @app.command("logs")
@@ -113,17 +121,29 @@ async def _follow(path: Path, log: BinaryIO) -> None:
 
 
 def _apply(verb: str, names: list[str]) -> None:
-    from bkctl.localcluster.control import Action, bookie_number, send_request
+    from bkctl.localcluster.control import Action, bookie_number, require_supervisor, send_request
 
     directory, state = _local_cluster(metadata_uri_to_change(stored=False))
     numbers = list(dict.fromkeys(bookie_number(state, name) for name in names))
     bookie_ids = ", ".join(state.bookies[number - 1].bookie_id for number in numbers)
+    with precondition():
+        require_supervisor(directory, state)
     preview(f"{verb}s {bookie_ids} of the local cluster in {directory}")
     for number in numbers:
         note(run(send_request(directory, state, Action(verb), number)))
+    _emit(state, numbers, "running" if verb == Action.START else "stopped")
     if verb != Action.START:
         again = f"bkctl cluster bookie start {' '.join(map(str, numbers))}"
         note(f"to watch the cluster: bkctl top; to start again: {again}")
+
+
+def _emit(state: "ClusterState", numbers: list[int], outcome: str) -> None:
+    if global_options().output or has_row_options():
+        rows = [
+            {"bookie_id": state.bookies[number - 1].bookie_id, "number": number, "state": outcome}
+            for number in numbers
+        ]
+        emit("LocalBookieList", rows, _COLUMNS)
 
 
 def _local_cluster(uri: str) -> "tuple[Path, ClusterState]":

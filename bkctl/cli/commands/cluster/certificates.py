@@ -11,6 +11,7 @@ from bkctl.cli.app import single_command
 from bkctl.cli.render import Column, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
+from bkctl.operations.files import require_creatable_directory
 
 if TYPE_CHECKING:
     from bkctl.security.ca_directory import CaDirectory, StoredCertificate
@@ -22,7 +23,7 @@ _SERVER_ROLE = "bookie"
 
 
 @app.command("certificates")
-@Traits(changes=True, read_only=False, cluster=False)
+@Traits(changes=True, read_only=False, cluster=False, columns=lambda: _COLUMNS)
 def certificates(
     hosts: Annotated[
         list[str] | None,
@@ -48,11 +49,15 @@ def certificates(
     together with authority.pem or trust.p12. Anyone with authority-key.pem can issue certificates, so do not
     copy that file.
     """
-    from bkctl.security.ca_directory import CaDirectory
+    from bkctl.security.ca_directory import CaDirectory, check_request
 
     has_ca = (directory / "authority.pem").exists()
     if not hosts and not clients and not has_ca:
         raise BadInputError(f"{directory} has no certificates yet; name hosts, or --client NAME")
+    requests = [*map(_host_request, hosts or ()), *map(_client_request, clients or ())]
+    for request in requests:
+        check_request(*request)
+    require_creatable_directory(directory)
     names = ", ".join([*(hosts or ()), *(clients or ())]) or "its hosts and clients"
     which = "new" if renew else "missing or expiring"
     signer = "the existing CA" if has_ca else "a new CA"
@@ -63,10 +68,7 @@ def certificates(
             f"created a new CA in {directory.absolute()}; to add to a cluster that already uses TLS,"
             " name the directory of its CA with --dir instead"
         )
-    held = [_of_host(ca, text, renew=renew) for text in hosts or ()]
-    for text in clients or ():
-        name, _, role = text.partition("=")
-        held.append(ca.ensure_certificate(name, role=role, renew=renew))
+    held = [ca.ensure_certificate(*request, renew=renew) for request in requests]
     if not held:
         held = ca.renew(everything=renew)
     emit("CertificateList", (_row(ca, each) for each in held), _COLUMNS)
@@ -79,9 +81,14 @@ def certificates(
         confirm.note(f"next: bkctl context add {name} URI --ca {ca.trusted} --cert {ca.key_of(name)}")
 
 
-def _of_host(ca: "CaDirectory", text: str, *, renew: bool) -> "StoredCertificate":
+def _host_request(text: str) -> tuple[str, list[str], str]:
     names = [name.strip() for name in text.split(",")]
-    return ca.ensure_certificate(names[0], names, _SERVER_ROLE, renew=renew)
+    return names[0], names, _SERVER_ROLE
+
+
+def _client_request(text: str) -> tuple[str, list[str], str]:
+    name, _, role = text.partition("=")
+    return name, [], role
 
 
 def _row(ca: "CaDirectory", held: "StoredCertificate") -> dict[str, object]:

@@ -9,12 +9,12 @@ import typer
 
 from bkctl.cli import quantities
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, Output, global_options, is_dry_run
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
-from bkctl.cli.shared.replica_moves import MoveRows, Rate
+from bkctl.cli.shared.replica_moves import MOVE_RESULT_COLUMNS, MoveRows, Rate
 from bkctl.cli.traits import Traits
 from bkctl.placement.balance import Disk, ReplicaMove
 from bkctl.runtime.text import count_of, format_bytes
@@ -48,7 +48,11 @@ _MOVE_COLUMNS = [
 
 
 @Traits(
-    changes=True, prompts=True, dry_run="Show what would move, and how full the disks get; change nothing."
+    changes=True,
+    prompts=True,
+    dry_run="Show what would move, and how full the disks get; change nothing.",
+    columns=lambda: MOVE_RESULT_COLUMNS,
+    plan_columns=lambda: _PLAN_COLUMNS,
 )
 def rebalance(
     max_skew: Annotated[
@@ -87,7 +91,7 @@ def rebalance(
     Exit code 9: some ledgers did not move, and the output says why; 124: --timeout expired.
     """
     bytes_per_s = math.ceil(rate or 0)
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     found = run_admin(
         uri,
         lambda admin, progress: admin.plan_rebalance(

@@ -8,7 +8,7 @@ import typer
 from bkctl.cli import quantities
 from bkctl.cli.arguments import Ignore
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
@@ -34,7 +34,13 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Show the order, the commands and the checks; change nothing.")
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Show the order, the commands and the checks; change nothing.",
+    columns=lambda: _COLUMNS,
+    plan_columns=lambda: _PLAN_COLUMNS,
+)
 def rolling_restart(
     command: Annotated[
         str,
@@ -102,7 +108,7 @@ def rolling_restart(
 
     parse_command(command)
     ignored = parse_ignored(ignore or ())
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     plan = run_admin(
         uri,
         lambda admin, progress: admin.plan_rolling_restart(

@@ -8,6 +8,7 @@ import typer
 from bkctl.cli import quantities
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_uri_to_change
+from bkctl.cli.dry_run import check_cluster
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
@@ -28,7 +29,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, recorded=False)
+@Traits(changes=True, recorded=False, columns=lambda: _COLUMNS)
 def self_test(
     within: Annotated[
         float,
@@ -58,6 +59,7 @@ def self_test(
     result, interrupted = SelfTestResult(), False
     try:
         uri = metadata_uri_to_change()
+        check_cluster(uri)
         preview("creates, writes, reads and deletes temporary ledgers on the cluster's bookies")
         run(_test(uri, int(within * 1000), result))
     except KeyboardInterrupt:

@@ -38,7 +38,7 @@ CookieFile = Annotated[
 _COLUMNS = [Column("bookie_id"), Column("state")]
 
 
-@Traits(changes=True, one_row=True)
+@Traits(changes=True, one_row=True, columns=lambda: _COLUMNS)
 def create(bookie: Bookie, file: CookieFile) -> None:
     """Store a cookie for a bookie that has none: `bkctl cookie create b1:3181 --file cookie`."""
     identity, cookie = parse_cookie(bookie, file)
@@ -48,7 +48,7 @@ def create(bookie: Bookie, file: CookieFile) -> None:
     emit_sentences("CookieChange", [{"bookie_id": identity, "state": "created"}], _COLUMNS, _sentence)
 
 
-@Traits(changes=True, prompts=True, one_row=True)
+@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _COLUMNS)
 def update(bookie: Bookie, file: CookieFile) -> None:
     """Replace the cookie of a bookie: `bkctl cookie update b1:3181 --file cookie`.
 
@@ -56,12 +56,14 @@ def update(bookie: Bookie, file: CookieFile) -> None:
     """
     identity, cookie = parse_cookie(bookie, file)
     uri = metadata_uri_to_change()
+    if is_dry_run():
+        run_on_store(uri, lambda store: update_cookie(store, identity, cookie, dry_run=True))
     confirm_change(f"replaces the cookie of bookie {identity}")
     run_on_store(uri, lambda store: update_cookie(store, identity, cookie))
     emit_sentences("CookieChange", [{"bookie_id": identity, "state": "updated"}], _COLUMNS, _sentence)
 
 
-@Traits(changes=True, prompts=True, one_row=True)
+@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _COLUMNS)
 def delete(bookie: Bookie) -> None:
     """Delete the cookie of a removed bookie: `bkctl cookie delete b1:3181`.
 
@@ -73,6 +75,8 @@ def delete(bookie: Bookie) -> None:
 
     identity = bookie_id_format.parse(bookie)
     uri = metadata_uri_to_change()
+    if is_dry_run():
+        run_on_store(uri, lambda store: delete_cookie(store, identity, dry_run=True))
     stake = "" if global_options().yes else run(describe_ledgers(uri, identity))
     confirm_change(f"deletes the cookie of bookie {identity}, which then cannot start with its data{stake}")
     run_on_store(uri, lambda store: delete_cookie(store, identity))

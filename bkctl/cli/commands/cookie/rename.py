@@ -7,6 +7,7 @@ import typer
 
 from bkctl.cli.confirm import confirm_change, require_changes_allowed
 from bkctl.cli.description import emit_sentences
+from bkctl.cli.dry_run import precondition
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
@@ -24,7 +25,13 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only check whether that is possible.", one_row=True)
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Only check whether that is possible.",
+    one_row=True,
+    columns=lambda: _COLUMNS,
+)
 def rename(
     old: Annotated[str, typer.Argument(metavar="OLD", help="The bookie's current id.")],
     new: Annotated[str, typer.Argument(metavar="NEW", help="The bookie's new id.")],
@@ -58,10 +65,11 @@ def rename_bookie(old: BookieId, new: BookieId, conf: Path) -> Row:
         loaded.metadata_uri, lambda admin, progress: admin.plan_rename(old, new, conf, progress=progress)
     )
     row: Row = {"bookie_id": new, "old_id": old, "state": "would be renamed", "backups": []}
+    with precondition():
+        require_changes_allowed()
+        require_unused_directories(plan)
     if is_dry_run():
         return {**row, "ledgers": len(plan.ledgers)}
-    require_changes_allowed()
-    require_unused_directories(plan)
     confirm_change(f"gives bookie {old} the id {new}, in {count_of(len(plan.ledgers), 'ledger')}, too")
     result = run_admin(
         loaded.metadata_uri, lambda admin, progress: admin.rename_bookie(plan, progress=progress)

@@ -14,6 +14,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, colored, emit, use_color
+from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:
@@ -21,9 +22,19 @@ if TYPE_CHECKING:
 
 app = single_command()
 
+_COLUMNS = [Column("act"), Column("state"), Column("seconds"), Column("detail")]
+
 
 @app.command()
-@Traits(changes=True, dry_run=None, read_only=False, cluster=False, timeout=True, endless=True)
+@Traits(
+    changes=True,
+    dry_run=None,
+    read_only=False,
+    cluster=False,
+    timeout=True,
+    endless=True,
+    columns=lambda: _COLUMNS,
+)
 def demo(
     keep: Annotated[
         bool, typer.Option("--keep", help="Keep the bookies running until `bkctl cluster down`.")
@@ -41,14 +52,14 @@ def demo(
     """
     from bkctl.cli.commands.demo.scenario import run_demo
 
-    options = global_options()
+    prints_rows = global_options().output is not None or has_row_options()
     directory = Path(tempfile.mkdtemp(prefix="bkctl-demo-"))
     kept = False
     acts: list[StepResult] = []
 
     def on_act(act: "StepResult") -> None:
         acts.append(act)
-        if options.output is None:
+        if not prints_rows:
             _print(act)
 
     try:
@@ -57,12 +68,12 @@ def demo(
     finally:
         if not kept:
             shutil.rmtree(directory, ignore_errors=True)
-    if options.output is not None:
+    if prints_rows:
         rows = [
             {"act": act.title, "state": act.state, "seconds": round(act.seconds, 2), "detail": act.detail}
             for act in acts
         ]
-        emit("Demo", rows, [Column("act"), Column("state"), Column("seconds"), Column("detail")])
+        emit("Demo", rows, _COLUMNS)
     if kept:
         note(f"the bookies keep running; end them with: bkctl cluster down --dir {directory}")
     if any(act.state != "ok" for act in acts):

@@ -12,9 +12,10 @@ from bkctl.cli.arguments import parse_digest
 from bkctl.cli.commands.entrylog.extraction import uses_file_per_entry, write_files, write_stream
 from bkctl.cli.confirm import note
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.option_warnings import warn_ignored
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import counting_progress
-from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.render import Column, Row, RowWriter, emit, emit_checks
 from bkctl.cli.shared.bookie_options import EntryLogOptions, LocalBookie
 from bkctl.cli.shared.offline_files import (
     CORRUPTION_COLUMNS,
@@ -226,7 +227,7 @@ def _entry_rows(
 
 
 @app.command("verify")
-@Traits(cluster=False)
+@Traits(cluster=False, timeout=True)
 def verify(
     logs: Annotated[list[str] | None, typer.Argument(metavar="[LOG]...", help=_LOG_HELP)] = None,
     every: Annotated[bool, typer.Option("--all", help="All logs of the ledger directories.")] = False,
@@ -277,7 +278,7 @@ def verify(
             done_bytes, count = done_bytes + sizes[path], count + row["entries"]
             return row
 
-        emit("EntryLogVerification", verify_files(list(sizes), check, failures), _VERIFY_COLUMNS)
+        emit_checks("EntryLogVerification", verify_files(list(sizes), check, failures), _VERIFY_COLUMNS)
     raise_corruption(failures, len(sizes))
     note(f"checked {count_of(count, 'entry')} in the entry logs: no corruption")
 
@@ -386,6 +387,8 @@ def extract(
     path = _log_path(log, local)
     per_file = uses_file_per_entry(to, path, entry_per)
     groups = entry_logs.extract(path, wanted, known, digester, whole=whole)
+    if per_file and entry_per is not Framing.FILE:
+        warn_ignored("--entry-per", "if --to is a directory, because each entry gets a file")
     if per_file:
         assert to is not None
         count = write_files(to, wanted.ledger_id, groups)

@@ -119,7 +119,7 @@ def explain(log: _LogArgument = None, *, local: StorageOptions) -> None:
 
 
 @app.command("simulate")
-@Traits(cluster=False)
+@Traits(cluster=False, timeout=True)
 def simulate(local: StorageOptions, minor: _Minor = None, major: _Major = None) -> None:
     """Show what a garbage collection with other thresholds would free and copy.
 

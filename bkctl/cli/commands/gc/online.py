@@ -71,7 +71,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     answers.finish()
 
 
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _RUN_COLUMNS)
 def run(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -120,7 +120,7 @@ def run(
         raise typer.Exit(ExitCode.PARTIAL)
 
 
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def pause(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -139,7 +139,7 @@ def pause(
     _change(bookies, conf, all_bookies, minor, major, paused=True)
 
 
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _COLUMNS)
 def resume(
     bookies: Bookies = None,
     conf: ConfFile = None,

@@ -4,9 +4,9 @@ from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
-from bkctl.cli.confirm import confirm_change, confirm_destruction, confirm_option, note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.confirm import check_confirmation, confirm_change, confirm_destruction, confirm_option, note
 from bkctl.cli.description import emit_sentences
+from bkctl.cli.dry_run import metadata_uri_to_plan, precondition
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
@@ -46,7 +46,13 @@ _RELEASE_COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show which bookies have refused the store.", one_row=True)
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Only show which bookies have refused the store.",
+    one_row=True,
+    columns=lambda: _ACCEPT_COLUMNS,
+)
 def accept_store(
     conf: ConfFile = None,
 ) -> None:
@@ -59,7 +65,7 @@ def accept_store(
     the ledger ids in use, and deletes nothing: each bookie retains the ledgers that the store does not know
     until `bkctl gc release`. After `bkctl metadata restore` this command is not needed.
     """
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     refusing, next_ledger_id = run_on_store(uri, partial(gc.accept_older_store, dry_run=True))
     if not is_dry_run():
         confirm_change(
@@ -73,7 +79,9 @@ def accept_store(
         note("start the bookies; 'bkctl gc release --all --dry-run' then lists the ledgers that they retain")
 
 
-@Traits(changes=True, prompts=True, dry_run="Only list the retained ledgers.")
+@Traits(
+    changes=True, prompts=True, dry_run="Only list the retained ledgers.", columns=lambda: _RELEASE_COLUMNS
+)
 def release(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -89,7 +97,7 @@ def release(
     deletes such ledgers. It serves them again after the restore of a newer backup that has them. If `undo`
     has brought one back, this command makes the bookie serve it. Deleting the others cannot be undone.
     """
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change(stored=False)
+    uri = metadata_uri_to_plan(stored=False)
     call = partial(control.call_bookie, call_grpc=_retained, call_http=_java_retained)
     answers = run(collect_rows(uri, bookies, conf, call, everyone=all_bookies))
     retaining = [row for row in answers.rows if row.get("retained")]
@@ -98,8 +106,11 @@ def release(
         note(f"warning: these retained ids belong to existing ledgers: {_ranges(in_use)}")
         note("a release deletes their retained entries unless they provably belong to the existing ledger")
         note("first check with 'bkctl ledger verify' that other bookies have every entry")
-    if retaining and not is_dry_run():
-        count = sum(row["retained"] for row in retaining)
+    count = sum(row["retained"] for row in retaining)
+    if retaining and is_dry_run():
+        with precondition():
+            check_confirmation(what="the number of replicas", expected=str(count), given=confirmed)
+    elif retaining:
         ledger_ids = sorted({ledger_id for row in retaining for ledger_id in row["ledger_ids"]})
         confirm_destruction(
             f"permanently deletes the entries of ledgers {_ranges(ledger_ids)}, which the metadata store does"

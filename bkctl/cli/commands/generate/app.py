@@ -4,6 +4,7 @@ import os
 import shutil
 import sys
 import sysconfig
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -11,6 +12,7 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.generate.files import (
+    GENERATOR,
     RECOVERY_DELAY,
     File,
     To,
@@ -21,9 +23,9 @@ from bkctl.cli.commands.generate.files import (
 )
 from bkctl.cli.commands.generate.unit_paths import ServicePaths, paths_of, quote_argument, quote_word
 from bkctl.cli.confirm import note
+from bkctl.cli.option_warnings import warn_ignored
 from bkctl.cli.options import global_options
 from bkctl.cli.shared.bookie_options import ConfFile
-from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieExitCode
 
 app = CommandGroup("Generate units, images, manifests, alerts and dashboards.")
@@ -39,7 +41,7 @@ Image = Annotated[str, typer.Option("--image", metavar="NAME", help="The contain
 
 
 @app.command("systemd")
-@Traits(changes=True, prompts=True, read_only=False, cluster=False)
+@GENERATOR
 def systemd(
     name: File = None,
     conf: ConfFile = None,
@@ -128,7 +130,7 @@ def systemd(
 
 
 @app.command("compose")
-@Traits(changes=True, prompts=True, read_only=False, cluster=False)
+@GENERATOR
 def compose(name: File = None, bookies: Bookies = 3, image: Image = "bkctl", to: To = None) -> None:
     """Generate a Dockerfile and a Compose cluster for one machine.
 
@@ -154,7 +156,7 @@ def compose(name: File = None, bookies: Bookies = 3, image: Image = "bkctl", to:
 
 
 @app.command("k8s")
-@Traits(changes=True, prompts=True, read_only=False, timeout=False)
+@replace(GENERATOR, cluster=True, timeout=False)
 def k8s(
     bookies: Bookies = 3,
     image: Image = "bkctl",
@@ -176,6 +178,8 @@ def k8s(
     from bkctl.cli.commands.generate.manifest import render_manifest
     from bkctl.formats import service_uri
 
+    for option in ("--context", "--conf", "--read-migrated"):
+        warn_ignored(option, "on the manifests; name the pods' metadata store with -u")
     uri = global_options().metadata_uri or _ZOOKEEPER
     if service_uri.parse(uri).driver not in (service_uri.Driver.ZOOKEEPER, service_uri.Driver.OXIA):
         raise BadInputError(f"pods on several machines cannot share {uri}; name ZooKeeper or Oxia with -u")

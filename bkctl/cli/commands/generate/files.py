@@ -10,12 +10,23 @@ import typer
 
 from bkctl.cli.confirm import confirm_change, note, preview
 from bkctl.cli.render import Column, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
+from bkctl.operations.files import require_creatable_directory
 
 # Covers the detection of a hang, the restart, systemd's 90 s for a missing disk, and the journal replay.
 RECOVERY_DELAY = "lostBookieRecoveryDelay=300"
 
 _COLUMNS = [Column("file"), Column("state")]
+
+GENERATOR = Traits(
+    changes=True,
+    changes_if=lambda arguments: arguments["to"] is not None,
+    prompts=True,
+    read_only=False,
+    cluster=False,
+    columns=lambda: _COLUMNS,
+)
 
 File = Annotated[
     str | None, typer.Argument(metavar="[NAME]", help="The file to generate. Default: the first one.")
@@ -60,6 +71,8 @@ def output_files(made: dict[str, str], chosen: str | None, to: Path | None) -> N
             note(f"this is {name}; there is also {others}: name it, or write all with --to DIR")
         return
     wanted = {to / name: text for name, text in made.items() if chosen in (None, name)}
+    for path in wanted:
+        require_creatable_directory(path.parent)
     before = {path: path.read_bytes() if path.exists() else None for path in wanted}
     changed = {path: text for path, text in wanted.items() if before[path] != text.encode()}
     replaced = [str(path) for path in changed if before[path] is not None]

@@ -6,8 +6,15 @@ from typing import Annotated
 import typer
 
 from bkctl import __version__
-from bkctl.cli.commands.generate.files import RECOVERY_DELAY, File, To, build_stage, output_files, template
-from bkctl.cli.traits import Traits
+from bkctl.cli.commands.generate.files import (
+    GENERATOR,
+    RECOVERY_DELAY,
+    File,
+    To,
+    build_stage,
+    output_files,
+    template,
+)
 from bkctl.errors import BadInputError
 
 _REFERENCE = re.compile(r"(?P<repository>(?:[\w.-]+(?::\d+)?/)*[\w.-]+):(?P<tag>\w[\w.-]*)", re.ASCII)
@@ -19,7 +26,7 @@ _COPIED = (
 )
 
 
-@Traits(changes=True, prompts=True, read_only=False, cluster=False)
+@GENERATOR
 def image(
     name: File = None,
     reference: Annotated[

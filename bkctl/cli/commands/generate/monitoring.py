@@ -7,8 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from bkctl.cli.commands.generate.files import To, output_files, require_plain_text, template
-from bkctl.cli.traits import Traits
+from bkctl.cli.commands.generate.files import GENERATOR, To, output_files, require_plain_text, template
 
 _COLUMNS = 24  # of Grafana's grid
 _WIDTH, _HEIGHT = 8, 7
@@ -127,7 +126,7 @@ _ROWS: dict[str, tuple[_Panel, ...]] = {
 }
 
 
-@Traits(changes=True, prompts=True, read_only=False, cluster=False)
+@GENERATOR
 def grafana(to: To = None) -> None:
     """Generate a Grafana dashboard: `bkctl generate grafana > bookkeeper.json`.
 
@@ -137,7 +136,7 @@ def grafana(to: To = None) -> None:
     output_files({"bookkeeper.json": json.dumps(_dashboard(), indent=2) + "\n"}, None, to)
 
 
-@Traits(changes=True, prompts=True, read_only=False, cluster=False)
+@GENERATOR
 def alerts(job: Job = "bookkeeper", to: To = None) -> None:
     """Generate Prometheus alert rules: `bkctl generate alerts > /etc/prometheus/bookkeeper.rules.yml`.
 

@@ -105,7 +105,7 @@ def show(
 
 
 @app.command("stats")
-@Traits(cluster=False)
+@Traits(cluster=False, timeout=True)
 def stats(local: StorageOptions) -> None:
     """Count the ledgers, entries and entry logs of each directory.
 
@@ -118,7 +118,7 @@ def stats(local: StorageOptions) -> None:
 
 
 @app.command("verify")
-@Traits(cluster=False)
+@Traits(cluster=False, timeout=True)
 def verify(
     local: StorageOptions,
     ledger: LedgerOption = None,

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from bkctl.cli.confirm import require_changes_allowed
+from bkctl.cli.dry_run import check_offline_change
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -20,7 +21,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, cluster=False, dry_run="Only show the sizes.")
+@Traits(changes=True, cluster=False, dry_run="Only show the sizes.", columns=lambda: _COLUMNS, timeout=True)
 def compact(local: StorageOptions) -> None:
     """Compact the location index of a stopped bookie: `bkctl index compact -c bk_server.conf`.
 
@@ -35,6 +36,7 @@ def compact(local: StorageOptions) -> None:
     found = [index / LOCATIONS_NAME for index in directories.indexes if (index / LOCATIONS_NAME).is_dir()]
     if not found:
         raise BadInputError("no index in RocksDB here; name the bookie's directories with -c FILE or -l DIR")
+    check_offline_change(directories)
     sizes = [*map(_data_bytes, found)]
     if not is_dry_run():
         require_changes_allowed()

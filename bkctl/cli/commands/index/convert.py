@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
+from bkctl.cli.dry_run import check_offline_change, precondition
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -43,6 +44,8 @@ _COLUMNS = [
     prompts=True,
     cluster=False,
     dry_run="Only count what would be converted, and report obstacles.",
+    columns=lambda: _COLUMNS,
+    timeout=True,
 )
 def convert(
     to: Annotated[
@@ -78,16 +81,20 @@ def run_conversion(to: str, local: LocalBookie) -> list[Row]:
         raise BadInputError("name the bookie's directories with -c FILE, or with -j DIR and -l DIR")
     if is_dry_run() and interrupted(directories.ledgers):
         raise RefusedError("a conversion was interrupted; run the command without --dry-run to finish it")
+    page_bytes = page_size(local.conf)
     if is_dry_run():
+        check_offline_change(directories)
         with counting_progress("counting", "entries") as counted:
             planned = plan(directories, OsFs(), lambda count: counted(count, count))
+        with precondition():
+            _require_convertible(planned, to)
         return _rows(directories, planned, to, "not changed", [])
     require_changes_allowed()
     with exclusive_access(directories, databases=True):
         backups = finish_interrupted(directories, OsFs())
         for backup in backups:
             note(f"finished a conversion that was interrupted; the old index is {backup}")
-        return _convert(directories, to, page_size(local.conf))
+        return _convert(directories, to, page_bytes)
 
 
 def _convert(directories: "BookieDirectories", to: str, page_bytes: int) -> list[Row]:
@@ -97,8 +104,7 @@ def _convert(directories: "BookieDirectories", to: str, page_bytes: int) -> list
 
     with counting_progress("counting", "entries") as counted:
         planned = plan(directories, OsFs(), lambda count: counted(count, count))
-    if planned.kind == "both" and to != "db":
-        raise RefusedError("two storages have written here; join their indexes first, with --to db")
+    _require_convertible(planned, to)
     if planned.kind == _STORAGES[to][0]:
         note(f"the index has this format already; an Apache bookie reads it with {_setting(to)}")
         return _rows(directories, planned, to, "not changed", [])
@@ -126,6 +132,11 @@ def _convert(directories: "BookieDirectories", to: str, page_bytes: int) -> list
         note(f"the old index is {backup}; delete it once the bookie runs well")
     note(f"an Apache bookie reads the new one with {_setting(to)}")
     return _rows(directories, planned, to, "converted", backups)
+
+
+def _require_convertible(planned: "ConversionPlan", to: str) -> None:
+    if planned.kind == "both" and to != "db":
+        raise RefusedError("two storages have written here; join their indexes first, with --to db")
 
 
 def _setting(to: str) -> str:

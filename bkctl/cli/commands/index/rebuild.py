@@ -1,6 +1,7 @@
 """`bkctl index rebuild`: rebuilds a bookie's indexes from its entry logs and journals."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -8,6 +9,7 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
+from bkctl.cli.dry_run import check_offline_change, precondition
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -73,6 +75,7 @@ _TRAITS = Traits(
     changes=True,
     prompts=True,
     cluster=False,
+    timeout=True,
     dry_run="Only report the new index's contents and any corruption.",
 )
 _SKIPS = (
@@ -83,7 +86,7 @@ _LEDGERS_BYTES = 1 << 20
 
 
 @app.command("locations")
-@_TRAITS
+@replace(_TRAITS, columns=lambda: _LOCATIONS_COLUMNS)
 def locations(
     local: StorageOptions, directory: OneDirectory = None, skip_damaged: SkipDamaged = False
 ) -> None:
@@ -95,7 +98,7 @@ def locations(
     """
     rows = run_locations_rebuild(local, directory, skip_damaged=skip_damaged)
     emit("IndexLocationsRebuild", rows, _LOCATIONS_COLUMNS)
-    report_next_steps(rows)
+    report_next_steps(rows, skip_damaged=skip_damaged)
 
 
 def run_locations_rebuild(
@@ -107,7 +110,7 @@ def run_locations_rebuild(
     from bkctl.offline.repair.locations_rebuild import LocationsRebuild, LocationsRebuilder
     from bkctl.storage.fs import OsFs
 
-    directories = _directories(local, journals_needed=False)
+    directories = _directories(local, directory, journals_needed=False)
     chosen = _chosen(directories, directory)
     logs = {number: log_files([directories.ledgers[number]]) for number in chosen}
     total_bytes = sum(_size(found) for found in logs.values())
@@ -136,7 +139,7 @@ def run_locations_rebuild(
             "error": found.damage() or None,
         }
 
-    if not is_dry_run():
+    with precondition():
         guesses = {number: _size(found) // _LOG_BYTES_PER_INDEX_BYTE for number, found in logs.items()}
         _check_free_space(directories, guesses, "locations")
     count, where = sum(map(len, logs.values())), count_of(len(chosen), "directory")
@@ -148,7 +151,7 @@ def run_locations_rebuild(
 
 
 @app.command("ledgers")
-@_TRAITS
+@replace(_TRAITS, columns=lambda: _LEDGERS_COLUMNS)
 def rebuild_ledgers(
     local: DirectoryOptions, directory: OneDirectory = None, skip_damaged: SkipDamaged = False
 ) -> None:
@@ -163,7 +166,7 @@ def rebuild_ledgers(
     """
     rows = run_ledgers_rebuild(local, directory, skip_damaged=skip_damaged)
     emit("IndexLedgersRebuild", rows, _LEDGERS_COLUMNS)
-    report_next_steps(rows)
+    report_next_steps(rows, skip_damaged=skip_damaged)
 
 
 def run_ledgers_rebuild(
@@ -175,7 +178,7 @@ def run_ledgers_rebuild(
     from bkctl.offline.repair.ledgers_rebuild import LedgersRebuild, LedgersRebuilder
     from bkctl.storage.fs import OsFs
 
-    directories = _directories(local, journals_needed=True)
+    directories = _directories(local, directory, journals_needed=True)
     chosen = _chosen(directories, directory)
     logs = {number: log_files([directories.ledgers[number]]) for number in chosen}
     journal = journal_files(directories.journals)
@@ -205,7 +208,7 @@ def run_ledgers_rebuild(
             "error": found.damage() or None,
         }
 
-    if not is_dry_run():
+    with precondition():
         _check_free_space(directories, dict.fromkeys(chosen, _LEDGERS_BYTES), "ledgers")
     where = count_of(len(chosen), "directory")
     plan = f"rebuilds the ledgers of {where}, and fences all of them here, which stops their writers"
@@ -213,7 +216,7 @@ def run_ledgers_rebuild(
     return _rebuilt(directories, chosen, rebuild, row, plan, total_bytes, "ledgers")
 
 
-def _directories(local: LocalBookie, *, journals_needed: bool) -> "BookieDirectories":
+def _directories(local: LocalBookie, only: str | None, *, journals_needed: bool) -> "BookieDirectories":
     """Return all directories of the bookie, and check that its indexes are in RocksDB."""
     from bkctl.offline.indexes import IdxIndex
     from bkctl.offline.repair.index_volume import create_missing_currents
@@ -225,6 +228,7 @@ def _directories(local: LocalBookie, *, journals_needed: bool) -> "BookieDirecto
     if journals_needed and not directories.journals:
         raise BadInputError("no journal directories named; add -j DIR: journals have ledgers, too")
     if not (is_dry_run() or global_options().read_only):
+        _chosen(directories, only)  # an invalid --directory must not create anything
         directories = create_missing_currents(directories)
     check_all_directories_given(directories, journals=journals_needed)
     for directory in directories.indexes:
@@ -256,6 +260,8 @@ def _check_free_space(directories: "BookieDirectories", guesses: dict[int, int],
     wanted_bytes: dict[int, int] = {}
     for number, guess_bytes in guesses.items():
         current = directories.indexes[number] / name
+        if not current.parent.exists():  # a dry run does not prepare a new index volume
+            continue
         device = current.parent.stat().st_dev
         wanted_bytes[device] = wanted_bytes.get(device, 0) + required_space(current, guess_bytes)
         check_free_space(current, wanted_bytes[device], OsFs())
@@ -304,6 +310,7 @@ def _rebuilt(
                     )
 
     if is_dry_run():
+        check_offline_change(directories, allow_offline=True)
         work()
         return rows
     require_changes_allowed()
@@ -321,7 +328,7 @@ def _rebuilt(
     return rows
 
 
-def report_next_steps(rows: list[Row]) -> None:
+def report_next_steps(rows: list[Row], *, skip_damaged: bool = False) -> None:
     """Print what to do next. Raises the CorruptDataError or OSError of a directory."""
     for row in rows:
         if row["state"] == "rebuilt" and row["backup"]:
@@ -343,7 +350,8 @@ def report_next_steps(rows: list[Row]) -> None:
                 f"{row['directory']}: {count_of(row['limbo_ledgers'], 'ledger')} {will} in limbo: the "
                 "bookie responds 'unknown' for their missing entries"
             )
-    wrong = [row for row in rows if row["state"] in ("damaged", "failed") or (is_dry_run() and row["error"])]
+    would_refuse = is_dry_run() and not skip_damaged
+    wrong = [row for row in rows if row["state"] in ("damaged", "failed") or (would_refuse and row["error"])]
     if wrong and wrong[0]["state"] == "failed":
         raise OSError(wrong[0]["error"])
     if wrong:

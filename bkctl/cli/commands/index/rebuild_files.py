@@ -10,6 +10,7 @@ import typer
 from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids, read_password
 from bkctl.cli.commands.index.convert import page_size
 from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
+from bkctl.cli.dry_run import check_offline_change
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -30,7 +31,14 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, cluster=False, dry_run="Only show which entries the logs contain.")
+@Traits(
+    changes=True,
+    prompts=True,
+    cluster=False,
+    dry_run="Only show which entries the logs contain.",
+    columns=lambda: _COLUMNS,
+    timeout=True,
+)
 def files(
     ledger: LedgerArguments,
     local: StorageOptions,
@@ -84,12 +92,14 @@ def run_files_rebuild(
         raise RefusedError(
             "this bookie has its index in RocksDB; use 'bkctl index rebuild locations' instead"
         )
+    check_offline_change(directories)
+    if not dry_run:
+        require_changes_allowed()
     state = "not changed"
     with nullcontext() if dry_run else exclusive_access(directories, databases=False):
         with counting_progress("reading", "entries") as counted:
             found = index_files_rebuild.find(directories, ledger_ids, lambda count: counted(count, count))
         if not dry_run and any(each.entry_ids for each in found):
-            require_changes_allowed()
             confirm_change(
                 f"rebuilds the index files of {count_of(len(found), 'ledger')}, and fences them here,"
                 " which stops their writers"

@@ -13,7 +13,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.progress import counting_progress
-from bkctl.cli.render import Column, Row, RowWriter, emit
+from bkctl.cli.render import Column, Row, RowWriter, emit, emit_checks
 from bkctl.cli.shared.bookie_options import JournalOptions, LocalBookie
 from bkctl.cli.shared.offline_files import (
     CORRUPTION_COLUMNS,
@@ -257,7 +257,7 @@ def _record_rows(
 
 
 @app.command("verify")
-@Traits(cluster=False)
+@Traits(cluster=False, timeout=True)
 def verify(
     files: Annotated[
         list[str] | None,
@@ -303,7 +303,7 @@ def verify(
             counted(done_bytes, records)
             return row
 
-        emit("JournalVerification", verify_files(paths, check, failures), _VERIFY_COLUMNS)
+        emit_checks("JournalVerification", verify_files(paths, check, failures), _VERIFY_COLUMNS)
     raise_corruption(failures, len(paths))
     note(f"checked {count_of(records, 'record')} in the journal: no corruption")
 

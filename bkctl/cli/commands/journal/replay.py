@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
+from bkctl.cli.dry_run import check_offline_change
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -44,7 +45,14 @@ _MIB = 1 << 20
 _WRITE_CACHE_BYTES = 64 * _MIB  # for each ledger directory; enough for the largest entries of any bookie
 
 
-@Traits(changes=True, prompts=True, cluster=False, dry_run="Only show what would be replayed.")
+@Traits(
+    changes=True,
+    prompts=True,
+    cluster=False,
+    dry_run="Only show what would be replayed.",
+    columns=lambda: _COLUMNS,
+    timeout=True,
+)
 def replay(
     local: DirectoryOptions,
     skip_damaged: Annotated[
@@ -75,10 +83,11 @@ def replay(
     fs = OsFs()
     total_bytes = sum(path.stat().st_size for j in directories.journals for path in j.glob("*.txn"))
     if is_dry_run():
+        check_offline_change(directories)
         with counting_progress("reading", "records", total_bytes) as counted:
             plans = journal_replay.plan(directories, fs, counted)
         emit("JournalReplay", [_row(found, "not replayed") for found in plans], _COLUMNS)
-        _raise_damage(plans)
+        _raise_damage([found for found in plans if found.obstacle or not skip_damaged])
         return
     require_changes_allowed()
     with exclusive_access(directories, databases=False):

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.arguments import LedgerArgument, parse_ledger_id
-from bkctl.cli.confirm import confirm_destruction, confirm_option, note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.confirm import check_confirmation, confirm_destruction, confirm_option, note
 from bkctl.cli.description import emit_descriptions
+from bkctl.cli.dry_run import metadata_uri_to_plan, precondition
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
@@ -34,7 +34,11 @@ _COLUMNS = [
 
 
 @Traits(
-    changes=True, prompts=True, dry_run="Show what is lost; change nothing and fence no writer.", one_row=True
+    changes=True,
+    prompts=True,
+    dry_run="Show what is lost; change nothing and fence no writer.",
+    one_row=True,
+    columns=lambda: _COLUMNS,
 )
 def accept_loss(
     ledger: LedgerArgument,
@@ -67,7 +71,7 @@ def accept_loss(
     bookie does not respond.
     """
     ledger_id, lost_bookies = parse_ledger_id(ledger), parse_bookie_ids(lost_bookie or ())
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     planned = run_admin(
         uri,
         lambda admin, progress: admin.plan_loss_acceptance(
@@ -80,6 +84,8 @@ def accept_loss(
     if not loss:
         note(f"ledger {ledger_id} has lost nothing that is not given up already")
     elif is_dry_run():
+        with precondition():
+            check_confirmation(what="the ledger id", expected=str(ledger_id), given=confirm)
         note(f"without --dry-run, this {_described(ledger_id, loss)}{users}")
     else:
         plan = _described(ledger_id, loss) + users

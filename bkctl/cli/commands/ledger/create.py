@@ -19,6 +19,7 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Row
 from bkctl.cli.shared import ledger_sentences
 from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, ledger_row
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from bkctl.operations.ledgers.create import NewLedger
 
 
-@Traits(changes=True, one_row=True)
+@Traits(changes=True, one_row=True, columns=lambda: LEDGER_COLUMNS)
 def create(
     ensemble: EnsembleSize = None,
     write_quorum: WriteQuorumSize = None,
@@ -49,7 +50,6 @@ def create(
         ensemble, write_quorum, ack_quorum, digest, meta, ledger_id, read_password(password_file)
     )
     uri = metadata_uri_to_change()
-    confirm.preview("creates an empty ledger" + ("" if ledger_id is None else f" with the id {ledger_id}"))
     emit_sentences("Ledger", [run(_create(uri, wanted))], LEDGER_COLUMNS, ledger_sentences.created)
 
 
@@ -57,5 +57,9 @@ async def _create(uri: str, wanted: "NewLedger") -> Row:
     from bkctl.client.bookkeeper import BookKeeper
 
     async with await BookKeeper.connect(uri) as client:
+        if is_dry_run():
+            await wanted.check(client, show_notice, stays_open=True)
+        with_id = "" if wanted.ledger_id is None else f" with the id {wanted.ledger_id}"
+        confirm.preview(f"creates an empty ledger{with_id}")
         writer = await wanted.create(client, unclaimed=True, progress=show_notice)
         return ledger_row(writer.ledger_id, writer.metadata)

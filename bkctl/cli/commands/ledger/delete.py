@@ -12,6 +12,7 @@ from bkctl.cli.commands.ledger.targets import NAMED_STREAM, describe_list, descr
 from bkctl.cli.confirm import confirm_option
 from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
+from bkctl.cli.dry_run import predict_failures
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
@@ -39,7 +40,7 @@ class _TargetColumn(Column):
 _DELETION_COLUMNS = [_TargetColumn("ledger_id"), Column("state"), Column("error"), *NAMED_STREAM]
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, columns=lambda: _DELETION_COLUMNS)
 def delete(
     ledgers: Annotated[
         list[str],
@@ -78,6 +79,7 @@ def delete(
     impact = plan.impact
     if confirmed is None:
         require_any(impact, len(ledger_ids))
+    predict_failures(impact.missing, len(ledger_ids))
     confirm.confirm_destruction(
         f"deletes {describe_list(ledger_ids)} with all entries{_describe_contents(impact)}{impact.users}",
         what="the number of ledgers",

@@ -1,22 +1,28 @@
 """`bkctl ledger import`: imports the ledgers of an archive that `bkctl ledger export` wrote."""
 
 import sys
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 import typer
 
 from bkctl.cli.arguments import AckQuorumSize, EnsembleSize, WriteQuorumSize
-from bkctl.cli.context import metadata_uri_to_change
+from bkctl.cli.confirm import note
+from bkctl.cli.context import metadata_uri_to_change, resolve_context
 from bkctl.cli.description import emit_sentences
+from bkctl.cli.dry_run import metadata_uri_to_plan
+from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import is_dry_run
+from bkctl.cli.operation_events import show_notice
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
+from bkctl.errors import BadInputError
 from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
     from bkctl.operations import ImportedLedger
+    from bkctl.operations.ledgers.import_ import LedgerImportResult, QuorumSizes
 
 
 _COLUMNS = [
@@ -29,7 +35,11 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, dry_run="Only check the file.")
+@Traits(
+    changes=True,
+    dry_run="Only check the file, and whether the cluster can take its ledgers.",
+    columns=lambda: _COLUMNS,
+)
 def import_(
     file: Annotated[
         str, typer.Argument(metavar="FILE", help="An archive from 'ledger export', or - for standard input.")
@@ -51,11 +61,12 @@ def import_(
 
     Exit code 9: some ledgers could not be imported.
     """
-    from bkctl.operations.ledgers.import_ import check_archive
+    from bkctl.client.replication import RequestedReplication
 
+    RequestedReplication(ensemble, write_quorum, ack_quorum)  # validates the sizes
     source = sys.stdin.buffer if file == "-" else file
     if is_dry_run():
-        emit_sentences("LedgerImport", list(map(_row, check_archive(source).ledgers)), _COLUMNS, _sentence)
+        _report(run(_check(source, (ensemble, write_quorum, ack_quorum), new_ids=new_ids)))
         return
     result = run_admin(
         metadata_uri_to_change(),
@@ -69,6 +80,24 @@ def import_(
         ),
         busy=True,
     )
+    _report(result)
+
+
+async def _check(source: str | BinaryIO, sizes: "QuorumSizes", *, new_ids: bool) -> "LedgerImportResult":
+    from bkctl.client.bookkeeper import BookKeeper
+    from bkctl.operations.ledgers.import_ import check_archive, check_import
+
+    try:
+        resolve_context(global_options())
+    except BadInputError as error:  # an archive can be verified on any machine
+        checked = check_archive(source)
+        note(f"only the file was checked: {error}")
+        return checked
+    async with await BookKeeper.connect(metadata_uri_to_plan()) as client:
+        return await check_import(client, source, sizes, show_notice, new_ids=new_ids)
+
+
+def _report(result: "LedgerImportResult") -> None:
     rows, errors = list(map(_row, result.ledgers)), result.errors
     emit_sentences("LedgerImport", rows, _COLUMNS, _sentence)
     if errors and len(rows) == 1:

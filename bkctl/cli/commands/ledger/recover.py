@@ -10,9 +10,11 @@ from bkctl.cli.arguments import LedgerArguments, PasswordFile, parse_ledger_ids,
 from bkctl.cli.commands.ledger.targets import NAMED_STREAM, describe_list, describe_target, require_any
 from bkctl.cli.context import client_to_change, metadata_store, metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
+from bkctl.cli.dry_run import predict_failures
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.next_steps import suggest_diagnosis
+from bkctl.cli.option_checks import check_columns
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_on_store
@@ -42,7 +44,7 @@ _RECOVERY_COLUMNS = [
 _RECOVERY_LIST_COLUMNS = [*_RECOVERY_COLUMNS, Column("error")]
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, columns=lambda: _RECOVERY_LIST_COLUMNS)
 def fence(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
     """Fence ledgers, so that their writers can add no more entries.
 
@@ -57,19 +59,20 @@ def fence(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
     if not ledger_ids:
         report_empty_list("LedgerFence")
         return
-    uri = metadata_uri_to_change()
-    impact, unclosed = _impact(uri, ledger_ids)
+    if len(ledger_ids) == 1:
+        check_columns(_RECOVERY_COLUMNS)
+    password, uri = read_password(password_file), metadata_uri_to_change()
+    impact, unclosed = _impact(uri, ledger_ids, password)
     if len(ledger_ids) > 1:
         plan = f"fences {describe_list(ledger_ids)}, so their writers can add no more entries{impact.users}"
         confirm.confirm_change(plan, (describe_target(each, impact) for each in ledger_ids))
-        password = read_password(password_file)
         outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=True))
         _report_recoveries("LedgerFence", outcomes, impact, ledger_sentences.fenced)
         return
     (ledger_id,) = ledger_ids
     confirm.confirm_change(f"fences ledger {ledger_id}, so its writer can add no more entries{impact.users}")
     with suggest_diagnosis(ledger_id):
-        row = run(_recover(uri, ledger_id, read_password(password_file), fence_only=True))
+        row = run(_recover(uri, ledger_id, password, fence_only=True))
     emit_sentences(
         "LedgerFence",
         [with_stream(row, impact.streams.get(ledger_id))],
@@ -78,7 +81,7 @@ def fence(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
     )
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, columns=lambda: _RECOVERY_LIST_COLUMNS)
 def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
     """Fence ledgers, find and replicate their last entries, and close them.
 
@@ -93,13 +96,14 @@ def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> Non
     if not ledger_ids:
         report_empty_list("LedgerRecovery")
         return
-    uri = metadata_uri_to_change()
-    impact, unclosed = _impact(uri, ledger_ids)
+    if len(ledger_ids) == 1:
+        check_columns(_RECOVERY_COLUMNS)
+    password, uri = read_password(password_file), metadata_uri_to_change()
+    impact, unclosed = _impact(uri, ledger_ids, password)
     if len(ledger_ids) > 1:
         if unclosed:
             plan = f"stops the writers of {describe_list(unclosed)}, and recovers and closes them"
             confirm.confirm_change(plan + impact.users, (describe_target(each, impact) for each in unclosed))
-        password = read_password(password_file)
         outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=False))
         _report_recoveries("LedgerRecovery", outcomes, impact, ledger_sentences.recovered)
         return
@@ -109,7 +113,6 @@ def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> Non
             f"stops the writer of ledger {ledger_id}, recovers the ledger and closes it{impact.users}"
         )
     with suggest_diagnosis(ledger_id):
-        password = read_password(password_file)
         if impact.unclosed:
             row = run(_recover(uri, ledger_id, password, fence_only=False))
         else:
@@ -133,19 +136,36 @@ def _report_recoveries(
         raise typer.Exit(ExitCode.PARTIAL)
 
 
-def _impact(uri: str, ledger_ids: Sequence[LedgerId]) -> "tuple[LedgerImpact, list[LedgerId]]":
+def _impact(
+    uri: str, ledger_ids: Sequence[LedgerId], password: bytes | None
+) -> "tuple[LedgerImpact, list[LedgerId]]":
     """Return what depends on the ledgers, and those of them that are not closed."""
     from bkctl.operations.ledgers.impact import measure_impact
 
     unclosed: list[LedgerId] = []
+    errors: list[BkctlError] = []
 
-    def on_ledger(ledger_id: LedgerId, found: object) -> None:
-        if isinstance(found, LedgerMetadata) and not found.closed:
+    def on_ledger(ledger_id: LedgerId, found: LedgerMetadata | BkctlError) -> None:
+        if isinstance(found, BkctlError):
+            errors.append(found)
+            return
+        if not found.closed:
             unclosed.append(ledger_id)
+        if error := _password_error(ledger_id, found, password):
+            errors.append(error)
 
     impact = run_on_store(uri, lambda store: measure_impact(store, ledger_ids, on_ledger))
     require_any(impact, len(ledger_ids))
+    predict_failures([*impact.missing, *errors], len(ledger_ids))
     return impact, unclosed
+
+
+def _password_error(
+    ledger_id: LedgerId, metadata: LedgerMetadata, password: bytes | None
+) -> BkctlError | None:
+    if None in (password, metadata.password) or password == metadata.password:
+        return None
+    return UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
 
 
 async def _recover(uri: str, ledger_id: LedgerId, password: bytes | None, *, fence_only: bool) -> Row:
@@ -226,8 +246,8 @@ async def _closed_row(uri: str, ledger_id: LedgerId, password: bytes | None) -> 
 async def _describe_closed(store: "MetadataStore", ledger_id: LedgerId, password: bytes | None) -> Row:
     """Describe a closed ledger as a recovery would, without any request that could fence it."""
     metadata = (await store.ledgers.read(ledger_id)).value
-    if None not in (password, metadata.password) and password != metadata.password:
-        raise UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
+    if error := _password_error(ledger_id, metadata, password):
+        raise error
     if not metadata.closed:
         raise ConflictError(f"ledger {ledger_id} has just been created; run the command again")
     row = {"ledger_id": ledger_id, "state": metadata.state.name, "last_entry_id": metadata.last_entry_id}

@@ -4,6 +4,7 @@ Memory use is bounded, because the input is read in chunks and only while the wr
 entries and bytes allow it.
 """
 
+import os
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, TextIO
@@ -27,6 +28,8 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
+from bkctl.cli.option_warnings import warn_ambiguous, warn_ignored
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.entry_source import EntrySource, how_to_write
 from bkctl.cli.standard_input import STDIN
@@ -36,17 +39,19 @@ from bkctl.formats.frame import FRAME_BYTES_MAX, RESPONSE_BYTES_MAX
 from bkctl.operations.ledgers.create import NewLedger, attach_writer, claim_ledger
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime.text import count_of, format_bytes
-from bkctl.types import LedgerId
+from bkctl.types import LedgerId, LedgerMetadata, Versioned
 
 if TYPE_CHECKING:
+    from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.writer import LedgerWriter
     from bkctl.metadata.ledgers import LedgerManager
+    from bkctl.operations.ledgers.appender import EntryAppender
 
 _LINGER_MS = 5_000  # time to send replicas beyond the ack quorum before the process exits
 _LAC_INTERVAL_MS = 500  # if the input pauses, readers see the last entry after this time
 
 
-@Traits(changes=True, one_row=True)
+@Traits(changes=True, one_row=True, columns=lambda: _COLUMNS)
 def write(
     ledger: Annotated[
         str | None,
@@ -81,7 +86,8 @@ def write(
         ),
     ] = False,
     ids: Annotated[
-        bool, typer.Option("--ids", help="Print the id of each entry once it is stored, as a JSON line.")
+        bool,
+        typer.Option("--ids", help="Print a JSON line with entry_id and ledger_id for each stored entry."),
     ] = False,
     frame_bytes: Annotated[
         int,
@@ -99,6 +105,7 @@ def write(
     `bkctl ledger write --entry-per file a.bin b.bin -o json`
 
     A ledger has only one writer, so you cannot write to a closed ledger or to one that already has entries.
+    A ledger from `ledger create` receives --meta, but keeps its quorum sizes and its digest type.
     """
     wanted = parse_new_ledger(
         ensemble, write_quorum, ack_quorum, digest, meta, new_id, read_password(password_file)
@@ -109,11 +116,15 @@ def write(
     if existing is not None and new_id is not None:
         raise BadInputError("--id is for a new ledger; leave out --id or the argument")
     uri = metadata_uri_to_change()
+    if is_dry_run():
+        run(_check(uri, wanted, existing, keep_open))
     target = "a new ledger" if existing is None else f"ledger {existing}"
     preview(f"writes the input to {target}, and {'leaves it open' if keep_open else 'closes it'}")
     row = run(_write(uri, wanted, existing, source, keep_open, sys.stdout if ids else None), busy=True)
     if not ids:
         emit_sentences("LedgerWrite", [row], _COLUMNS, _sentence)
+    elif not row["entries"]:  # no line has named the ledger
+        confirm.note(_sentence(row))
 
 
 def _sentence(row: Row) -> str:
@@ -126,13 +137,15 @@ def _sentence(row: Row) -> str:
 def _parse_arguments(
     words: list[str], framing: Framing, frame_bytes: int
 ) -> tuple[EntrySource, LedgerId | None]:
-    """Interpret the arguments as input files or as one existing ledger. Raises BadInputError."""
+    """Interpret the arguments as an optional existing ledger, and input files. Raises BadInputError."""
     if framing is Framing.NONE:
         raise BadInputError("--entry-per none does not separate entries; use line or len")
     if framing is Framing.FILE:
-        if not words:
+        named = _leading_ledger(words)
+        files = words if named is None else words[1:]
+        if not files:
             raise BadInputError("--entry-per file needs the files as arguments")
-        return EntrySource(framing, tuple(words), frame_bytes), None
+        return EntrySource(framing, tuple(files), frame_bytes), named
     arguments = [word for word in words if word != STDIN]  # stdin is the input anyway
     try:
         existing = parse_ledger_id(arguments[0]) if arguments else None
@@ -144,6 +157,22 @@ def _parse_arguments(
     return EntrySource(framing, (), frame_bytes), existing
 
 
+def _leading_ledger(words: list[str]) -> LedgerId | None:
+    """Return the ledger that precedes the files, if any. An existing file of that name takes precedence."""
+    if len(words) < 2:
+        return None
+    try:
+        ledger_id = parse_ledger_id(words[0])
+    except BadInputError:
+        return None
+    if not os.path.lexists(words[0]):
+        return ledger_id
+    warn_ambiguous(
+        f"'{words[0]}' means the file of that name; for the ledger, write {ledger_id:#x}", asks=False
+    )
+    return None
+
+
 _COLUMNS = [
     Column("ledger_id"),
     Column("state"),
@@ -153,6 +182,36 @@ _COLUMNS = [
     Column("last_add_confirmed"),
     Column("payload_bytes", text=format_bytes),
 ]
+
+
+async def _check(uri: str, wanted: NewLedger, existing: LedgerId | None, keep_open: bool) -> None:
+    """Raise the error with which `_write` would fail to get its ledger."""
+    from bkctl.client.bookkeeper import BookKeeper
+
+    async with await BookKeeper.connect(uri) as client:
+        if existing is None:
+            await wanted.check(client, show_notice, stays_open=keep_open)
+        else:
+            await _claim(client.metadata.ledgers, existing, wanted)
+
+
+async def _claim(
+    ledgers: "LedgerManager", ledger_id: LedgerId, wanted: NewLedger
+) -> Versioned[LedgerMetadata]:
+    """Claim an existing ledger, and warn about options that differ from its fixed properties."""
+    claimed = await claim_ledger(
+        ledgers, ledger_id, wanted.password, wanted.custom_metadata, dry_run=is_dry_run()
+    )
+    metadata = claimed.value
+    for option, given, actual in (
+        ("--ensemble", wanted.ensemble, metadata.ensemble_size),
+        ("--write-quorum", wanted.write_quorum, metadata.write_quorum_size),
+        ("--ack-quorum", wanted.ack_quorum, metadata.ack_quorum_size),
+        ("--digest", wanted.digest_type.name, getattr(metadata.digest_type, "name", None)),
+    ):
+        if given != actual:
+            warn_ignored(option, f"on an existing ledger; ledger {ledger_id} was created with {actual}")
+    return claimed
 
 
 async def _write(
@@ -176,7 +235,7 @@ async def _write(
         if existing is None:
             writer = await wanted.create(client, keep_open=keep_open, progress=show_notice)
         else:
-            metadata = await claim_ledger(client.metadata.ledgers, existing, wanted.password)
+            metadata = await _claim(client.metadata.ledgers, existing, wanted)
             writer = attach_writer(client, existing, metadata)
         appender = EntryAppender(writer, ids)
         try:
@@ -185,9 +244,12 @@ async def _write(
                     await appender.append(payloads)
             await appender.finish()
         except BaseException as error:
-            if not isinstance(error, Exception):
+            is_writer_usable = not isinstance(error, BkctlError) or isinstance(error, BadInputError)
+            if keep_open and is_writer_usable:
+                await _leave_open(client, writer, appender, source)
+            elif not isinstance(error, Exception):
                 await _close_after_interrupt(writer, source, client.metadata.ledgers)
-            elif not isinstance(error, BkctlError) or isinstance(error, BadInputError):
+            elif is_writer_usable:
                 await writer.close()  # so that the entries written so far are readable without a recovery
                 await source.unterminated.store(client.metadata.ledgers, writer.ledger_id)
             end = writer.last_add_confirmed
@@ -221,6 +283,22 @@ async def _publish_entries(writer: "LedgerWriter") -> None:
             f"warning: all entries are stored, but readers may not see the last ones: {error}; use"
             f" 'bkctl ledger read {writer.ledger_id} --unconfirmed', or recover the ledger"
         )
+
+
+async def _leave_open(
+    client: "BookKeeper", writer: "LedgerWriter", appender: "EntryAppender", source: EntrySource
+) -> None:
+    """Make the entries of a stopped write readable if the cluster responds promptly, and ignore errors."""
+    import asyncio
+
+    async def publish() -> None:
+        with suppress(OSError):  # the reader of --ids has exited
+            await appender.finish()
+        await _publish_entries(writer)
+        await source.unterminated.store(client.metadata.ledgers, writer.ledger_id)
+
+    with suppress(BkctlError, TimeoutError):
+        await asyncio.wait_for(publish(), client.settings.add_timeout_ms / 1000)
 
 
 async def _close_after_interrupt(

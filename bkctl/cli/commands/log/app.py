@@ -8,6 +8,7 @@ import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
+from bkctl.cli.commands.log.checks import check_creation, check_stream_names, require_no_writer
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -19,8 +20,9 @@ from bkctl.cli.commands.log.namespace import (
 from bkctl.cli.confirm import confirm_option
 from bkctl.cli.context import metadata_tree, metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
+from bkctl.cli.dry_run import precondition
 from bkctl.cli.event_loop import run
-from bkctl.cli.options import Output, global_options
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, RowWriter, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, CorruptDataError
@@ -59,9 +61,15 @@ _SEGMENT_COLUMNS = [
     Column("start_sequence_id", wide=True),
 ]
 
+_BINDING_COLUMNS = [Column("namespace"), Column("servers"), Column("ledgers")]
+
+_CREATION_COLUMNS = [Column("stream"), Column("created")]
+
+_DELETION_COLUMNS = [Column("stream"), Column("state")]
+
 
 @app.command("bind")
-@Traits(changes=True, one_row=True)
+@Traits(changes=True, one_row=True, columns=lambda: _BINDING_COLUMNS)
 def bind(
     path: Annotated[
         str, typer.Argument(metavar="[PATH]", help="The path of the namespace in the metadata store.")
@@ -76,15 +84,13 @@ def bind(
     DistributedLog clients open it as distributedlog://SERVERS/PATH.
     """
     uri = metadata_uri_to_change()
-    confirm.preview(f"binds the stream namespace {path} to the ledgers of {uri}")
     row = run(_bind(uri, path))
-    emit_sentences(
-        "LogNamespace", [row], [Column("namespace"), Column("servers"), Column("ledgers")], _binding_sentence
-    )
+    confirm.preview(f"binds the stream namespace {path} to the ledgers of {uri}")
+    emit_sentences("LogNamespace", [row], _BINDING_COLUMNS, _binding_sentence)
 
 
 @app.command("create")
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _CREATION_COLUMNS)
 def create(
     streams: Annotated[
         list[str], typer.Argument(metavar="STREAM...", help="Stream names, which may contain / as in a/b.")
@@ -97,10 +103,13 @@ def create(
 
     On a cluster without a namespace, this also creates the default one.
     """
+    check_stream_names(streams)
     require_change_allowed(namespace)
+    if is_dry_run():
+        run(check_creation(namespace))
     confirm.preview(f"creates these streams unless they exist: {', '.join(streams)}")
     rows = run(_create(namespace, streams))
-    emit_sentences("LogCreation", rows, [Column("stream"), Column("created")], _creation_sentence)
+    emit_sentences("LogCreation", rows, _CREATION_COLUMNS, _creation_sentence)
 
 
 @app.command("list")
@@ -149,7 +158,7 @@ def show(stream: StreamArgument, namespace: NamespaceOption = None) -> None:
 
 
 @app.command("delete")
-@Traits(changes=True, prompts=True, one_row=True)
+@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _DELETION_COLUMNS)
 def delete(
     stream: StreamArgument,
     confirmed: Annotated[str | None, confirm_option("STREAM", "the name of the stream")] = None,
@@ -162,6 +171,8 @@ def delete(
     Bookies delete the records at their next garbage collection. Until then, 'bkctl undo' can restore the
     stream.
     """
+    with precondition():
+        require_change_allowed(namespace)
     plan, changes = run(_deletion_plan(namespace, stream))
     confirm.confirm_destruction(
         plan, what="the name of the stream", expected=stream, given=confirmed, changes=changes
@@ -170,7 +181,7 @@ def delete(
     emit_sentences(
         "LogDeletion",
         [{"stream": stream, "state": "deleted"}],
-        [Column("stream"), Column("state")],
+        _DELETION_COLUMNS,
         _deletion_sentence,
     )
 
@@ -186,14 +197,12 @@ async def _bind(uri: str, path: str) -> Row:
         await tree.open()
         if not parsed.pulsar and await read_layout(tree, parsed.root) is None:
             raise no_cluster(parsed.root)
-        binding = await bind_namespace(tree, parsed, path)
+        binding = await bind_namespace(tree, parsed, path, dry_run=is_dry_run())
     return {"namespace": path.rstrip("/"), "servers": binding.servers, "ledgers": binding.ledgers_path}
 
 
 async def _create(namespace: str | None, streams: list[str]) -> list[Row]:
     async with namespace_to_create_in(namespace) as logs:
-        for stream in streams:
-            logs.store.paths(stream)  # validate all names before the first stream is created
         return [{"stream": stream, "created": await logs.create(stream)} for stream in streams]
 
 
@@ -209,6 +218,9 @@ async def _deletion_plan(namespace: str | None, stream: str) -> tuple[str, list[
         except CorruptDataError as error:
             unknown = f"all its records and subscribers, which are unknown: {error}"
             return f"deletes stream {stream} with {unknown}", []
+        if is_dry_run():
+            with precondition():
+                await require_no_writer(logs, stream)
         end = Dlsn(segments[-1].number + 1 if segments else 1, 0, 0)
         impact = await impact_of(logs.positions(stream), segments, subscribers, end)
     # Readers do not see the last entries of an open segment until a writer recovers it.
@@ -232,7 +244,7 @@ async def _names(namespace: str | None, directory: str) -> list[str]:
 
 async def _list(namespace: str | None, directory: str) -> None:
     rows = RowWriter("LogList", _STREAM_COLUMNS, global_options(), stream=sys.stdout, empty="no streams")
-    names_only = global_options().output is Output.NAME and not global_options().filters
+    names_only = rows.needs_only("stream")
     async with namespace_to_read(namespace) as logs:
         async for names in logs.store.streams(directory):
             if names_only:

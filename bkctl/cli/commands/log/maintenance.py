@@ -11,14 +11,16 @@ from bkctl.cli.commands.log.namespace import (
     StreamArgument,
     namespace_to_delete_from,
     namespace_to_read,
+    require_change_allowed,
 )
 from bkctl.cli.confirm import confirm_option
+from bkctl.cli.dry_run import precondition
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError
+from bkctl.errors import BadInputError, NotFoundError
 from bkctl.filters.quantities import parse_duration_ms
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
@@ -31,8 +33,15 @@ if TYPE_CHECKING:
 
 _DELETED_COLUMNS = [Column("segment"), Column("ledger_id"), Column("records"), Column("completed")]
 
+_SUBSCRIBER_COLUMNS = [Column("subscriber"), Column("position")]
 
-@Traits(changes=True, prompts=True, dry_run="Only show which segments would be deleted.")
+
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Only show which segments would be deleted.",
+    columns=lambda: _DELETED_COLUMNS,
+)
 def truncate(
     stream: StreamArgument,
     before: Annotated[
@@ -80,6 +89,9 @@ def truncate(
             f"removes {plan.impact.describe_records()} of stream {stream}, all before {plan.end}, and "
             f"deletes {count_of(len(going), 'segment')}; {plan.impact.describe_subscribers()}"
         )
+        with precondition():
+            require_change_allowed(namespace)
+            confirm.check_confirmation(what="the name of the stream", expected=stream, given=confirmed)
         if is_dry_run():
             confirm.note(f"this {effect}")
         else:
@@ -137,7 +149,12 @@ async def _truncate(namespace: str | None, stream: str, end: Dlsn) -> "list[LogS
         return await logs.upkeep(stream).truncate(end)
 
 
-@Traits(changes=True, prompts=True)
+@Traits(
+    changes=True,
+    prompts=True,
+    columns=lambda: _SUBSCRIBER_COLUMNS,
+    changes_if=lambda arguments: arguments["move"] is not None or arguments["forget"] is not None,
+)
 def subscribers(
     stream: StreamArgument,
     move: Annotated[
@@ -162,6 +179,9 @@ def subscribers(
     if move is not None and not (name and equals):
         raise BadInputError(f"cannot use '{move}'; write --set billing=2,300,4")
     at = dlsn.parse(position) if move is not None else None
+    if at is not None or forget is not None:
+        require_change_allowed(namespace)
+        run(_check_subscribers(namespace, stream, name, forget))
     if at is not None:
         removal = "" if forget is None else f", and removes subscriber {forget}"
         confirm.preview(f"moves subscriber {name} of stream {stream} to {at}{removal}")
@@ -174,9 +194,23 @@ def subscribers(
     emit(
         "LogSubscriberList",
         rows,
-        [Column("subscriber"), Column("position")],
+        _SUBSCRIBER_COLUMNS,
         empty=f"stream {stream} has no subscribers",
     )
+
+
+async def _check_subscribers(namespace: str | None, stream: str, moved: str, forget: str | None) -> None:
+    """Check both changes before the first one. Raises BadInputError or NotFoundError."""
+    from bkctl.streams.retention import _checked as checked_subscriber_id
+
+    async with namespace_to_read(namespace) as logs:
+        await logs.store.versions(stream)  # raises if the stream does not exist
+        if moved:
+            checked_subscriber_id(moved)
+        if forget is not None and checked_subscriber_id(forget) != moved:
+            path = logs.store.paths(stream).subscriber(forget)
+            if await logs.store.tree.exists(path) is None:
+                raise NotFoundError(f"stream {stream} has no subscriber {forget}")
 
 
 async def _subscribers(

@@ -8,6 +8,7 @@ import typer
 
 from bkctl.cli import confirm, quantities
 from bkctl.cli.arguments import AckQuorumSize, EnsembleSize, WriteQuorumSize, read_password
+from bkctl.cli.commands.log.checks import check_creation, check_stream_names
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -16,6 +17,8 @@ from bkctl.cli.commands.log.namespace import (
 )
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
+from bkctl.cli.option_warnings import given_options
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.entry_source import EntrySource, how_to_write
 from bkctl.cli.standard_input import STDIN
@@ -56,7 +59,7 @@ AcceptLost = Annotated[
 ]
 
 
-@Traits(changes=True, prompts=True, one_row=True)
+@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _COLUMNS)
 def write(
     stream: StreamArgument,
     files: Annotated[
@@ -109,7 +112,11 @@ def write(
         raise BadInputError(f"'{files[0]}' is one argument too many; {advice}")
     source = _RecordSource(entry_per, tuple(files or ()))
     source.check_input()
+    check_stream_names([stream])
     require_change_allowed(namespace)
+    if is_dry_run():
+        expects_writer = take_over or (wait > 0 and "--wait" in given_options())
+        run(check_creation(namespace, sizes, None if expects_writer else stream))
     stops = ", after stopping its current writer" if take_over else ""
     confirm.preview(f"appends the input to stream {stream}{stops}; a missing stream is created")
     if take_over:

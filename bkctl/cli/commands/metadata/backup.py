@@ -9,11 +9,13 @@ import typer
 from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.description import emit_sentences
+from bkctl.cli.dry_run import check_cluster
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
+from bkctl.operations.files import require_new_file
 from bkctl.runtime.text import count_of, format_bytes
 
 _COLUMNS = [
@@ -28,7 +30,7 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, read_only=False, one_row=True)
+@Traits(changes=True, read_only=False, one_row=True, columns=lambda: [*_COLUMNS, Column("deleted")])
 def backup(
     file: Annotated[
         str | None, typer.Argument(metavar="FILE", help="The file to create, or - for standard output.")
@@ -63,6 +65,9 @@ def backup(
     """
     if file is not None and directory is None and keep is None:
         uri, destination = metadata_uri(), sys.stdout.buffer if file == "-" else file
+        check_cluster(uri)
+        if is_dry_run() and file != "-":
+            require_new_file(Path(file))
         preview(f"writes a backup of {uri} to {'standard output' if file == '-' else file}")
         result = run_admin(uri, lambda admin, progress: admin.backup_metadata(destination, progress=progress))
     elif file is None and directory is not None:

@@ -36,7 +36,7 @@ def diff(
     after: Annotated[
         Path | None,
         typer.Argument(
-            click_type=InputFile(), metavar="[BACKUP]", help="A later backup. Default: the current cluster."
+            click_type=InputFile(), metavar="[LATER]", help="A later backup. Default: the current cluster."
         ),
     ] = None,
 ) -> None:

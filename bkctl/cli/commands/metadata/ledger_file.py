@@ -10,12 +10,13 @@ import typer
 
 from bkctl.cli.arguments import LedgerArgument, parse_ledger_id
 from bkctl.cli.confirm import confirm_change
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import metadata_uri
 from bkctl.cli.description import emit_sentences
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
-from bkctl.cli.shared.restore_backup import describe_consequences, report_steps
+from bkctl.cli.shared.restore_backup import STEP_COLUMNS, describe_consequences, report_steps
 from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import format_bytes
@@ -44,7 +45,12 @@ def export(
     )
 
 
-@Traits(changes=True, prompts=True, dry_run="Only check whether the import is possible.")
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Only check whether the import is possible.",
+    columns=lambda: STEP_COLUMNS,
+)
 def import_(
     ledger: LedgerArgument,
     file: Annotated[
@@ -73,7 +79,7 @@ def import_(
 
     ledger_id = parse_ledger_id(ledger)
     read_metadata(file)  # a bad file is reported before a cluster is needed
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     planned = run_admin(uri, lambda admin, _: admin.plan_metadata_import(ledger_id, file, update=update))
     step = planned.step
     if step.wanted and not is_dry_run():

@@ -6,8 +6,9 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.confirm import note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import metadata_uri
 from bkctl.cli.description import emit_descriptions
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_events
@@ -61,7 +62,7 @@ def check_migration(target: _Target = "") -> None:
     note("the migration can start" if is_before else f"the cluster has moved to {checked.target}: no errors")
 
 
-@Traits(changes=True, dry_run="Only show what would change.", one_row=True)
+@Traits(changes=True, dry_run="Only show what would change.", one_row=True, columns=lambda: _REPAIR_COLUMNS)
 def repair_migration(
     target: _Target = "",
     assume_completed: Annotated[
@@ -82,7 +83,7 @@ def repair_migration(
     """
     from bkctl.operations import BookKeeperAdmin
 
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     with show_events() as progress:
         repair = run(
             BookKeeperAdmin.repair_migration(

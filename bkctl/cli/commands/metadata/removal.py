@@ -5,9 +5,9 @@ Source: upstream NukeExistingClusterCommand, MetaFormatCommand.
 
 from typing import Annotated
 
-from bkctl.cli.confirm import confirm_destruction, confirm_option, note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.confirm import check_confirmation, confirm_destruction, confirm_option, note
 from bkctl.cli.description import Description, emit_descriptions, fields_of
+from bkctl.cli.dry_run import metadata_uri_to_plan, precondition
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import is_dry_run
@@ -27,7 +27,14 @@ _COLUMNS = [
 Confirm = Annotated[str | None, confirm_option("ID", "the cluster's instance id")]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.", recorded=False, one_row=True)
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Only show what would be deleted.",
+    recorded=False,
+    one_row=True,
+    columns=lambda: _COLUMNS,
+)
 def nuke(confirmed: Confirm = None) -> None:
     """Delete all metadata of a cluster whose bookies are stopped.
 
@@ -40,7 +47,13 @@ def nuke(confirmed: Confirm = None) -> None:
     emit_descriptions("ClusterRemoval", [remove_cluster(confirmed, initialise=False)], _COLUMNS, _describe)
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show what would be deleted.", one_row=True)
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Only show what would be deleted.",
+    one_row=True,
+    columns=lambda: _COLUMNS,
+)
 def format(confirmed: Confirm = None) -> None:
     """Delete all metadata of a cluster, and create a new cluster in its place.
 
@@ -59,7 +72,7 @@ def remove_cluster(confirmed: str | None, *, initialise: bool) -> Row:
     from bkctl.operations import BookKeeperAdmin
     from bkctl.streams.owners import describe_streams
 
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     with show_events() as progress:
         planned = run(BookKeeperAdmin.plan_cluster_removal(uri, progress=progress))
     row = {
@@ -70,15 +83,19 @@ def remove_cluster(confirmed: str | None, *, initialise: bool) -> Row:
         "instance_id": planned.instance_id,
         "metadata_uri": planned.metadata_uri,
     }
+    what = "the instance id" if planned.instance_id else "the root of the metadata"
+    expected = planned.instance_id or planned.root
     if is_dry_run():
+        with precondition():
+            check_confirmation(what=what, expected=expected, given=confirmed)
         return row
     segments = planned.stream_segments
     streams = f", including all records of {describe_streams(segments)}" if segments else ""
     confirm_destruction(
         f"deletes the metadata of {count_of(planned.ledgers, 'ledger')} at {planned.metadata_uri}, so all "
         f"entries are lost{streams}",
-        what="the instance id" if planned.instance_id else "the root of the metadata",
-        expected=planned.instance_id or planned.root,
+        what=what,
+        expected=expected,
         given=confirmed,
     )
     with show_events() as progress:

@@ -6,7 +6,7 @@ import typer
 
 from bkctl.cli import quantities
 from bkctl.cli.confirm import confirm_change
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
@@ -22,7 +22,12 @@ if TYPE_CHECKING:
 _COLUMNS = [Column("ledger_id"), Column("state"), Column("reason")]
 
 
-@Traits(changes=True, prompts=True, dry_run="Only show which ledgers would name the new one.")
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Only show which ledgers would name the new one.",
+    columns=lambda: _COLUMNS,
+)
 def replace_bookie(
     old: Annotated[str, typer.Argument(metavar="OLD", help="A bookie that is no longer running.")],
     new: Annotated[str, typer.Argument(metavar="NEW", help="The bookie that has its disks now.")],
@@ -54,7 +59,7 @@ def replace_bookie(
 
     gone, successor = parse_bookie_id(old), parse_bookie_id(new)
     require_successor(gone, successor)
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     planned = plan_replacement(uri, gone, successor, limit)
     if planned.ledgers and not is_dry_run():
         confirm_change(f"names {successor} in place of {gone} in {count_of(len(planned.ledgers), 'ledger')}")

@@ -7,13 +7,18 @@ import typer
 
 from bkctl.cli.arguments import parse_ledger_ids
 from bkctl.cli.shared.empty_lists import selected_ledgers
-from bkctl.cli.shared.restore_backup import restore_backup
+from bkctl.cli.shared.restore_backup import RESTORE_COLUMNS, restore_backup
 from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.operations.metadata.nodes import RESTORABLE_KINDS
 
 
-@Traits(changes=True, prompts=True, dry_run="Only check the file, and show what would be done.")
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Only check the file, and show what would be done.",
+    columns=lambda: RESTORE_COLUMNS,
+)
 def restore(
     file: Annotated[Path, typer.Argument(click_type=InputFile(), metavar="BACKUP", help="A backup file.")],
     only: Annotated[

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
 
 
-@Traits(changes=True)
+@Traits(changes=True, changes_if=lambda arguments: arguments["enable"] or arguments["disable"])
 def autorecovery(
     enable: Annotated[bool, typer.Option("-e", "--enable", help="Enable autorecovery.")] = False,
     disable: Annotated[bool, typer.Option("-d", "--disable", help="Disable autorecovery.")] = False,
@@ -132,7 +132,7 @@ def _timestamp(time_ms: int) -> str:
     return text.rstrip("0") + ("0" if text.endswith(".000") else "")
 
 
-@Traits(changes=True)
+@Traits(changes=True, changes_if=lambda arguments: arguments["wanted"] is not None)
 def lostbookierecoverydelay(
     get: Annotated[bool, typer.Option("-g", "--get", help="Show the delay in seconds.")] = False,
     wanted: Annotated[

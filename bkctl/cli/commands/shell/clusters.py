@@ -124,7 +124,7 @@ def initnewcluster() -> None:
     note(f"created a cluster at {root}, instance id {row['instance_id']}")
 
 
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _DELETION_COLUMNS)
 def deleteledger(
     ledger: Annotated[str, typer.Option("-l", "--ledgerid", metavar="LEDGER", help="The ledger.")],
     force: Annotated[bool, typer.Option("-f", "--force", help="Do not ask.")] = False,

@@ -10,7 +10,7 @@ from typing import Annotated
 import click
 import typer
 
-from bkctl.cli.commands.bookie.expand import expand
+from bkctl.cli.commands.bookie.expand import EXPANSION_COLUMNS, expand
 from bkctl.cli.commands.cookie import changes as cookie_changes
 from bkctl.cli.commands.cookie.rename import rename_bookie
 from bkctl.cli.commands.shell.file_lookup import configured_conf
@@ -70,6 +70,7 @@ def cookie_delete(bookie: Bookie) -> None:
         run_on_store(uri, lambda store: delete_cookie(store, identity))
 
 
+@Traits(rows=False)
 def cookie_generate(
     bookie: Bookie,
     journals: Annotated[
@@ -99,7 +100,12 @@ def cookie_generate(
     print_lines([PlainLine(f"Successfully saved the generated cookie to {to}")])
 
 
-@Traits(changes=True, prompts=True)
+@Traits(
+    changes=True,
+    prompts=True,
+    changes_if=lambda arguments: not arguments["list_cookies"],
+    columns=lambda: EXPANSION_COLUMNS,
+)
 def updatecookie(
     to: Annotated[
         str | None,

@@ -40,7 +40,9 @@ if TYPE_CHECKING:
 _GRACE = "30s"  # upstream's openLedgerRereplicationGracePeriod
 
 
-@Traits(changes=True, prompts=True)
+@Traits(
+    changes=True, prompts=True, changes_if=lambda arguments: not (arguments["query"] or arguments["dry_run"])
+)
 def recover(
     sources: Annotated[str, typer.Argument(metavar="BOOKIE[,BOOKIE]", help="The bookies to recover.")],
     query: Annotated[
@@ -243,9 +245,9 @@ def decommissionbookie(
     uri = cluster_uri_to_change()
     global_options().yes |= run(_is_gone(uri, bookie_id))  # upstream does not ask, and wants it to be gone
     if uses_bkctl_output():
-        new_decommission(bookie_id, grace=_GRACE)
+        new_decommission([bookie_id], grace=_GRACE)
         return
-    plan, grace_s = confirm_decommission(uri, bookie_id, {}), parse_duration_s(_GRACE)
+    (plan,), grace_s = confirm_decommission(uri, [bookie_id], {}), parse_duration_s(_GRACE)
     result = run_admin(
         uri, lambda admin, progress: admin.decommission(plan, grace_s=grace_s, progress=progress), busy=True
     )

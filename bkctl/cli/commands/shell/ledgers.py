@@ -112,7 +112,7 @@ def _metadata_lines(
     return [head] if metadata is None else [head, metadata_text(metadata)]
 
 
-@Traits(changes=True)
+@Traits(changes=True, changes_if=lambda arguments: arguments["restore_from"] is not None)
 def ledgermetadata(
     ledger: LedgerIdOption,
     dump_to: Annotated[
@@ -160,7 +160,7 @@ def _restore(ledger_id: LedgerId, path: Path, *, update: bool) -> None:
         print_lines([f"successsfully updated ledger metadata {ledger_id}"])  # upstream's spelling
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, changes_if=lambda arguments: arguments["recover"])
 def readledger(
     ledger: LedgerIdOption,
     first: Annotated[

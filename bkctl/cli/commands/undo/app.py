@@ -8,13 +8,21 @@ import typer
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.arguments import OnlyLedgers
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.context import metadata_tree, metadata_uri, metadata_uri_to_change, resolve_context
+from bkctl.cli.context import metadata_tree, metadata_uri, resolve_context
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.event_loop import run
+from bkctl.cli.option_checks import check_columns
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.empty_lists import selected_ledgers
-from bkctl.cli.shared.restore_backup import describe_consequences, report_steps, restore_backup
+from bkctl.cli.shared.restore_backup import (
+    RESTORE_COLUMNS,
+    STEP_COLUMNS,
+    describe_consequences,
+    report_steps,
+    restore_backup,
+)
 from bkctl.cli.traits import Traits
 from bkctl.config.contexts import read_contexts
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NoClusterError
@@ -137,7 +145,9 @@ def show(name: RunArgument) -> None:
 
 
 @app.command("apply")
-@Traits(changes=True, prompts=True, dry_run="Only show what would be restored.")
+@Traits(
+    changes=True, prompts=True, dry_run="Only show what would be restored.", columns=lambda: RESTORE_COLUMNS
+)
 def apply(
     name: RunArgument,
     ledgers: OnlyLedgers = None,
@@ -167,8 +177,9 @@ def apply(
     if chosen.backup:
         restore_backup(Path(chosen.backup), ledger_ids=only)
         return
+    check_columns(STEP_COLUMNS)
     chosen.require_undoable()
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     planned = run_admin(
         uri, lambda admin, progress: admin.plan_undo(chosen, ledger_ids=only, progress=progress)
     )

@@ -1,0 +1,34 @@
+"""Splits a list of ids or names on stdin into words, and detects a table that was piped by mistake."""
+
+import re
+
+from bkctl.cli.option_warnings import is_change, warn_ambiguous
+from bkctl.cli.standard_input import read_stdin_text
+from bkctl.errors import BadInputError
+
+_COMMENT = re.compile(r"(?:^|\s)#.*")
+
+
+def read_list_lines(noun: str, *, commas: bool = True) -> list[str]:
+    """Return the lines of stdin without `#` comments. `commas` is False if a name may contain commas.
+
+    Raises BadInputError if a changing command receives a table, whose other columns would become targets.
+    """
+    lines = [_COMMENT.sub("", line).strip() for line in read_stdin_text(noun).splitlines()]
+    if _is_table([line for line in lines if line], commas=commas):
+        problem = f"stdin looks like a table, and all its columns count as {noun}"
+        advice = "give one on each line, as -o name prints them"
+        if is_change():
+            raise BadInputError(f"{problem}; nothing was changed; {advice}")
+        warn_ambiguous(f"{problem}; {advice}")
+    return lines
+
+
+def _is_table(lines: list[str], *, commas: bool) -> bool:
+    """Return whether all lines have padded columns, or several lines have the same number of fields."""
+    if lines and all("  " in line for line in lines):
+        return True
+    separator = re.compile(r", ?|\s+" if commas else r"\s+")
+    if len(lines) < 2 or not any(separator.search(line.strip(",")) for line in lines):
+        return False
+    return len({len(separator.findall(line)) for line in lines}) == 1
