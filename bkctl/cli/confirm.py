@@ -23,7 +23,7 @@ import typer
 
 from bkctl.cli.audit import note_change, note_unconfirmed
 from bkctl.cli.options import GlobalOptions, Output, global_options
-from bkctl.cli.traits import assert_declared
+from bkctl.cli.traits import assert_declared, traits_of
 from bkctl.errors import RefusedError
 from bkctl.runtime.text import one_line
 
@@ -46,15 +46,18 @@ def preview(plan: str, changes: Iterable[str] = ()) -> None:
     options = global_options()
     if not options.dry_run:
         return
-    if options.output in (None, Output.TABLE, Output.WIDE):
+    if options.output is None or options.output in (Output.TABLE, Output.WIDE):
         sys.stdout.write(f"dry run: this {one_line(plan)}\n")
         sys.stdout.writelines(f"  {one_line(change)}\n" for change in changes)
     else:
-        from bkctl.cli.render import Column, RowWriter
+        from bkctl.cli.rows.columns import Column
+        from bkctl.cli.rows.formats import DATA_FORMATS
 
         # --columns, --filter, --sort and --query refer to the rows of the real result.
         plain = GlobalOptions(output=options.output, no_headers=options.no_headers)
-        writer = RowWriter("DryRun", [Column("plan"), Column("changes")], plain, stream=sys.stdout)
+        writer = DATA_FORMATS[options.output](
+            "DryRun", [Column("plan"), Column("changes")], plain, sys.stdout
+        )
         writer.write([{"plan": plan, "changes": list(changes)}])
         writer.end()
     raise click.exceptions.Exit
@@ -63,9 +66,46 @@ def preview(plan: str, changes: Iterable[str] = ()) -> None:
 def require_changes_allowed() -> None:
     """Raise RefusedError with --read-only. For changes to a cluster, `metadata_uri_to_change` checks that."""
     assert_declared("--read-only")
-    if global_options().read_only:
+    options = global_options()
+    if options.read_only:
         raise RefusedError("--read-only: nothing was changed")
+    traits = traits_of(click.get_current_context().command)
+    if traits.is_operation and traits.cluster:
+        require_target_writable()
     note_change()
+
+
+def require_target_writable() -> None:
+    """Raise RefusedError if the cluster that the command has selected is read-only."""
+    target = global_options().target
+    if target is not None and target.read_only:
+        raise RefusedError(f"cluster '{target.label}' is read-only here; nothing was changed")
+
+
+def name_cluster() -> None:
+    """Print which cluster the following prompt is about, unless the command changes only files."""
+    if cluster := _target_text():
+        sys.stderr.write(f"Cluster {cluster}\n")
+
+
+def _target_text() -> str:
+    target = global_options().target
+    if target is None or not traits_of(click.get_current_context().command).cluster:
+        return ""
+    return one_line(f"{target.name} ({target.metadata_uri})" if target.name else target.metadata_uri)
+
+
+def confirm_warning() -> None:
+    """Ask on a terminal whether to continue after a warning. Raises RefusedError unless the user agrees."""
+    options = global_options()
+    if not (options.yes or options.dry_run or options.read_only) and _can_prompt(options):
+        _require_yes("Continue anyway?")
+
+
+def check_confirmation(*, what: str, expected: str, given: str | None) -> None:
+    """Raise RefusedError if a confirmation is given but wrong. A dry run checks this too."""
+    if given not in (None, expected):
+        raise _unconfirmed(f"'{given}' is not {what}, {expected}; nothing was changed")
 
 
 def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
@@ -76,8 +116,13 @@ def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
     if options.yes:
         return
     if not _can_prompt(options):
-        raise _unconfirmed(f"not confirmed: this {plan}; add --yes to do it")
-    sys.stderr.write(f"This {plan}.\nContinue? [y/N] ")
+        raise _needs_option(plan, "--yes")
+    name_cluster()
+    _require_yes(f"This {plan}.\nContinue?")
+
+
+def _require_yes(question: str) -> None:
+    sys.stderr.write(f"{question} [y/N] ")
     if _read_answer().lower() not in ("y", "yes"):
         raise _unconfirmed("not confirmed; nothing was changed")
 
@@ -104,18 +149,17 @@ def confirm_destruction(
     different.
     """
     assert_declared("--yes")
+    check_confirmation(what=what, expected=expected, given=given)
     preview(plan, changes)
-    if given is None:
-        if not _can_prompt(global_options()):
-            raise _unconfirmed(f"not confirmed: this {plan}; add --confirm {expected} ({what}) to do it")
-        what, asked = also_typed or (what, expected)
-        sys.stderr.write(f"This {plan}.\nType {what} to continue: ")
-        given = _read_answer()
-        if given == expected:
-            return
-        expected = asked
-    if given != expected:
-        raise _unconfirmed(f"'{given}' is not {what}, {expected}; nothing was changed")
+    if given is not None:
+        return
+    if not _can_prompt(global_options()):
+        raise _needs_option(plan, f"--confirm {expected} ({what})")
+    what, asked = also_typed or (what, expected)
+    name_cluster()
+    sys.stderr.write(f"This {plan}.\nType {what} to continue: ")
+    if (answer := _read_answer()) != expected:
+        check_confirmation(what=what, expected=asked, given=answer)
 
 
 def confirm_loss(plan: str, *, what: str, expected: str) -> None:
@@ -128,7 +172,13 @@ def confirm_loss(plan: str, *, what: str, expected: str) -> None:
     elif _can_prompt(options):
         confirm_destruction(plan, what=what, expected=expected, given=None)
     else:
-        raise _unconfirmed(f"not confirmed: this {plan}; add --yes to do it")
+        raise _needs_option(plan, "--yes")
+
+
+def _needs_option(plan: str, option: str) -> RefusedError:
+    cluster = _target_text()
+    where = f" on cluster {cluster}" if cluster else ""
+    return _unconfirmed(f"not confirmed: this {plan}; add {option} to do it{where}")
 
 
 def _unconfirmed(message: str) -> RefusedError:

@@ -8,12 +8,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import click
+
 from bkctl.cli.audit import note_change, note_cluster
-from bkctl.cli.confirm import note
+from bkctl.cli.confirm import note, require_target_writable
 from bkctl.cli.options import GlobalOptions, command_line, global_options
-from bkctl.cli.traits import assert_declared
-from bkctl.config.contexts import Context, select_context
-from bkctl.errors import RefusedError
+from bkctl.cli.traits import assert_declared, traits_of
+from bkctl.config.contexts import Context, Selection, context_of_uri, select_context, selection_of_parent
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
@@ -24,20 +25,67 @@ if TYPE_CHECKING:
 
 
 def resolve_context(options: GlobalOptions) -> Context:
-    """Select the cluster as `select_context` does, and apply the global options to it.
+    """Return the command's cluster, with the global options applied to it.
 
-    The name is empty if the cluster comes from a URI. Raises BadInputError if none is specified.
+    `select_context` runs only once, so that another process cannot redirect a running command.
+
+    Raises:
+        BadInputError: No cluster is specified.
+        click.UsageError: The command makes changes, and the cluster only replaces one whose selection failed.
     """
-    context = select_context(options.metadata_uri, options.context, options.bookie_conf)
-    if context.name and context.client_conf and (options.context or os.environ.get("BKCTL_CONTEXT")):
+    key = options.metadata_uri, options.context, options.bookie_conf
+    if key not in options.resolved:
+        options.resolved[key] = _checked(select_context(*key, inherited_selection(options)), options)
+    context = options.resolved[key]
+    if context.name and context.client_conf and not context.is_default:
         context = replace(context, fallback_conf=options.client_conf)
     elif options.client_conf:
         context = replace(context, client_conf=options.client_conf, fallback_conf=context.client_conf)
-    return replace(context, read_only=context.read_only or options.read_only)
+    options.target = replace(context, read_only=context.read_only or options.read_only)
+    return options.target
+
+
+def inherited_selection(options: GlobalOptions) -> Selection | None:
+    """Return the cluster of the shell or of the parent process that runs this command, if there is one."""
+    return options.inherited or selection_of_parent()
+
+
+def use_configured_uri(options: GlobalOptions, uri: str) -> Context:
+    """Declare that the command works on the cluster that a bookie's settings name, and return it."""
+    options.target = context_of_uri(uri, inherited_selection(options))
+    return options.target
+
+
+def _checked(context: Context, options: GlobalOptions) -> Context:
+    """Report the mistakes in a selection, and reject it if the running command could change a fallback."""
+    running = click.get_current_context(silent=True)
+    if running is None:
+        return context
+    for warning in context.warnings:
+        note(f"warning: {warning}")
+    selecting = {"-u": options.metadata_uri, "-C": options.context}
+    if "conf" not in running.params:  # otherwise -c also describes the local bookie
+        selecting["-c"] = None if options.bookie_conf is None else str(options.bookie_conf)
+    given = [option for option, value in selecting.items() if value]
+    if len(given) > 1 and not options.given.isdisjoint({"--context", "--conf"}):
+        note(f"warning: {given[0]} overrides {' and '.join(given[1:])}; the cluster is '{context.label}'")
+    failed = context.failed_selection
+    if given == ["-c"] and context.is_default:
+        failed = f"{options.bookie_conf} has no metadataServiceUri"
+    if failed and traits_of(running.command).changes:
+        raise click.UsageError(
+            f"nothing was changed, because {failed}; name the cluster with -C NAME or -u URI", running
+        )
+    if failed:
+        note(f"warning: {failed}, so this reads '{context.label}'")
+    return replace(context, failed_selection=failed, warnings=())
 
 
 def report_current_context(name: str, previous: str | None) -> None:
     """Report which context is now selected, and how to return to the `previous` one."""
+    if inherited_selection(global_options()) is not None:
+        note(f"commands outside this session now work on '{name}'")
+        return
     if variable := next((v for v in ("BKCTL_METADATA_URI", "BKCTL_CONTEXT") if os.environ.get(v)), ""):
         note(f"'{name}' is selected, but {variable} overrides it; to use the context: unset {variable}")
         return
@@ -56,16 +104,16 @@ def _chosen() -> Context:
     context = resolve_context(options)
     configure_client_security(context)
     if context.client_conf and not options.client_conf:  # the shell's -conf is a bookie's file
-        from bkctl.client.config_check import warnings_of
-        from bkctl.config.security import read_client_conf
+        from bkctl.client.config_check import warnings_of_file
 
-        for warning in warnings_of(read_client_conf(context.client_conf)):
+        for warning in warnings_of_file(context.client_conf):
             _note_once(f"warning: {context.client_conf}: {warning}")
-    named = options.metadata_uri or options.context or os.environ.get("BKCTL_CONTEXT")
-    if context.name and not named and context.metadata_uri.startswith("sqlite:"):
+    if context.name and context.is_default and context.metadata_uri.startswith("sqlite:"):
         from bkctl.cli.local_context import require_running
 
-        require_running(context)
+        # A change that is repeated after this error must not reach the next context.
+        changes = traits_of(click.get_current_context().command).changes
+        require_running(context, leave=not changes and inherited_selection(options) is None)
     return context
 
 
@@ -102,10 +150,7 @@ def metadata_uri_to_change(*, stored: bool = True) -> str:
     """
     assert_declared("--read-only")
     context = _chosen()
-    if context.read_only:
-        raise RefusedError(
-            f"cluster '{context.name or context.metadata_uri}' is read-only here; nothing was changed"
-        )
+    require_target_writable()
     if stored:  # the store then refuses to open during a Pulsar metadata migration
         global_options().changes_metadata = True
     if stored and context.metadata_uri.lower().startswith("sqlite:"):

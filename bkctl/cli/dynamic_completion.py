@@ -87,10 +87,11 @@ def _values(kind: str, line: Sequence[str], deadline_s: float) -> list[Value]:
 
 
 def _context_of(line: Sequence[str]) -> "Context":
-    from bkctl.config.contexts import select_context
+    from bkctl.config.contexts import select_context, selection_of_parent
 
     uri, conf = _option(line, "-u", "--metadata-uri"), _option(line, "-c", "--conf")
-    return select_context(uri, _option(line, "-C", "--context"), Path(conf) if conf else None)
+    name = _option(line, "-C", "--context")
+    return select_context(uri, name, Path(conf) if conf else None, selection_of_parent())
 
 
 def local_values(kind: str, line: Sequence[str]) -> list[Value] | None:

@@ -1,8 +1,11 @@
 """Selects a local cluster's context while the cluster runs, and restores the previous one afterwards."""
 
+import os
+from dataclasses import replace
+
 from bkctl.cli import confirm
 from bkctl.cli.options import global_options
-from bkctl.config.contexts import Context, Contexts, edit_contexts, read_contexts
+from bkctl.config.contexts import Context, Contexts, edit_contexts, read_contexts, selection_of_parent
 from bkctl.errors import BkctlError, ConflictError, MetadataUnreachableError, NotFoundError
 from bkctl.localcluster.state import ClusterState, directory_of, read_state
 from bkctl.localcluster.tls import client_conf
@@ -20,7 +23,9 @@ def enter_context(uri: str) -> tuple[str, tuple[str, ...]]:
             other = contexts.by_name.get(name)
             if other is None or other.metadata_uri == uri or _gone(other):
                 way_back = tuple(each for each in _context_history(contexts) if each != name)
-                contexts.add(Context(name, uri, client_conf=client_conf(directory_of(uri))))
+                own = other if other is not None and other.metadata_uri == uri else Context(name, uri)
+                kept_conf = own.client_conf if os.path.exists(own.client_conf) else ""
+                contexts.add(replace(own, client_conf=client_conf(directory_of(uri)) or kept_conf))
                 contexts.current = name
                 return name, way_back
     raise ConflictError(f"context '{wanted}' names another cluster; choose another -C NAME")
@@ -41,20 +46,25 @@ def report_previous_context(before: str | None) -> None:
     """Report the current context if it differs from `before`, which was current while the cluster ran."""
     current = read_contexts().current
     if current is not None and current != before:
-        confirm.note(f"commands now work on '{current}' again")
+        is_in_session = global_options().inherited or selection_of_parent()
+        which = "commands outside this session" if is_in_session else "commands"
+        confirm.note(f"{which} now work on '{current}' again")
 
 
-def require_running(context: Context) -> None:
-    """Leave the current context if its local cluster has stopped without `cluster down`.
+def require_running(context: Context, *, leave: bool) -> None:
+    """Raise MetadataUnreachableError if the current context's local cluster has stopped.
 
-    Raises MetadataUnreachableError in that case, because the command may not be meant for the next context.
+    With `leave`, the previous context becomes the current one. The command fails even then, because it may
+    not be meant for that context.
     """
     state = _state(context)
     if state is None or _runs(state):
         return
-    with edit_contexts() as contexts:
-        _go_back(contexts, context.name, state)
-        now = f"; commands now work on '{contexts.current}'" if contexts.current else ""
+    now = ""
+    if leave:
+        with edit_contexts() as contexts:
+            _go_back(contexts, context.name, state)
+            now = f"; commands now work on '{contexts.current}'" if contexts.current else ""
     directory = directory_of(context.metadata_uri)
     raise MetadataUnreachableError(
         f"the local cluster '{context.name}' is not running: start it with 'bkctl cluster up -d --dir"

@@ -38,6 +38,8 @@ def is_script_on_stdin() -> bool:
 
 def claim_stdin(purpose: str) -> None:
     """Reserve stdin for `purpose`. Raises BadInputError if the command also reads it for something else."""
+    if is_script_on_stdin():
+        raise BadInputError(f"stdin is the script itself; give {purpose} with < FILE or a pipe")
     context = click.get_current_context(silent=True)
     if context is not None and (first := context.meta.setdefault(_CLAIM, purpose)) != purpose:
         raise BadInputError(f"stdin cannot provide both {first} and {purpose}; use a file for one of them")

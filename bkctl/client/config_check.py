@@ -2,10 +2,12 @@
 
 from collections.abc import Iterator
 from dataclasses import fields, replace
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bkctl.client.factory import placement_problem, uses_pulsar_mapping
-from bkctl.config.security import ClientConf, SecuritySettings, client_conf_of
+from bkctl.config import file as config_file
+from bkctl.config.security import ClientConf, SecuritySettings, client_conf_of, read_client_conf
 from bkctl.errors import BadInputError
 from bkctl.placement.settings import RACK_AWARE, policy_name
 from bkctl.security.credentials import has_zookeeper_settings
@@ -40,6 +42,33 @@ def warnings_of(settings: ClientConf) -> list[str]:
     if problem := placement_problem(settings):
         found.append(f"no replica will be placed or moved with these placement settings: {problem}")
     return found
+
+
+def warnings_of_file(path: str) -> list[str]:
+    """Return the misspelt keys of a client file, and its `warnings_of`. Raises BadInputError."""
+    return [*_misspelt_keys(path), *warnings_of(read_client_conf(path))]
+
+
+def _misspelt_keys(path: str) -> Iterator[str]:
+    """Report the unknown keys that resemble those of bkctl. A Java application's file has many others."""
+    found = config_file.read(Path(path))
+    own = {each.metadata["key"] for each in fields(ClientConf)}
+    others = [key for key in found.assignments if key not in own]
+    if not others:
+        return
+    import difflib
+
+    from bkctl.config import upstream_keys
+    from bkctl.config.bookie import BookieSettings, settings_as_text
+
+    of_bookies = settings_as_text(BookieSettings())
+    for key in others:
+        if key in of_bookies or upstream_keys.is_known(key) or found.refers_to(key):
+            continue
+        if near := difflib.get_close_matches(key, own, n=1, cutoff=0.85):
+            yield f"unknown key {key} is ignored; did you mean {near[0]}?"
+        elif key.startswith("bkctl."):
+            yield f"unknown key {key} is ignored"
 
 
 def log_warnings(settings: ClientConf) -> None:

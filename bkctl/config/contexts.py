@@ -1,4 +1,4 @@
-"""Reads and writes the user's contexts, which are named clusters.
+"""Reads and writes the user's contexts, which are named clusters, and selects a cluster.
 
 `$XDG_CONFIG_HOME/bkctl/contexts.json` is readable only by its owner and contains
 `{"current": NAME or null, "contexts": {NAME: {"metadata_uri": URI, "read_only": false}}}`. A context may also
@@ -10,37 +10,65 @@ import fcntl
 import json
 import os
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from bkctl.config.json_file import find_mistakes, intended_key, read_object, write_object
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
-from bkctl.formats.bounded_json import parse_json
-from bkctl.runtime.files import replace_file
 from bkctl.runtime.user_directories import user_directory
 
+URI_VARIABLE = "BKCTL_METADATA_URI"
+NAME_VARIABLE = "BKCTL_CONTEXT"
+INHERITED_VARIABLE = "BKCTL_INHERITED"  # the selection of a parent process, as JSON
+
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+_FILE_KEYS: dict[str, type] = {"current": str, "contexts": dict}
+_CONTEXT_KEYS: dict[str, type] = {"metadata_uri": str, "read_only": bool, "client_conf": str}
 
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """A named cluster. `client_conf` is a file with Java client settings, for connections to bookies."""
+    """A cluster with its credentials. Only the first four attributes are stored.
+
+    Attributes:
+        name: Empty if the cluster comes from a URI or from a bookie's configuration.
+        client_conf: A file with Java client settings, for connections to bookies.
+        fallback_conf: A second client file for one invocation.
+        bookie_conf: The bookie's configuration that provides credentials.
+        is_default: No option and no BKCTL variable names the cluster.
+        failed_selection: Why a more specific selection named no cluster. This one must then not be changed.
+        warnings: The mistakes in the contexts file that concern this cluster.
+    """
 
     name: str
     metadata_uri: str
     read_only: bool = False
     client_conf: str = ""
-    fallback_conf: str = ""  # a second client file for one invocation; never stored
-    bookie_conf: str = ""  # the bookie's configuration that provides credentials; never stored
+    fallback_conf: str = ""
+    bookie_conf: str = ""
+    is_default: bool = False
+    failed_selection: str = ""
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def label(self) -> str:
+        return self.name or self.metadata_uri
+
+
+Selection = Context | BkctlError
+"""The cluster that a shell or `top` passes to its commands, or the error for those that need a cluster."""
 
 
 @dataclass(slots=True)
 class Contexts:
-    """All contexts. `current` is a name in `by_name`, or None."""
+    """All contexts. `current` is a name in `by_name`, or None. `warnings` concern the whole file."""
 
     current: str | None = None
     by_name: dict[str, Context] = field(default_factory=dict)
+    warnings: tuple[str, ...] = ()
+    failed_selection: str = ""  # set if the file's current context does not exist
 
     def get(self, name: str) -> Context:
         """Return the context with this name. Raises NotFoundError if there is none."""
@@ -69,71 +97,160 @@ def contexts_path() -> Path:
 def read_contexts() -> Contexts:
     """Read the contexts file. Raises CorruptDataError if it is malformed."""
     path = contexts_path()
+    return _parsed(_read_document(path), path)
+
+
+def _read_document(path: Path) -> dict[str, Any]:
     try:
-        data = path.read_bytes()
-        if not data.strip(b"\0 \t\r\n"):  # a full disk or a crash can leave the file like this
-            return Contexts()
-        content = parse_json(data)
-    except FileNotFoundError:
-        return Contexts()
+        return read_object(path) or {"current": None, "contexts": {}}
     except ValueError as error:
-        raise CorruptDataError(f"cannot read the contexts, {path}: {error}") from error
-    return _parsed(content, path)
+        raise _malformed(path, str(error)) from error
 
 
-def _parsed(content: Any, path: Path) -> Contexts:
-    try:
-        contexts = {
-            str(name): Context(
-                str(name),
-                str(values["metadata_uri"]),
-                bool(values.get("read_only", False)),
-                str(values.get("client_conf", "")),
-            )
-            for name, values in content["contexts"].items()
-        }
-        current = content.get("current")
-    except (KeyError, TypeError, AttributeError) as error:
-        raise CorruptDataError(f"cannot read the contexts, {path}: {error!r} missing or wrong") from error
-    return Contexts(current if current in contexts else None, contexts)
+def _malformed(path: Path, reason: str) -> CorruptDataError:
+    return CorruptDataError(f"cannot read the contexts, {path}: {reason}; correct or remove the file")
 
 
-def select_context(uri: str | None, name: str | None, bookie_conf: Path | None = None) -> Context:
-    """Select the cluster from -u, -C, -c, the BKCTL variables, the current context or BOOKIE_CONF, in order.
+def _parsed(document: dict[str, Any], path: Path) -> Contexts:
+    if not isinstance(document.get("contexts"), dict):
+        raise _malformed(path, "it has no object 'contexts'")
+    by_name = {name: _parsed_context(name, values, path) for name, values in document["contexts"].items()}
+    warnings = tuple(find_mistakes(document, _FILE_KEYS, str(path)))
+    current = document.get("current") or None
+    if current is None or (isinstance(current, str) and current in by_name):
+        return Contexts(current, by_name, warnings)
+    return Contexts(None, by_name, warnings, f"the current context '{current}' is not defined in {path}")
 
-    Raises BadInputError if none of them names a cluster.
+
+def _parsed_context(name: str, values: Any, path: Path) -> Context:
+    if not isinstance(values, dict) or "metadata_uri" not in values:
+        raise _malformed(path, f"context '{name}' has no 'metadata_uri'")
+    # A misspelt flag protects the cluster too, because a warning would come too late for a deletion.
+    read_only = any(value for key, value in values.items() if intended_key(key, _CONTEXT_KEYS) == "read_only")
+    warnings = tuple(find_mistakes(values, _CONTEXT_KEYS, f"{path}, context '{name}'"))
+    client_conf = os.path.expanduser(str(values.get("client_conf") or ""))
+    return Context(name, str(values["metadata_uri"]), read_only, client_conf, warnings=warnings)
+
+
+def select_context(
+    uri: str | None, name: str | None, bookie_conf: Path | None = None, inherited: Selection | None = None
+) -> Context:
+    """Select the cluster.
+
+    The order is -u, -C, -c, `inherited`, the BKCTL variables, the current context and BOOKIE_CONF. An option
+    that names the inherited cluster selects that value, even if the files have changed since.
+
+    Raises BadInputError if none of them names a cluster, and NotFoundError for an unknown context.
     """
-    if uri is None and name is None and bookie_conf is not None:
-        return _context_of_bookie(bookie_conf)
-    if uri is None and name is None:
-        uri, name = os.environ.get("BKCTL_METADATA_URI"), os.environ.get("BKCTL_CONTEXT")
-    client_conf = os.environ.get("BKCTL_CLIENT_CONF", "")
+    if isinstance(inherited, Context) and _is_named(inherited, uri, name, bookie_conf):
+        return replace(inherited, is_default=False, failed_selection="")
     if uri:
-        return Context("", uri, client_conf=client_conf)
-    contexts = read_contexts()
-    name = name or contexts.current
-    if name is None:
-        if (file := os.environ.get("BOOKIE_CONF")) and (uri := _configured_uri(Path(file))):
-            return Context("", uri, client_conf=client_conf, bookie_conf=file)
-        known = ", ".join(contexts.by_name)
-        how = (
-            f"choose a context: bkctl context use NAME ({known})"
-            if known
-            else "start one: bkctl cluster up -d"
-        )
-        raise BadInputError(f"no cluster specified; use -u URI or -c FILE, set BKCTL_METADATA_URI, or {how}")
-    found = contexts.get(name)
-    return found if found.client_conf else replace(found, client_conf=client_conf)
+        return _context_at(uri)
+    if name:
+        return _stored_context(read_contexts(), name)
+    if bookie_conf is not None and (configured := _configured_uri(bookie_conf)):
+        return replace(context_of_uri(configured, inherited), name="", bookie_conf=str(bookie_conf))
+    context = _unless_empty(_without_options(inherited), {"-u": uri, "-C": name})
+    return context if bookie_conf is None else replace(context, bookie_conf=str(bookie_conf))
 
 
-def _context_of_bookie(conf: Path) -> Context:
+def context_of_uri(uri: str, inherited: Selection | None) -> Context:
     """Return a bookie's cluster. If that is selected anyway, its client file and read-only flag apply too."""
-    if not (uri := _configured_uri(conf)):
-        return replace(select_context(None, None), bookie_conf=str(conf))
     with contextlib.suppress(BkctlError, OSError):
-        if (selected := select_context(None, None)).metadata_uri == uri:
-            return replace(selected, name="", bookie_conf=str(conf))
-    return replace(select_context(uri, None), bookie_conf=str(conf))
+        if (selected := _without_options(inherited)).metadata_uri == uri:
+            return replace(selected, is_default=False, failed_selection="")
+    return _context_at(uri)
+
+
+def _is_named(context: Context, uri: str | None, name: str | None, bookie_conf: Path | None) -> bool:
+    if uri:
+        return uri == context.metadata_uri
+    if name:
+        return name == context.name
+    return bookie_conf == Path(context.bookie_conf) and bool(context.bookie_conf) and not context.is_default
+
+
+def _without_options(inherited: Selection | None) -> Context:
+    if isinstance(inherited, BkctlError):
+        raise inherited.with_traceback(None)
+    if inherited is not None:
+        return inherited
+    uri, name = os.environ.get(URI_VARIABLE), os.environ.get(NAME_VARIABLE)
+    if uri or name:
+        return select_context(uri, name)
+    context = replace(_default_context(), is_default=True)
+    return _unless_empty(context, {URI_VARIABLE: uri, NAME_VARIABLE: name})
+
+
+def _default_context() -> Context:
+    contexts = read_contexts()
+    if contexts.current is not None:
+        return _stored_context(contexts, contexts.current)
+    failed = contexts.failed_selection
+    if (file := os.environ.get("BOOKIE_CONF")) and (uri := _configured_uri(Path(file))):
+        return replace(
+            _context_at(uri), bookie_conf=file, failed_selection=failed, warnings=contexts.warnings
+        )
+    known = ", ".join(contexts.by_name)
+    how = f"choose a context: bkctl context use NAME ({known})" if known else "start one: bkctl cluster up -d"
+    mistakes = "".join(f" ({each})" for each in (failed, *contexts.warnings) if each)
+    raise BadInputError(
+        f"no cluster specified{mistakes}; use -u URI or -c FILE, set {URI_VARIABLE}, or {how}"
+    )
+
+
+def _unless_empty(context: Context, skipped: Mapping[str, str | None]) -> Context:
+    """Mark `context` as a fallback if one of the `skipped` options or variables is set, but empty."""
+    empty = [source for source, value in skipped.items() if value == ""]
+    return replace(context, failed_selection=f"{empty[0]} is empty") if empty else context
+
+
+def _context_at(uri: str) -> Context:
+    return Context("", uri, client_conf=os.environ.get("BKCTL_CLIENT_CONF", ""))
+
+
+def _stored_context(contexts: Contexts, name: str) -> Context:
+    found = contexts.get(name)
+    client_conf = found.client_conf or os.environ.get("BKCTL_CLIENT_CONF", "")
+    return replace(found, client_conf=client_conf, warnings=contexts.warnings + found.warnings)
+
+
+def environment_with(selection: Selection) -> dict[str, str]:
+    """Return this process's environment, changed so that bkctl inherits `selection`."""
+    environment = {
+        key: value for key, value in os.environ.items() if key not in (URI_VARIABLE, NAME_VARIABLE)
+    }
+    if isinstance(selection, BkctlError):
+        return environment | {INHERITED_VARIABLE: json.dumps(str(selection))}
+    values = asdict(selection)
+    del values["warnings"]  # this process has reported them
+    for key in ("client_conf", "fallback_conf", "bookie_conf"):  # a script may change its directory
+        if values[key]:
+            values[key] = os.path.abspath(values[key])
+    return environment | _public_variables(selection) | {INHERITED_VARIABLE: json.dumps(values)}
+
+
+def selection_of_parent() -> Selection | None:
+    """Return what `environment_with` has exported, unless a script has selected another cluster since."""
+    if not (text := os.environ.get(INHERITED_VARIABLE)):
+        return None
+    try:
+        values = json.loads(text)
+        selection: Selection = BadInputError(values) if isinstance(values, str) else Context(**values)
+    except (ValueError, TypeError):
+        return BadInputError(f"{INHERITED_VARIABLE} was not set by this version of bkctl; unset it")
+    variables = {key: os.environ[key] for key in (URI_VARIABLE, NAME_VARIABLE) if key in os.environ}
+    exported = _public_variables(selection) if isinstance(selection, Context) else {}
+    if variables == exported:
+        return selection
+    if URI_VARIABLE in exported and variables.get(URI_VARIABLE) == exported[URI_VARIABLE]:
+        # The script has added a context, which the exported URI must not override.
+        return select_context(None, variables[NAME_VARIABLE], None, selection)
+    return None
+
+
+def _public_variables(context: Context) -> dict[str, str]:
+    return {NAME_VARIABLE: context.name} if context.name else {URI_VARIABLE: context.metadata_uri}
 
 
 def _configured_uri(conf: Path) -> str:
@@ -142,22 +259,33 @@ def _configured_uri(conf: Path) -> str:
     return load_bookie_settings(conf, {}).metadata_uri
 
 
-def _stored(context: Context) -> dict[str, Any]:
-    stored: dict[str, Any] = {"metadata_uri": context.metadata_uri, "read_only": context.read_only}
-    return stored | ({"client_conf": context.client_conf} if context.client_conf else {})
-
-
 @contextlib.contextmanager
 def edit_contexts() -> Iterator[Contexts]:
-    """Yield the contexts for modification and then save them, under a lock that excludes other processes."""
+    """Yield the contexts for modification and then save them, under a lock that excludes other processes.
+
+    Whatever the caller does not change stays in the file, including unknown keys.
+    """
     path = contexts_path()
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        contexts = read_contexts()
+        document = _read_document(path)
+        before, contexts = _parsed(document, path), _parsed(document, path)
         yield contexts
-        content = {
-            "current": contexts.current,
-            "contexts": {context.name: _stored(context) for context in contexts.by_name.values()},
-        }
-        replace_file(path, json.dumps(content, indent=2) + "\n")
+        if contexts.current != before.current:
+            document["current"] = contexts.current
+        entries = document["contexts"]
+        for name in before.by_name.keys() - contexts.by_name.keys():
+            del entries[name]
+        for name, context in contexts.by_name.items():
+            if context != before.by_name.get(name):
+                entries[name] = _stored(context, entries.get(name, {}))
+        if contexts != before:
+            write_object(path, document)
+
+
+def _stored(context: Context, previous: Mapping[str, Any]) -> dict[str, Any]:
+    stored: dict[str, Any] = {"metadata_uri": context.metadata_uri, "read_only": context.read_only}
+    if context.client_conf:
+        stored["client_conf"] = context.client_conf
+    return stored | {key: value for key, value in previous.items() if key not in _CONTEXT_KEYS}

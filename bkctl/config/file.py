@@ -1,13 +1,14 @@
 """Reads a bookie's configuration file, and the files that it includes."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from bkctl.errors import BadInputError
 from bkctl.formats import properties
 from bkctl.runtime import text as user_text
+from bkctl.runtime.files import replace_file
 
 ALIASES = {"journalDirectory": "journalDirectories"}  # the alias is read if the key is not set
 
@@ -107,6 +108,24 @@ def read_data(file: Path, where: str = "configuration") -> bytes:
     if len(data) > _BYTES_MAX:
         raise BadInputError(f"{where}: {file} is larger than {_BYTES_MAX >> 20} MiB")
     return data
+
+
+def set_values(
+    file: Path, values: Mapping[str, str], check: Callable[[Path], object] = lambda _: None
+) -> None:
+    """Set keys in a file, or create it. Its other lines, its encoding and a symbolic link to it are kept.
+
+    `check` is that of `replace_file`. Raises BadInputError and OSError.
+    """
+    data, mode = (read_data(file), file.stat().st_mode & 0o777) if file.exists() else (b"", 0o600)
+    text = user_text.decode(data)
+    try:
+        for key, value in values.items():
+            text = properties.with_value(text, key, value)
+        new = user_text.encode_as(text, data)
+    except (BadInputError, UnicodeEncodeError) as error:
+        raise BadInputError(f"cannot change {file}: {error}") from error
+    replace_file(file.resolve(), new, mode, check)
 
 
 def _parsed(file: Path, where: str) -> list[properties.Property]:

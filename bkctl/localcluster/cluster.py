@@ -17,7 +17,6 @@ import os
 import random
 import signal
 import socket
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -34,6 +33,7 @@ from bkctl.localcluster.state import (
 )
 from bkctl.localcluster.tls import bookie_conf
 from bkctl.runtime.tasks import cancel
+from bkctl.security.child_process import child_bkctl
 
 BOOKIES_MAX = 100
 READY_TIMEOUT_S = 90.0
@@ -82,12 +82,12 @@ class LocalBookie:
         identity = None if self.pid is None else ProcessIdentity.of(self.pid)
         return BookieState(self.bookie_id, self.port, identity)
 
-    def _command(self) -> list[str]:
+    def _words(self) -> list[str]:
         settings = ["allowLoopback=true", "bkctl.refuseStrangers=true", "bkctl.sharedDisk=true"]
         if self._lost_after_s is not None:
             settings += ["autoRecoveryDaemonEnabled=true", f"lostBookieRecoveryDelay={self._lost_after_s}"]
         return [
-            *(sys.executable, "-m", "bkctl", "bookie", "start"),
+            *("bookie", "start"),
             *(("-c", str(self._conf)) if self._conf else ()),
             *("--port", str(self.port), "--advertised-address", "127.0.0.1"),
             *("--journal", str(self._data / "journal"), "--ledgers", str(self.ledger_directory)),
@@ -102,9 +102,11 @@ class LocalBookie:
         """
         self._data.mkdir(parents=True, exist_ok=True)
         began = time.monotonic()
+        child = child_bkctl(self._words(), None)
         with self.log_path.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
-                *self._command(),
+                *child.arguments,
+                env=child.environment,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,

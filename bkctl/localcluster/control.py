@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 from bkctl.errors import BkctlError, BookieStartError, ConflictError, NotFoundError
-from bkctl.localcluster.state import ClusterState
+from bkctl.localcluster.state import ClusterState, ProcessIdentity
 from bkctl.runtime.files import replace_file
 
 _POLL_S = 0.1
@@ -54,11 +54,8 @@ def start_command(directory: Path) -> str:
     return f"bkctl cluster up -d --dir {shlex.quote(str(directory))}"
 
 
-async def send_request(directory: Path, state: ClusterState, action: Action, number: int = 0) -> str:
-    """Have the supervisor apply an action, and return its description of the result.
-
-    Raises ConflictError if no supervisor accepts the request, and BookieStartError if the action fails.
-    """
+def require_supervisor(directory: Path, state: ClusterState) -> ProcessIdentity:
+    """Return the cluster's supervisor. Raises ConflictError unless it accepts requests."""
     supervisor = state.supervisor
     if supervisor is None or not supervisor.running:
         if any(process.running for process in state.processes()):
@@ -72,6 +69,16 @@ async def send_request(directory: Path, state: ClusterState, action: Action, num
         raise ConflictError(
             "the local cluster is still starting, or was started by an older bkctl; try again, or restart it"
         )
+    return supervisor
+
+
+async def send_request(directory: Path, state: ClusterState, action: Action, number: int = 0) -> str:
+    """Have the supervisor apply an action, and return its description of the result.
+
+    Raises ConflictError if no supervisor accepts the request, and BookieStartError if the action fails.
+    """
+    supervisor = require_supervisor(directory, state)
+    inbox = _inbox(directory, supervisor.pid)
     request = inbox / f"{time.time_ns()}-{os.getpid()}.request"
     response = request.with_suffix(".response")
     replace_file(request, f"{action} {number}", sync=False)

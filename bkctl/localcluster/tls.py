@@ -25,6 +25,7 @@ role bookie: read, write, recover
 
 def secure(directory: Path) -> None:
     """Write the settings, and create or renew the certificates. Raises BadInputError and OSError."""
+    from bkctl.config.file import set_values
     from bkctl.security.ca_directory import CaDirectory
 
     directory.mkdir(parents=True, exist_ok=True)
@@ -33,29 +34,25 @@ def secure(directory: Path) -> None:
     ca_directory.ensure_certificate("operator", role="operators")
     if not (directory / "rights").exists():
         replace_file(directory / "rights", _PERMISSIONS)
-    trusted = ca_directory.trusted
-    common = f"tlsProviderFactoryClass=org.apache.bookkeeper.tls.TLSContextFactory\ntlsTrustStore={trusted}\n"
-    replace_file(
-        directory / _BOOKIE_CONF,
-        f"{common}tlsKeyStore={ca_directory.key_of('bookie')}\ntlsClientAuthentication=true\n"
-        f"bkctl.tlsRequired=true\nbkctl.rightsFile={directory / 'rights'}\nbkctl.refuseStrangers=true\n",
-    )
-    replace_file(
-        directory / _CLIENT_CONF,
-        f"{common}tlsKeyStore={ca_directory.key_of('operator')}\ntlsClientAuthentication=true\n",
-    )
-    stores = {
-        "tlsKeyStore": ca_directory.path / "operator.p12",
-        "tlsTrustStore": ca_directory.path / "trust.p12",
+    tls = {
+        "tlsProviderFactoryClass": "org.apache.bookkeeper.tls.TLSContextFactory",
+        "tlsClientAuthentication": "true",
     }
-    replace_file(
-        directory / "java-client.conf",
-        "tlsProviderFactoryClass=org.apache.bookkeeper.tls.TLSContextFactory\ntlsClientAuthentication=true\n"
-        + "".join(
-            f"{key}={path}\n{key}Type=PKCS12\n{key}PasswordPath={ca_directory.path / 'password'}\n"
-            for key, path in stores.items()
-        ),
-    )
+    common = tls | {"tlsTrustStore": str(ca_directory.trusted)}
+    of_bookies = {
+        "tlsKeyStore": str(ca_directory.key_of("bookie")),
+        "bkctl.tlsRequired": "true",
+        "bkctl.rightsFile": str(directory / "rights"),
+        "bkctl.refuseStrangers": "true",
+    }
+    set_values(directory / _BOOKIE_CONF, common | of_bookies)
+    set_values(directory / _CLIENT_CONF, common | {"tlsKeyStore": str(ca_directory.key_of("operator"))})
+    of_java = dict(tls)
+    for key, name in ("tlsKeyStore", "operator.p12"), ("tlsTrustStore", "trust.p12"):
+        of_java[key] = str(ca_directory.path / name)
+        of_java[f"{key}Type"] = "PKCS12"
+        of_java[f"{key}PasswordPath"] = str(ca_directory.path / "password")
+    set_values(directory / "java-client.conf", of_java)
 
 
 def bookie_conf(directory: Path) -> Path | None:

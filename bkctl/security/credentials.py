@@ -5,7 +5,6 @@ A process has one identity: that of a command's context, or that of a bookie wit
 """
 
 import contextlib
-import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -58,17 +57,16 @@ def has_zookeeper_settings(settings: "AccessSettings") -> bool:
 
 
 @contextlib.contextmanager
-def subprocess_environment() -> Iterator[dict[str, str]]:
-    """Provide the environment with which a bkctl subprocess inherits the credentials of this process."""
+def exported_credentials() -> Iterator[str]:
+    """Provide a client file with the credentials of this process, or "" if it has none."""
     if _access is None:
-        yield dict(os.environ)
+        yield ""
         return
     import tempfile
 
     from bkctl.config.security import as_client_conf
-    from bkctl.security.secrets import prompted_secrets_environment
 
     with tempfile.NamedTemporaryFile("w", prefix="bkctl-", suffix=".conf") as conf:  # mode 0600
         conf.write(as_client_conf(_access))
         conf.flush()
-        yield os.environ | prompted_secrets_environment() | {"BKCTL_CLIENT_CONF": conf.name}
+        yield conf.name

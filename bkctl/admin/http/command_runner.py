@@ -7,13 +7,14 @@ one at a time, and their results go to the log instead of the HTTP client.
 
 import asyncio
 import logging
-import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
+from bkctl.config.contexts import Context
 from bkctl.runtime.log_format import FORMAT_VARIABLE, LEVEL_VARIABLE
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import one_line
-from bkctl.security.credentials import subprocess_environment
+from bkctl.security.child_process import ChildProcess, child_bkctl
+from bkctl.security.credentials import exported_credentials
 
 _WAITING_MAX = 16
 _CONCURRENT_MAX = 2  # concurrent commands whose result a request waits for
@@ -24,11 +25,10 @@ log = logging.getLogger(__name__)
 
 
 class CommandRunner:
-    """Runs bkctl commands against one cluster. `program` is the command line that starts bkctl."""
+    """Runs bkctl commands against one cluster."""
 
-    def __init__(self, metadata_uri: str, program: Sequence[str] = (sys.executable, "-m", "bkctl")) -> None:
+    def __init__(self, metadata_uri: str) -> None:
         self._metadata_uri = metadata_uri
-        self._program = program
         self._waiting: asyncio.Queue[Sequence[str]] = asyncio.Queue(_WAITING_MAX)
         self._working: asyncio.Task[None] | None = None
         self._slots = asyncio.Semaphore(_CONCURRENT_MAX)
@@ -62,23 +62,21 @@ class CommandRunner:
     async def _run_logged(self, words: Sequence[str]) -> tuple[int, str]:
         command = " ".join(words)
         log.info("running a command for an HTTP request: bkctl %s", command)
-        with subprocess_environment() as environment:
-            code, text = await self._run(words, environment)
+        with exported_credentials() as client_conf:
+            cluster = Context("", self._metadata_uri, client_conf=client_conf)
+            code, text = await self._run(child_bkctl(words, cluster))
         for line in text.splitlines():
             log.info("%s", one_line(line))
         log.log(logging.WARNING if code else logging.INFO, "exit code %d: bkctl %s", code, command)
         return code, text
 
-    async def _run(self, words: Sequence[str], environment: Mapping[str, str]) -> tuple[int, str]:
+    async def _run(self, child: ChildProcess) -> tuple[int, str]:
         process = await asyncio.create_subprocess_exec(
-            *self._program,
-            "-u",
-            self._metadata_uri,
-            *words,
+            *child.arguments,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
-            env={**environment, FORMAT_VARIABLE: "text", LEVEL_VARIABLE: ""},  # the output is logged here
+            env=child.environment | {FORMAT_VARIABLE: "text", LEVEL_VARIABLE: ""},  # it is logged here
         )
         output = b""
         try:

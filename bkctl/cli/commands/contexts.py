@@ -14,10 +14,8 @@ from bkctl.cli.description import Description, emit_descriptions, fields_of
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
-from bkctl.config.contexts import Context, contexts_path, edit_contexts, read_contexts
+from bkctl.config.contexts import Context, Contexts, contexts_path, edit_contexts, read_contexts
 from bkctl.errors import BadInputError, ConflictError
-from bkctl.formats import properties
-from bkctl.runtime import text as user_text
 from bkctl.runtime.files import replace_file
 
 app = CommandGroup("Manage named clusters and select one.")
@@ -43,6 +41,12 @@ def _row(context: Context, current: str | None) -> Row:
     }
 
 
+def _report_mistakes(contexts: Contexts) -> None:
+    of_each = (warning for context in contexts.by_name.values() for warning in context.warnings)
+    for warning in filter(None, (contexts.failed_selection, *contexts.warnings, *of_each)):
+        confirm.note(f"warning: {warning}")
+
+
 @app.command("list")
 @Traits(cluster=False, watch=True)
 def list_contexts() -> None:
@@ -51,6 +55,7 @@ def list_contexts() -> None:
     `bkctl context list`
     """
     contexts = read_contexts()
+    _report_mistakes(contexts)
     rows = (_row(context, contexts.current) for context in contexts.by_name.values())
     emit("ContextList", rows, _COLUMNS, empty="no contexts; see 'bkctl context --help'")
 
@@ -63,6 +68,7 @@ def use_context(name: Name) -> None:
     `bkctl context use prod`
     """
     with edit_contexts() as contexts:
+        _report_mistakes(contexts)
         contexts.get(name)
         confirm.preview(f"selects the context '{name}'")
         previous, contexts.current = contexts.current, name
@@ -129,6 +135,7 @@ def add_context(
         _warn_about(client_conf)
     tls_settings = _tls_settings(authority, certificate, key) if authority or certificate else ""
     with edit_contexts() as contexts:
+        _report_mistakes(contexts)
         if name in contexts.by_name and not replace:
             raise ConflictError(f"there is already a context '{name}'; add --replace to overwrite it")
         plan = f"{'replaces' if name in contexts.by_name else 'adds'} the context '{name}' for {uri}"
@@ -139,7 +146,7 @@ def add_context(
                 if other.client_conf == str(file):
                     raise ConflictError(f"the context '{other.name}' uses {file}; choose another name")
             confirm.preview(f"{plan}, and writes its TLS settings to {file}")
-            replace_file(file, tls_settings)
+            replace_file(file.resolve(), tls_settings)
             contexts.add(Context(name, uri, read_only, str(file)))
         confirm.preview(plan)
         previous = contexts.current
@@ -170,10 +177,9 @@ def _tls_settings(authority: Path | None, certificate: Path | None, key: Path | 
 
 def _warn_about(client_conf: Path) -> None:
     """Report ineffective settings. Raises BadInputError if the file cannot be read."""
-    from bkctl.client.config_check import warnings_of
-    from bkctl.config.security import read_client_conf
+    from bkctl.client.config_check import warnings_of_file
 
-    for warning in warnings_of(read_client_conf(str(client_conf))):
+    for warning in warnings_of_file(str(client_conf)):
         confirm.note(f"warning: {client_conf}: {warning}")
 
 
@@ -195,19 +201,20 @@ def set_context(
     The options are written to the context's client file, which is created if necessary. Do not pass a secret
     itself. Specify a private file, `env:NAME` or `prompt` instead.
     """
+    from bkctl.config.file import set_values
     from bkctl.config.security import read_client_conf
 
     wanted = dict(map(_setting, pairs))
     with edit_contexts() as contexts:
+        _report_mistakes(contexts)
         context = contexts.get(name)
         file = Path(context.client_conf or contexts_path().with_name(f"{name}.conf"))
-        text, mode = "", 0o600
-        if file.exists():
-            text, mode = user_text.decode(file.read_bytes()), file.stat().st_mode & 0o777
-        for key, value in wanted.items():
-            text = properties.with_value(text, key, value)
-        confirm.preview(f"sets {', '.join(wanted)} in {file}")
-        replace_file(file, text, mode, lambda new: read_client_conf(str(new)))
+
+        def check(new: Path) -> None:
+            read_client_conf(str(new))
+            confirm.preview(f"sets {', '.join(wanted)} in {file}")
+
+        set_values(file, wanted, check)
         contexts.add(dataclasses.replace(context, client_conf=str(file)))
     _warn_about(file)
 
@@ -250,6 +257,8 @@ def show_context(
     and any setting without effect.
     """
     contexts = read_contexts()
+    if name is not None:
+        _report_mistakes(contexts)
     context = resolve_context(global_options()) if name is None else contexts.get(name)
     emit_descriptions("Context", [_row(context, contexts.current)], _COLUMNS, _describe)
     if context.client_conf:
@@ -285,6 +294,7 @@ def remove_context(
     if not names:
         raise BadInputError("which context?")
     with edit_contexts() as contexts:
+        _report_mistakes(contexts)
         for name in names:
             contexts.remove(name)
         confirm.preview(f"removes these contexts: {', '.join(names)}")  # they are saved after this block

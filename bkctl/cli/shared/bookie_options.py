@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.confirm import note
-from bkctl.cli.context import configure_client_security, resolve_context
+from bkctl.cli.context import configure_client_security, resolve_context, use_configured_uri
 from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import global_options
 from bkctl.errors import BadInputError
@@ -99,6 +99,7 @@ class LocalBookie:
         loaded = load_bookie_settings(self.conf, overrides)
         if loaded.metadata_uri:
             if not (options.metadata_uri or options.context):
+                use_configured_uri(options, loaded.metadata_uri)
                 _use_store_credentials(loaded)
             return loaded
         try:

@@ -5,21 +5,17 @@ in milliseconds since 1970, or null.
 """
 
 import fcntl
-import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from bkctl.config.json_file import find_mistakes, read_object, write_object
 from bkctl.errors import CorruptDataError
 from bkctl.filters.quantities import parse_duration_ms
-from bkctl.formats.bounded_json import parse_json
-from bkctl.runtime.files import replace_file
 from bkctl.runtime.user_directories import user_directory
 
 Mutes = Mapping[str, int | None]
 """Maps a code to the expiry of its mute in milliseconds since 1970, or to None if it never expires."""
-
-_FILE_BYTES_MAX = 1 << 20
 
 
 def mutes_path() -> Path:
@@ -28,7 +24,7 @@ def mutes_path() -> Path:
 
 def read_mutes(uri: str, now_ms: int) -> Mutes:
     """Return the active mutes of the cluster at `uri`. Raises CorruptDataError and OSError."""
-    return _current(_read(mutes_path()).get(uri, {}), now_ms)
+    return _current(_read(mutes_path())["mutes"].get(uri, {}), now_ms)
 
 
 def change_mutes(uri: str, mute: Sequence[str], unmute: Sequence[str], now_ms: int) -> Mutes:
@@ -43,11 +39,12 @@ def change_mutes(uri: str, mute: Sequence[str], unmute: Sequence[str], now_ms: i
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        everywhere = _read(path)
+        document = _read(path)
+        everywhere: dict[str, Mutes] = document["mutes"]
         kept = {code: until for code, until in everywhere.get(uri, {}).items() if code not in unmute}
         everywhere[uri] = dict(_current({**kept, **wished}, now_ms))
-        content = {"mutes": {each: mutes for each, mutes in everywhere.items() if mutes}}
-        replace_file(path, json.dumps(content, indent=2) + "\n", 0o666, sync=False)
+        document["mutes"] = {each: mutes for each, mutes in everywhere.items() if mutes}
+        write_object(path, document, 0o666, sync=False)
     return everywhere[uri]
 
 
@@ -67,20 +64,17 @@ def _current(mutes: Mutes, now_ms: int) -> dict[str, int | None]:
     return {code: until for code, until in mutes.items() if until is None or until > now_ms}
 
 
-def _read(path: Path) -> dict[str, dict[str, int | None]]:
+def _read(path: Path) -> dict[str, Any]:
     try:
-        with path.open("rb") as file:
-            data = file.read(_FILE_BYTES_MAX + 1)
-    except FileNotFoundError:
-        return {}
-    try:
-        if len(data) > _FILE_BYTES_MAX:
-            raise ValueError(f"it is longer than {_FILE_BYTES_MAX} bytes")
-        if not data.strip(b"\0 \t\r\n"):  # a full disk or a crash can leave the file like this
-            return {}
-        return _checked(parse_json(data)["mutes"])
+        document = read_object(path) or {"mutes": {}}
+        document["mutes"] = _checked(document["mutes"])
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise CorruptDataError(f"cannot read the mutes, {path}: {error}; remove the file") from error
+    for mistake in find_mistakes(document, {"mutes": dict}, str(path)):
+        from bkctl.security.secrets import warn_once
+
+        warn_once(mistake)  # the exporter reads the file for each scrape
+    return document
 
 
 def _checked(content: Any) -> dict[str, dict[str, int | None]]:

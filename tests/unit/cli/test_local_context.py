@@ -29,6 +29,8 @@ def test_commands_leave_a_dead_local_cluster_and_say_so(
     assert bkctl("context", "add", "local", uri, "--use").code == 0
     assert bkctl("ledger", "list").code == 0  # no cluster of `cluster up`
     _end_abruptly(tmp_path, "local", **way_back)
+    assert bkctl("autorecovery", "off").code == ExitCode.UNREACHABLE
+    assert read_contexts().current == "local"  # a repeated change must not reach prod
     result = bkctl("ledger", "list")
     assert result.code == ExitCode.UNREACHABLE
     assert f"bkctl cluster up -d --dir {tmp_path}" in result.err

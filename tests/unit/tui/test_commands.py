@@ -11,6 +11,7 @@ from rich.cells import cell_len
 from bkctl.cli.commands.top.subcommands import Subcommands, _run_on_terminal
 from bkctl.cli.shared.command_words import parse_command
 from bkctl.cli.traits import traits_of
+from bkctl.config.contexts import Context
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.tui import transcript
 from bkctl.tui.actions import DIRECT_KEYS, Danger, Selection, actions_on
@@ -40,7 +41,7 @@ def test_every_action_is_a_valid_command_for_all_selected_rows(selection):
         for words in filter(None, (action.words, action.undo)):
             command = parse_command(words).command
             assert action.changes == traits_of(command).changes or action.title == "probe"
-            assert not action.changes or Subcommands("", read_only=False).inspect(words).dry_run
+            assert not action.changes or Subcommands(Context("", "")).inspect(words).dry_run
         arguments = [each for each in command.params if each.param_type_name == "argument"]
         assert len(selection.subjects) == 1 or arguments[-1].nargs == -1
 
@@ -59,7 +60,7 @@ def test_an_id_that_looks_like_an_option_has_no_actions():
     ],
 )
 def test_a_dry_run_cannot_be_mistaken_for_an_argument(line, dry_run):
-    info = Subcommands("", read_only=False).inspect(line.split())
+    info = Subcommands(Context("", "")).inspect(line.split())
     if line.endswith("--reason"):  # it lacks a value, so it runs with --read-only and explains that
         assert not info.changes
         assert not info.is_dry_run
@@ -72,12 +73,12 @@ def test_a_dry_run_cannot_be_mistaken_for_an_argument(line, dry_run):
     [
         ("top", BadInputError), ("-q repl", BadInputError), ("ledger list -qCother", RefusedError),
         ("--metadata-uri=zk://h/l health", RefusedError), ("gc status -c other.conf", RefusedError),
-        ("context rm prod", RefusedError), ("cluster down", RefusedError),
+        ("context rm prod", RefusedError), ("shell --conf other.conf listledgers", RefusedError),
     ],
 )  # fmt: skip
 def test_a_read_only_view_rejects_what_could_escape_it(line, error):
     with pytest.raises(error):
-        Subcommands("", read_only=True).inspect(line.split())
+        Subcommands(Context("", "", read_only=True)).inspect(line.split())
 
 
 def terminal_of(output):
@@ -102,7 +103,7 @@ async def test_a_command_has_a_terminal_and_can_be_interrupted():
 @pytest.mark.system
 @pytest.mark.parametrize(("read_only", "may_change"), [(True, True), (False, False)])
 async def test_the_runner_refuses_a_change_that_was_not_confirmed(tmp_path, read_only, may_change):
-    output, commands = [], Subcommands(f"sqlite://{tmp_path}/metadata.db", read_only=read_only)
+    output, commands = [], Subcommands(Context("", f"sqlite://{tmp_path}/metadata.db", read_only))
     outcome = await commands.run(["ledger", "delete", "1"], terminal_of(output), may_change=may_change)
     assert outcome == Outcome(4)
     assert "is read-only here; nothing was changed" in "".join(output)

@@ -5,7 +5,6 @@ import contextlib
 import os
 import signal
 import subprocess
-import sys
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -34,6 +33,15 @@ from bkctl.localcluster.state import (
     read_state,
     write_state,
 )
+from bkctl.security.child_process import child_bkctl
+
+COLUMNS = [
+    Column("context"),
+    Column("metadata_uri"),
+    Column("bookies"),
+    Column("directory", wide=True),
+    Column("pid", wide=True),
+]
 
 
 async def run_cluster(directory: Path, state: ClusterState, *, autorecovery: bool) -> None:
@@ -110,17 +118,7 @@ def _announce(directory: Path, state: ClusterState) -> None:
         "bookies": [bookie.bookie_id for bookie in state.bookies],
         "pid": None if state.supervisor is None else state.supervisor.pid,
     }
-    emit_status(
-        "LocalCluster",
-        [row],
-        [
-            Column("context"),
-            Column("metadata_uri"),
-            Column("bookies"),
-            Column("directory", wide=True),
-            Column("pid", wide=True),
-        ],
-    )
+    emit_status("LocalCluster", [row], COLUMNS)
     report_current_context(state.context or "", next(iter(state.way_back), None))
     confirm.note("to try a recovery while 'bkctl top' runs in another terminal:")
     confirm.note("    seq 1000 | bkctl ledger write")
@@ -133,15 +131,21 @@ def start_detached(
 ) -> None:
     """Run `cluster up` in the background and wait until it is ready. Raises BookieStartError."""
     options = global_options()
-    command = [sys.executable, "-m", "bkctl", "cluster", "up", "--dir", str(directory)]
+    command = ["cluster", "up", "--dir", str(directory)]
     command += ["--bookies", str(len(state.bookies))]
     command += ["--base-port", str(base_port)] if base_port is not None else []
     command += ["--context", options.context] if options.context else []
     command += ["--temporary"] if state.temporary else []
     command += [] if autorecovery else ["--no-autorecovery"]
+    child = child_bkctl(command, None)
     with (directory / "cluster.log").open("w+b") as log:
         process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            child.arguments,
+            env=child.environment,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
         )
         while process.poll() is None:
             time.sleep(0.05)

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tarfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,17 +25,19 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
+from bkctl.cli.options import INHERITED, global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
+from bkctl.config.contexts import Selection
 from bkctl.errors import BadInputError, BkctlError, ConflictError, NotFoundError
 from bkctl.filters.quantities import parse_since
 from bkctl.runtime import text as user_text
 from bkctl.runtime.redaction import redact, secrets_in
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.runtime.timestamps import now_ms
-from bkctl.security.credentials import subprocess_environment
+from bkctl.security.child_process import child_bkctl
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
@@ -152,8 +154,9 @@ def bundle(
         _add_versions(made)
         if found is not None:
             _add_files(found, made)
-        with subprocess_environment() as environment, ThreadPoolExecutor(_AT_ONCE) as threads:
-            for line, ended in threads.map(partial(_run, environment), _commands(uri, conf)):
+        cluster = global_options().target or BadInputError(made.missing["the cluster"])
+        with ThreadPoolExecutor(_AT_ONCE) as threads:
+            for line, ended in threads.map(partial(_run, cluster), _commands(uri, conf)):
                 update(0, line)
                 _add_command(line, ended, made)
         if uri:
@@ -224,22 +227,23 @@ def _add_files(found: "ConfigValues", made: _Bundle) -> None:
 
 def _commands(uri: str, conf: Path | None) -> list[tuple[str, list[str]]]:
     """Return the name and the arguments of each command to run."""
-    found = [(line, [*line.split(), "-u", uri]) for line in _OF_CLUSTER if uri]
+    found = [(line, line.split()) for line in _OF_CLUSTER if uri]
     if conf is not None:
         found += [(line, [*line.split(), "-c", str(conf)]) for line in _OF_MACHINE]
     return found
 
 
 def _run(
-    environment: Mapping[str, str], command: tuple[str, list[str]]
+    cluster: Selection, command: tuple[str, list[str]]
 ) -> "tuple[str, subprocess.CompletedProcess[bytes] | str]":
     """Run a command in a subprocess, which isolates failures, and return its result or the error text."""
     line, words = command
-    every = [sys.executable, "-m", "bkctl", *words, "-o", "json", "--no-input", "--timeout", str(_ANSWER_S)]
+    options = ["-o", "json", "--no-input", "--timeout", str(_ANSWER_S), INHERITED]
+    child = child_bkctl([*options, *words], cluster)
     try:
         return line, subprocess.run(
-            every,
-            env=environment,
+            child.arguments,
+            env=child.environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             timeout=2 * _ANSWER_S,

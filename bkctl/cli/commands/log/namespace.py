@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bkctl.cli.arguments import read_password
-from bkctl.cli.confirm import note
+from bkctl.cli.confirm import note, require_target_writable
 from bkctl.cli.context import (
     configure_client_security,
     metadata_store,
@@ -49,15 +49,20 @@ def _use_context_of(namespace_uri: str) -> None:
     from bkctl.formats import log_binding, service_uri
 
     options, context = global_options(), Context("", "", client_conf=os.environ.get("BKCTL_CLIENT_CONF", ""))
-    if options.context or options.bookie_conf or os.environ.get("BKCTL_CONTEXT"):
-        context = resolve_context(options)
+    servers = set(log_binding.parse_uri(namespace_uri).servers.split(","))
+    is_protected = False
+    try:
+        selected = resolve_context(options)
+        is_same = not servers.isdisjoint(service_uri.parse(selected.metadata_uri).servers.split(","))
+    except BadInputError:
+        if options.context or options.bookie_conf:
+            raise
     else:
-        servers = set(log_binding.parse_uri(namespace_uri).servers.split(","))
-        with contextlib.suppress(BadInputError):  # there is no current context
-            current = resolve_context(options)
-            if servers.intersection(service_uri.parse(current.metadata_uri).servers.split(",")):
-                context = current
+        if is_same or options.context or options.bookie_conf or (selected.name and not selected.is_default):
+            context = selected
+        is_protected = is_same and selected.read_only
     configure_client_security(context)
+    options.target = Context("", namespace_uri, is_protected)
 
 
 @contextlib.asynccontextmanager
@@ -137,7 +142,10 @@ async def namespace_to_delete_from(namespace: str | None) -> "AsyncIterator[LogN
 
 def require_change_allowed(namespace: str | None) -> None:
     """Raise RefusedError if the cluster is read-only for this command."""
-    if not _is_uri(namespace):
+    if namespace is None or not _is_uri(namespace):
         metadata_uri_to_change()
     elif global_options().read_only:
         raise RefusedError("nothing may be changed, because --read-only is set")
+    else:
+        _use_context_of(namespace)
+        require_target_writable()

@@ -1,11 +1,12 @@
 """`bkctl repl`: runs commands from a terminal or a script, on one connection."""
 
+import io
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, BinaryIO
 
 import typer
 
@@ -50,11 +51,13 @@ def repl(
     The shell completes commands, options and ids as you type. Pipes, redirections, `;`, `&&` and `!command`
     work as in a POSIX shell, and `help` explains the rest. The ZooKeeper connection stays open between
     commands. Global options such as -C, -o, --yes, --timeout and --read-only apply to every command.
+    The shell keeps its cluster until you select another one in it, with `use NAME`.
 
     Exit code: that of the last command.
     """
+    from bkctl.cli.commands.repl.cluster import ShellCluster
     from bkctl.cli.commands.repl.session import Session
-    from bkctl.cli.commands.repl.shell import run_lines
+    from bkctl.cli.commands.repl.shell import run_texts
     from bkctl.metadata import store
     from bkctl.metadata.session_cache import SessionCache
 
@@ -65,26 +68,27 @@ def repl(
     reads_stdin = not commands and (file is None or str(file) == "-")
     session = Session(
         replace(global_options()),
+        ShellCluster.resolve(global_options()),
         is_interactive=reads_stdin and sys.stdin.isatty(),
         stops_on_error=not reads_stdin if stop_on_error is None else stop_on_error,
     )
     with ExitStack() as stack:
-        lines: Iterable[str]
+        texts: Iterable[str]
         if session.is_interactive:
-            from bkctl.cli.commands.repl.editor import typed_lines
+            from bkctl.cli.commands.repl.editor import entered_texts
 
-            lines, source = stack.enter_context(closing(typed_lines(session))), "the session"
+            texts, source = stack.enter_context(closing(entered_texts(session))), "the input"
         elif reads_stdin:
             stack.enter_context(script_on_stdin(True))
-            lines, source = _stdin_lines(), "stdin"
+            texts, source = _stdin_lines(), "stdin"
         elif file is not None:
-            lines, source = _script_lines(file), str(file)
+            texts, source = [_read_file(file)], str(file)
         else:
-            lines, source = "\n".join(commands or ()).split("\n"), "--execute"
+            texts, source = commands or (), "--execute"
         runner = stack.enter_context(shared_loop())
         store.session_cache = trees = SessionCache()
         try:
-            code = run_lines(session, lines, source)
+            code = run_texts(session, texts, source)
         finally:
             store.session_cache = None
             runner.run(trees.close())
@@ -95,20 +99,33 @@ def _stdin_lines() -> Iterator[str]:
     """Yield each line as it arrives, so that another program can drive the shell."""
     from bkctl.cli.commands.repl.syntax import LINE_CHARS_MAX
 
+    stream = getattr(sys.stdin, "buffer", None)
+    if isinstance(stream, io.BufferedReader) and stream.peek(1)[:1] in (b"\xff", b"\xfe", b"\0"):
+        yield _read_script(stream, "stdin")  # UTF-16 and UTF-32 cannot be split into lines first
+        return
     while line := sys.stdin.readline(LINE_CHARS_MAX):
         if len(line) == LINE_CHARS_MAX and not line.endswith("\n"):
             raise BadInputError(f"a line of the script is longer than {LINE_CHARS_MAX:,} characters")
-        yield line.removeprefix("\ufeff")
+        yield _decoded(line.encode(errors="surrogateescape"), "stdin")
 
 
-def _script_lines(path: Path) -> list[str]:
+def _read_file(path: Path) -> str:
     try:
         with path.open("rb") as file:
-            data = file.read(_SCRIPT_BYTES_MAX + 1)
-        if len(data) > _SCRIPT_BYTES_MAX:
-            raise BadInputError(f"{path} is larger than {format_bytes(_SCRIPT_BYTES_MAX)}; is it a script?")
-        return decode(data).replace("\r\n", "\n").replace("\r", "\n").split("\n")
+            return _read_script(file, str(path))
     except OSError as error:
         raise BadInputError(f"cannot read {path}: {error.strerror}") from error
+
+
+def _read_script(file: BinaryIO, name: str) -> str:
+    data = file.read(_SCRIPT_BYTES_MAX + 1)
+    if len(data) > _SCRIPT_BYTES_MAX:
+        raise BadInputError(f"{name} is larger than {format_bytes(_SCRIPT_BYTES_MAX)}; is it a script?")
+    return _decoded(data, name)
+
+
+def _decoded(data: bytes, name: str) -> str:
+    try:
+        return decode(data)
     except UnicodeDecodeError as error:
-        raise BadInputError(f"{path} is not a text file: {error.reason}") from error
+        raise BadInputError(f"{name} is not a text file: {error.reason}") from error

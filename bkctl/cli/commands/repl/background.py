@@ -5,27 +5,38 @@ loop of the shell's process belong to the command that is running.
 """
 
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 
 from bkctl.cli import dynamic_completion
 from bkctl.cli.commands.repl.session import Session
 from bkctl.cli.dynamic_completion import Value
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.runtime.text import format_span
+from bkctl.security.child_process import child_bkctl
 
 _VALUES_S = 10.0  # how long completions are reused if this shell has changed nothing
 _LOOKUP_S = 5.0
 _HEALTH_S = 30.0
+_UNKNOWN = "health unknown"
 _STATES: dict[int, str] = {
     ExitCode.DONE: "healthy",
     ExitCode.DEGRADED: "degraded",
     ExitCode.UNHEALTHY: "unhealthy",
     ExitCode.UNREACHABLE: "unreachable",
 }
+
+
+@dataclass(frozen=True, slots=True)
+class _Check:
+    """A run of `bkctl health`, and the number of the session's changes at its start."""
+
+    process: "subprocess.Popen[bytes]"
+    changes: int
+    started_s: float
 
 
 class Background:
@@ -35,9 +46,7 @@ class Background:
         self._session = session
         self._on_health = on_health
         self._values: dict[str, tuple[int, float, list[Value]]] = {}
-        self._check: subprocess.Popen[bytes] | None = None
-        self._checked: tuple[str, int, float] = "", -1, 0.0  # the cluster, the changes and the start time
-        self._health: tuple[str, str, float] | None = None  # the cluster, its state and the time
+        self._check: _Check | None = None
 
     def values(self, kind: str) -> list[Value]:
         """Return the ids of a kind, such as `ledgers`. This may block for seconds."""
@@ -52,7 +61,7 @@ class Background:
         return values if changes == self._session.changes and time.monotonic() - taken_s < _VALUES_S else None
 
     def _look_up(self, kind: str) -> list[Value]:
-        words = [dynamic_completion.FRESH_COMMAND, kind, *self._session.cluster_words]
+        words = [dynamic_completion.FRESH_COMMAND, kind]
         with suppress(OSError), self._start(words, subprocess.PIPE) as process:
             try:
                 lines = process.communicate(timeout=_LOOKUP_S)[0].decode(errors="replace").splitlines()
@@ -62,44 +71,44 @@ class Background:
                 return [(value, about) for value, _, about in (line.partition("\t") for line in lines)]
         return []
 
-    def health(self, cluster: str) -> tuple[str, str]:
-        """Return the last known state of a cluster, and its age if that is worth mentioning."""
-        if self._health is None or self._health[0] != cluster:
+    def health(self) -> tuple[str, str]:
+        """Return the result of the latest check, and its age if that is worth mentioning."""
+        if self._check is None:
+            return _UNKNOWN, ""
+        if (code := self._check.process.returncode) is None:
             return "checking …", ""
-        _, state, taken_s = self._health
-        age_s = time.monotonic() - taken_s
-        return state, f" {format_span(age_s // 60 * 60_000)} ago" if age_s >= 60 else ""
+        age_s = time.monotonic() - self._check.started_s
+        return _STATES.get(code, _UNKNOWN), f" {format_span(age_s // 60 * 60_000)} ago" if age_s >= 60 else ""
 
-    def check_health(self, cluster: str) -> None:
-        """Start a check if the last one may be out of date. An idle shell causes no load on the cluster."""
-        before, changes, started_s = self._checked
-        is_running = self._check is not None and self._check.poll() is None
-        is_recent = changes == self._session.changes and time.monotonic() - started_s < _HEALTH_S
-        if before == cluster and (is_running or is_recent):
+    def check_health(self) -> None:
+        """Replace the last check if it may be out of date. An idle shell causes no load on the cluster."""
+        check, changes = self._check, self._session.changes
+        if check is not None and check.changes == changes and time.monotonic() - check.started_s < _HEALTH_S:
             return
         self.close()
-        self._checked = cluster, self._session.changes, time.monotonic()
+        mode = "--read-migrated" if self._session.options.read_migrated else "--read-only"
         with suppress(OSError):
-            words = [*self._session.cluster_words, "--read-only", "health", "--timeout", "10s"]
-            self._check = self._start(words, subprocess.DEVNULL)
-            threading.Thread(target=self._await_health, args=(self._check, cluster), daemon=True).start()
+            process = self._start([mode, "health", "--timeout", "10s"], subprocess.DEVNULL)
+            self._check = _Check(process, changes, time.monotonic())
+            threading.Thread(target=self._await_health, args=(process,), daemon=True).start()
 
-    def _await_health(self, process: "subprocess.Popen[bytes]", cluster: str) -> None:
-        if (code := process.wait()) >= 0:
-            self._health = cluster, _STATES.get(code, "health unknown"), time.monotonic()
-            self._on_health()
+    def _await_health(self, process: "subprocess.Popen[bytes]") -> None:
+        process.wait()
+        self._on_health()
 
     def _start(self, words: Sequence[str], stdout: int) -> "subprocess.Popen[bytes]":
+        child = child_bkctl(words, self._session.cluster.selection)
         return subprocess.Popen(
-            [sys.executable, "-m", "bkctl", *words],
+            child.arguments,
             stdin=subprocess.DEVNULL,
             stdout=stdout,
             stderr=subprocess.DEVNULL,
-            env=self._session.own_environment(),
+            env=child.environment,
             start_new_session=True,  # it must neither get Ctrl-C nor prompt on the terminal
         )
 
     def close(self) -> None:
         if self._check is not None:
-            self._check.kill()
-            self._check.wait()
+            self._check.process.kill()
+            self._check.process.wait()
+            self._check = None

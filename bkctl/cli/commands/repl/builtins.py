@@ -2,12 +2,10 @@
 
 import sys
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from typing import NamedTuple
 
 from bkctl.cli.commands.repl.history import read_history
 from bkctl.cli.commands.repl.session import Session, ShellExit
-from bkctl.cli.context import resolve_context
 from bkctl.cli.options import Output
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import one_line
@@ -26,13 +24,14 @@ Lines work as in a POSIX shell, with |, <, >, >>, 2>, ;, && and ||:
   ledger read 42 --raw | grep order        another program in a pipe
   ledger write < lines.txt                 input from a file
   !ls -l                                   a command of your own shell
+A backslash continues a line. Variables, wildcards and & are not supported.
 
-$_ is the ledger, stream or bookie of the last result that had exactly one:
+$_ is the ledger, stream or bookie that the last command named or created:
   ledger create
   ledger write $_
 
-Ctrl-C ends a command, and Ctrl-D the shell. A line that begins with a space, or
-that contains a password, is left out of the history.
+Ctrl-C ends a command, and Ctrl-D or \\q the shell. A line that begins with a
+space, or that contains a password, is left out of the history.
 """
 
 
@@ -52,12 +51,9 @@ def find_builtin(words: Sequence[str], session: Session) -> Builtin | None:
 
 
 def _use(session: Session, words: Sequence[str]) -> None:
-    if len(words) != 1:
+    if len(words) != 1 or not words[0]:
         raise BadInputError("use takes the name of one context; 'context list' shows them")
-    options = replace(session.options, context=words[0], metadata_uri=None, bookie_conf=None)
-    resolve_context(options)
-    session.options, session.last_id = options, None  # the same id is another ledger there
-    session.changes += 1
+    session.switch_to(session.cluster.use(words[0]))
 
 
 def _set(session: Session, words: Sequence[str]) -> None:

@@ -14,6 +14,8 @@ from prompt_toolkit import PromptSession
 from prompt_toolkit.auto_suggest import AutoSuggestFromHistory
 from prompt_toolkit.completion import CompleteEvent, Completer, Completion, PathCompleter, ThreadedCompleter
 from prompt_toolkit.document import Document
+from prompt_toolkit.enums import DEFAULT_BUFFER
+from prompt_toolkit.filters import has_focus
 from prompt_toolkit.formatted_text import StyleAndTextTuples
 from prompt_toolkit.history import History
 from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
@@ -26,13 +28,13 @@ from bkctl.cli.commands.repl import history
 from bkctl.cli.commands.repl.background import Background
 from bkctl.cli.commands.repl.builtins import BUILTINS, SETTINGS
 from bkctl.cli.commands.repl.session import Session
-from bkctl.cli.commands.repl.shell import is_own
-from bkctl.cli.commands.repl.syntax import LAST, Token, tokens_of
-from bkctl.cli.context import resolve_context
+from bkctl.cli.commands.repl.shell import COMMAND_NAMES, is_own
+from bkctl.cli.commands.repl.syntax import parse_lines
 from bkctl.cli.dynamic_completion import Value
 from bkctl.cli.shared.completer import PATH_KINDS, described_candidates
-from bkctl.config.contexts import Context
+from bkctl.config.contexts import Context, Selection
 from bkctl.errors import BadInputError, BkctlError
+from bkctl.formats.shell_words import LAST, IncompleteError, Token, tokens_of
 from bkctl.runtime.text import one_line
 
 _SEPARATORS = ("|", ";", "&&", "||")
@@ -51,51 +53,46 @@ _STYLE = Style.from_dict(
 )
 
 
-def typed_lines(session: Session) -> Generator[str, None, None]:
-    """Yield the lines that the user enters, until Ctrl-D."""
+def entered_texts(session: Session) -> Generator[str, None, None]:
+    """Yield each text that the user types or pastes, until Ctrl-D."""
     background = Background(session, lambda: prompt.app.invalidate())
     prompt: PromptSession[str] = PromptSession(
         completer=ThreadedCompleter(_Completer(background.values)),
-        key_bindings=_tab_key(_Completer(lambda kind: background.known_values(kind) or [])),
+        key_bindings=_key_bindings(_Completer(lambda kind: background.known_values(kind) or [])),
         lexer=_Lexer(),
         history=_History(),
         auto_suggest=AutoSuggestFromHistory(),
+        prompt_continuation="> ",
         style=_STYLE,
         color_depth=ColorDepth.MONOCHROME if "NO_COLOR" in os.environ else None,
         output=create_output(always_prefer_tty=True),
         refresh_interval=30,  # for the age of the health
     )
-    _greet(_context_of(session))
+    _greet(session.cluster.selection)
     try:
         while True:
-            context = _context_of(session)
+            context = session.cluster.context
             if context is not None:
-                background.check_health(context.metadata_uri)
+                background.check_health()
             name = "bkctl" if context is None else _name_of(context) + " ro" * context.read_only
             with suppress(KeyboardInterrupt):
-                yield prompt.prompt(
+                text = prompt.prompt(
                     f"{name}> ", bottom_toolbar=partial(_status, session, context, background)
                 )
+                yield f"{text}\n"
     except EOFError:
         return
     finally:
         background.close()
 
 
-def _context_of(session: Session) -> Context | None:
-    try:
-        return resolve_context(session.options)
-    except (BkctlError, OSError):
-        return None
-
-
 def _name_of(context: Context) -> str:
-    return one_line(context.name or context.metadata_uri)
+    return one_line(context.label)
 
 
-def _greet(context: Context | None) -> None:
-    if context is None:
-        where = "No cluster is selected. Try 'cluster up -d' for a local one, or 'context add NAME URI'."
+def _greet(context: Selection) -> None:
+    if isinstance(context, BkctlError):
+        where = f"No cluster is selected: {one_line(str(context))}"
     else:
         uri = f" ({one_line(context.metadata_uri)})" if context.name else ""
         where = f"Cluster {_name_of(context)}{uri}\nTry 'health', 'bookie list' or 'ledger list'."
@@ -105,11 +102,11 @@ def _greet(context: Context | None) -> None:
 def _status(session: Session, context: Context | None, background: Background) -> StyleAndTextTuples:
     if context is None:
         return [("", " no cluster is selected")]
-    state, age = background.health(context.metadata_uri)
+    state, age = background.health()
     facts = (
         "read-only" if context.read_only else "",
         f"-o {session.options.output}" if session.options.output else "",
-        "" if session.last_id is None else f"{LAST} = {one_line(session.last_id)}",
+        "" if session.last is None else f"{LAST} = {one_line(session.last.id)}",
         f"exit code {session.code}" if session.code else "",
     )
     return [
@@ -118,12 +115,22 @@ def _status(session: Session, context: Context | None, background: Background) -
     ]
 
 
-def _tab_key(completer: Completer) -> KeyBindings:
-    """Let Tab insert a unique completion at once, before the keys that were typed after it."""
+def _key_bindings(completer: Completer) -> KeyBindings:
     keys = KeyBindings()
+
+    @keys.add("enter", filter=has_focus(DEFAULT_BUFFER))
+    def run_or_continue(event: KeyPressEvent) -> None:
+        buffer = event.current_buffer
+        lines = parse_lines([f"{buffer.text}\n"], COMMAND_NAMES)
+        if any(isinstance(line.error, IncompleteError) for line in lines):
+            buffer.cursor_position = len(buffer.text)
+            buffer.insert_text("\n")
+        else:
+            buffer.validate_and_handle()
 
     @keys.add("tab")
     def complete(event: KeyPressEvent) -> None:
+        """Insert a unique completion at once, before the keys that were typed after Tab."""
         buffer = event.current_buffer
         state, found = buffer.complete_state, []
         if state is None or state.current_completion is None:
@@ -144,8 +151,13 @@ class _History(History):
         return reversed(history.read_history())
 
     def append_string(self, string: str) -> None:
-        if not history.is_private(string):
-            super().append_string(string)
+        """Remember each command line by itself, so that a recalled one is never a part of a command."""
+        if string.startswith(" "):
+            return
+        for line in parse_lines([f"{string}\n"], COMMAND_NAMES):
+            joined = line.text.replace("\\\n", "").replace("\n", " ")
+            if joined and not history.is_private(joined):
+                super().append_string(joined)
 
     def store_string(self, string: str) -> None:
         history.append_history(string)
@@ -155,7 +167,7 @@ def _tokens(line: str) -> list[Token]:
     """Return the tokens of a line that is being typed, without a last word whose quote is still open."""
     found: list[Token] = []
     with suppress(BadInputError):
-        found.extend(tokens_of(line, splits_words=True))
+        found.extend(tokens_of(line, COMMAND_NAMES))
     return found
 
 
@@ -185,7 +197,7 @@ class _Completer(Completer):
         self._cluster_values = cluster_values
 
     def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterator[Completion]:
-        line = document.text_before_cursor
+        line = document.text_before_cursor.replace("\\\n", "").rpartition("\n")[2]
         tokens = _tokens(line)
         start = max(
             (index + 1 for index, each in enumerate(tokens) if each.operator in _SEPARATORS), default=0

@@ -40,7 +40,7 @@ def read_history() -> list[str]:
     kept = [line for line in lines if line and not is_private(line)][-LINES_MAX:]
     if start or len(lines) > 2 * LINES_MAX:
         with suppress(OSError):
-            replace_file(path, "".join(f"{line}\n" for line in kept), sync=False)
+            replace_file(path.resolve(), "".join(f"{line}\n" for line in kept), sync=False)
     return kept
 
 

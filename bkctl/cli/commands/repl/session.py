@@ -1,10 +1,12 @@
 """The state that lasts from one command of the shell to the next."""
 
-import os
 from dataclasses import dataclass
 
-from bkctl.cli.options import GlobalOptions
-from bkctl.security.secrets import prompted_secrets_environment
+from bkctl.cli.commands.repl.cluster import ShellCluster
+from bkctl.cli.commands.repl.last_object import LastObject
+from bkctl.cli.options import INHERITED, GlobalOptions
+from bkctl.cli.shared.command_words import ParsedCommand
+from bkctl.config.contexts import environment_with
 
 
 class ShellExit(Exception):  # noqa: N818 it is no error
@@ -20,34 +22,31 @@ class Session:
     """The settings and the last result. `options` are the global options for every command.
 
     Attributes:
-        last_id: the ledger, stream or bookie that `$_` stands for.
-        last_key: the column that `last_id` came from.
+        last: the ledger, stream or bookie that `$_` stands for.
         code: the exit code of the last pipeline.
         changes: how often the cluster or the choice of it may have changed.
     """
 
     options: GlobalOptions
+    cluster: ShellCluster
     is_interactive: bool
     stops_on_error: bool = False
     shows_timing: bool = False
     uses_pager: bool = True
-    last_id: str | None = None
-    last_key: str = ""
+    last: LastObject | None = None
     code: int = 0
     changes: int = 0
 
-    @property
-    def cluster_words(self) -> list[str]:
-        """The options that select the cluster."""
-        options = self.options
-        valued = {"-C": options.context, "-u": options.metadata_uri, "-c": options.bookie_conf}
-        words = [word for name, value in valued.items() if value for word in (name, str(value))]
-        return [*words, *["--read-migrated"] * options.read_migrated]
+    def switch_to(self, cluster: ShellCluster) -> None:
+        if cluster.metadata_uri != self.cluster.metadata_uri:
+            self.last = None  # the same id is another ledger there
+        self.cluster = cluster
+        self.changes += 1
 
-    @property
-    def words(self) -> list[str]:
-        """All options of the session. They precede each command's own options, which override them."""
+    def words_for(self, command: ParsedCommand | None) -> list[str]:
+        """Return the options of the session. They precede the command's own options, which override them."""
         options = self.options
+        selecting = [] if command is None or command.cluster_options else self.cluster.words
         valued = {
             "-o": options.output,
             "--timeout": options.timeout_s and f"{options.timeout_s:f}s",
@@ -55,25 +54,20 @@ class Session:
         }
         flags = {
             "--read-only": options.read_only,
+            "--read-migrated": options.read_migrated,
             "--yes": options.yes,
             "--no-input": options.no_input,
             "--quiet": options.quiet,
             "-v": options.verbose,
         }
         return [
-            *self.cluster_words,
+            *selecting,
             *(word for name, value in valued.items() if value for word in (name, str(value))),
             *(flag for flag, count in flags.items() for _ in range(count)),
+            INHERITED,
         ]
-
-    def own_environment(self) -> dict[str, str]:
-        """Return the environment of a bkctl subprocess, which must not prompt for a secret again."""
-        return os.environ | prompted_secrets_environment()
 
     def external_environment(self) -> dict[str, str]:
         """Return the environment of an external command, in which `bkctl` uses this shell's cluster."""
-        environment = os.environ | {"BKCTL_LAST": self.last_id or ""}
-        chosen = {"BKCTL_METADATA_URI": self.options.metadata_uri, "BKCTL_CONTEXT": self.options.context}
-        if any(chosen.values()):
-            environment = {name: value for name, value in environment.items() if name not in chosen}
-        return environment | {name: value for name, value in chosen.items() if value}
+        last = "" if self.last is None or self.last.scope else self.last.id
+        return environment_with(self.cluster.selection) | {"BKCTL_LAST": last}

@@ -1,44 +1,34 @@
-r"""Parses a line of the shell into pipelines, which `;`, `&&` and `||` connect.
+"""Parses text into command lines, and these into pipelines, which `;`, `&&` and `||` connect.
 
-Quotes, backslashes and comments are those of a POSIX shell. Unlike there, `<` and `>` redirect only at the
-start of a word, and `;` separates only at the end of one. `--filter size>1G` and `zk://a;b/ledgers` therefore
-need no quotes. The text of an external command is kept as it is, for the user's shell.
+Typed, pasted and piped text, files and --execute all use `parse_lines`. The text of an external command is
+kept as it is, for the user's shell.
 """
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import NamedTuple
 
 from bkctl.errors import BadInputError
+from bkctl.formats.shell_words import CommandNames, IncompleteError, Token, tokens_of, unsupported
 
-LAST = "$_"
 LINE_CHARS_MAX = 1 << 20
 
+_CONTINUATIONS_MAX = 1_000  # the command is parsed again after each
+_LINE_END = re.compile(r"\r{0,2}\n|\r")
 _CONNECTORS = (";", "&&", "||")
-_AT_WORD_START = re.compile(r"\|\||&&|\||;|2>&1|2?>>?|<")
-_WITHIN_WORD = re.compile(r"\|\||&&|\|")
-_SEMICOLON = re.compile(r";(?:\s|\Z)")
-_PIECE = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*+)"|\\(.)|(\$_|[^'"\\])""", re.DOTALL)
-_IN_DOUBLE_QUOTES = re.compile(r'\\(["\\])|(\$_|.)', re.DOTALL)
+_REDIRECTIONS = ("<", ">", ">>", "2>", "2>>", "2>&1")
+_SPELLINGS = {"\\q": "exit", "?": "help"}
+_BLOCK_STARTS = ("if", "for", "while", "until", "case", "function", "{", "(")
+_NO_BLOCKS = "conditions and loops are not supported, except on one line after '!'; use a shell script"
+_BARE_FILTER = re.compile(r"--filter[ =]([^=<>~]+)$")
 _QUOTED = re.compile(r"""'[^']*'|"[^"]*"|\\.""")
 _NESTING = dict.fromkeys(("for", "while", "until", "if", "{"), 1) | dict.fromkeys(("done", "fi", "}"), -1)
 
 
-class Token(NamedTuple):
-    """A word or an operator, and its place in the line. `pieces` has None where a word has `$_`."""
-
-    start: int
-    end: int
-    operator: str = ""
-    pieces: tuple[str | None, ...] = ()
-
-    @property
-    def text(self) -> str:
-        return self.expanded(LAST)
-
-    def expanded(self, last: str) -> str:
-        return "".join(last if piece is None else piece for piece in self.pieces)
+class BlockError(BadInputError):
+    """The following lines may belong to a command that cannot be parsed, so none of them may run."""
 
 
 @dataclass(slots=True)
@@ -61,58 +51,58 @@ class Pipeline(NamedTuple):
     stages: list[Stage]
 
 
-def tokens_of(line: str, *, splits_words: bool) -> Iterator[Token]:
-    """Yield the tokens before any comment. Raises BadInputError.
+class CommandLine(NamedTuple):
+    """A line with its continuation lines. It has either `pipelines` or an `error`."""
 
-    With `splits_words`, `|` and `&&` are operators within a word too. Scripts have always been able to use
-    them there as text, as in `--query items|length(@)`.
-    """
-    at = 0
-    while at < len(line):
-        if line[at].isspace():
-            at += 1
-        elif line[at] == "#":
-            return
-        elif found := _AT_WORD_START.match(line, at):
-            yield Token(at, found.end(), found[0])
-            at = found.end()
-        else:
-            word = _word_at(line, at, splits_words)
-            yield word
-            at = word.end
+    number: int
+    text: str
+    pipelines: list[Pipeline]
+    error: BadInputError | None = None
 
 
-def _word_at(line: str, start: int, splits_words: bool) -> Token:
-    pieces: list[str | None] = []
-    at = start
-    while at < len(line) and not line[at].isspace() and not _SEMICOLON.match(line, at):
-        if splits_words and _WITHIN_WORD.match(line, at):
-            break
-        if (found := _PIECE.match(line, at)) is None:
-            raise BadInputError(f"no {'escaped character' if line[at] == chr(92) else 'closing quotation'}")
-        single, double, escaped, plain = found.groups()
-        if double is not None:
-            pieces += [
-                quoted or (None if other == LAST else other)
-                for quoted, other in _IN_DOUBLE_QUOTES.findall(double)
-            ]
-        else:
-            pieces.append(None if plain == LAST else single or escaped or plain or "")
-        at = found.end()
-    return Token(start, at, "", tuple(pieces))
+def parse_lines(texts: Iterable[str], names: CommandNames) -> Iterator[CommandLine]:
+    """Yield each command line as soon as it is complete. Each of `texts` has one or more whole lines."""
+    pending: CommandLine | None = None
+    for number, line in enumerate(_lines_of(texts), 1):
+        first, text = (number, line) if pending is None else (pending.number, f"{pending.text}\n{line}")
+        try:
+            parsed = CommandLine(first, text, _parse_line(text, names))
+        except BadInputError as error:
+            parsed = CommandLine(first, text, [], error)
+        pending = parsed if isinstance(parsed.error, IncompleteError) else None
+        if pending is None:
+            yield parsed
+    if pending is not None:
+        yield pending
 
 
-def parse_line(
-    line: str, is_own: Callable[[str], bool], is_program: Callable[[str], bool], *, splits_words: bool
-) -> list[Pipeline]:
+def _lines_of(texts: Iterable[str]) -> Iterator[str]:
+    for text in texts:
+        lines = _LINE_END.split(text)
+        if text.endswith(("\n", "\r")):
+            lines.pop()
+        for line in lines:
+            yield line.removeprefix("\ufeff")
+
+
+def _parse_line(line: str, names: CommandNames) -> list[Pipeline]:
     """Parse a line completely, before any of it runs. Raises BadInputError.
 
     A command is external if it begins with `!`. In a pipeline of several commands, that is also the case if
-    its first word names a program, and not a command of bkctl (`is_own`).
+    its first word names a program, and not a command of bkctl.
     """
-    if len(line) > LINE_CHARS_MAX or "\0" in line:
-        raise BadInputError(f"a null character or more than {LINE_CHARS_MAX:,} characters")
-    tokens = list(tokens_of(line, splits_words=splits_words))
+    if len(line) > LINE_CHARS_MAX or line.count("\n") > _CONTINUATIONS_MAX:
+        raise BlockError(
+            f"a command has more than {LINE_CHARS_MAX:,} characters or {_CONTINUATIONS_MAX:,} lines;"
+            " is a quotation not closed?"
+        )
+    tokens = list(tokens_of(line, names))
+    if tokens and tokens[-1].operator in ("|", "&&", "||"):
+        raise IncompleteError(f"no command after '{tokens[-1].operator}'")
+    _reject_blocks(line, tokens)
+    if "\0" in line:
+        raise BadInputError("a null character; save the script as UTF-8")
+    is_own, is_program = names
     pipelines, at, is_script = [Pipeline(";", [])], 0, False
     while at < len(tokens):
         first, stages = tokens[at], pipelines[-1].stages
@@ -126,13 +116,21 @@ def parse_line(
         if is_script or (is_piped and not is_own(first.text) and is_program(first.text)):
             stages.append(Stage(script=line[first.start + has_mark : tokens[end - 1].end] or ":"))
         else:
-            stages.append(_own_stage(tokens[at:end]))
-        if end + 1 == len(tokens) and following != ";":
-            raise BadInputError(f"no command after '{following}'")
+            stages.append(_own_stage(line, tokens[at:end]))
         if following in _CONNECTORS:
             pipelines.append(Pipeline(following, []))
         at = end + 1
     return [pipeline for pipeline in pipelines if pipeline.stages]
+
+
+def _reject_blocks(line: str, tokens: list[Token]) -> None:
+    """Raise BlockError for a here-document, and for a block that a POSIX shell would continue."""
+    for token, following in pairwise(tokens):
+        if token.operator == "<<" and following.text.lstrip("-").isidentifier():
+            raise BlockError("here-documents are not supported; use < FILE or a pipe")
+    ending = [line[token.start : token.end] for token in tokens[-2:]]
+    if ending in ([";", "do"], [";", "then"]) or ending[-1:] == ["{"]:
+        raise BlockError(_NO_BLOCKS)
 
 
 def _stage_end(tokens: list[Token], start: int) -> int:
@@ -161,7 +159,16 @@ def _script_end(line: str, tokens: list[Token], start: int, is_own: Callable[[st
     return len(tokens)
 
 
-def _own_stage(tokens: list[Token]) -> Stage:
+def _own_stage(line: str, tokens: list[Token]) -> Stage:
+    first = tokens[0]
+    typed = line[first.start : first.end]
+    if typed in _BLOCK_STARTS:
+        raise BlockError(_NO_BLOCKS)
+    if typed in _SPELLINGS:
+        tokens = [Token(first.start, first.end, pieces=(_SPELLINGS[typed],)), *tokens[1:]]
+    for token in tokens:
+        if token.problem or token.operator not in ("", *_REDIRECTIONS):
+            raise BadInputError(token.problem or unsupported(token.operator))
     stage, remaining = Stage(), iter(tokens)
     for token in remaining:
         if not token.operator:
@@ -170,6 +177,11 @@ def _own_stage(tokens: list[Token]) -> Stage:
         target = token if token.operator == "2>&1" else next(remaining, None)
         if target is None or (target.operator and target is not token):
             raise BadInputError(f"no file after '{token.operator}'")
+        if column := _BARE_FILTER.search(" ".join(word.text for word in stage.words[-2:])):
+            raise BadInputError(
+                f"'{token.operator}' would redirect the command; write the filter without spaces:"
+                f" {column[1]}{token.operator}VALUE"
+            )
         stage.redirections.append((token.operator, target))
     if [word.text for word in stage.words[:1]] == ["bkctl"]:
         del stage.words[0]

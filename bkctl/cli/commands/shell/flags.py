@@ -32,9 +32,12 @@ _JOINABLE = frozenset("vqy")  # flags of every bkctl command, which may be joine
 class ShellCommand(TyperCommand):
     """A command with BookieShell's name and flags. On a terminal, it mentions its native equivalent."""
 
+    def normalize(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return normalize_flags(self, ctx, args)
+
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
-            return super().parse_args(ctx, normalize_flags(self, ctx, args))
+            return super().parse_args(ctx, self.normalize(ctx, args))
         except click.UsageError as error:
             usage = " ".join(self.collect_usage_pieces(ctx))
             reason = error.format_message().rstrip(".")
@@ -60,8 +63,11 @@ class ShellCommand(TyperCommand):
 class ShellGroup(BkctlGroup):
     """The group of the shell commands."""
 
+    def normalize(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return normalize_flags(self, ctx, args, to_first_word=True)
+
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, normalize_flags(self, ctx, args, to_first_word=True))
+        return super().parse_args(ctx, self.normalize(ctx, args))
 
 
 def normalize_flags(

@@ -3,10 +3,13 @@
 import sys
 
 from bkctl.cli.commands.shell.text import print_lines
+from bkctl.cli.confirm import name_cluster
 
 
 def confirm_prompt(question: str) -> bool:
     """Prompt until the answer is yes or no. Existing scripts supply it through a pipe."""
+    if sys.stdin.isatty():
+        name_cluster()
     while True:
         sys.stdout.write(f"{question} (Y or N) ")
         sys.stdout.flush()

@@ -11,7 +11,13 @@ from pathlib import Path
 import click
 
 from bkctl.cli.arguments import parse_ledger_id
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change, resolve_context
+from bkctl.cli.context import (
+    inherited_selection,
+    metadata_uri,
+    metadata_uri_to_change,
+    resolve_context,
+    use_configured_uri,
+)
 from bkctl.cli.options import global_options
 from bkctl.errors import BadInputError
 from bkctl.types import LedgerId
@@ -69,30 +75,38 @@ def configuration() -> Path | None:
 def cluster_uri() -> str:
     """Return the URI of the cluster to read from. Raises BadInputError if there is none.
 
-    The order of precedence is -u or -C, a configuration named by a flag, the BKCTL_* variables, BOOKIE_CONF,
-    and the current context.
+    The order of precedence is -u or -C, a configuration named by a flag, the cluster of `repl` or `top`, the
+    BKCTL_* variables, BOOKIE_CONF, and the current context.
     """
-    _use_configured_cluster()
+    _use_configured_cluster(to_change=False)
     return metadata_uri()
 
 
 def cluster_uri_to_change() -> str:
     """Return the URI like `cluster_uri`, but raise RefusedError if the context is read-only."""
-    _use_configured_cluster()
+    _use_configured_cluster(to_change=True)
     return metadata_uri_to_change()
 
 
-def _use_configured_cluster() -> None:
+def _use_configured_cluster(*, to_change: bool) -> None:
     from bkctl.config.bookie import load_bookie_settings
 
     options, conf = global_options(), configuration()
-    chosen = options.metadata_uri or options.context
-    in_environment = os.environ.get("BKCTL_METADATA_URI") or os.environ.get("BKCTL_CONTEXT")
     if conf is None or options.client_conf:
         return
     named = shell_settings().conf or options.bookie_conf
-    if not chosen and (named or not in_environment):
-        options.metadata_uri = load_bookie_settings(conf, {}).metadata_uri or None
+    # An empty value also precedes BOOKIE_CONF, so that a change is rejected instead of falling back.
+    selections = (
+        options.metadata_uri, options.context, inherited_selection(options),
+        os.environ.get("BKCTL_METADATA_URI"), os.environ.get("BKCTL_CONTEXT"),
+    )  # fmt: skip
+    is_selected = any(each is not None for each in selections) if to_change else any(selections)
+    if not (options.metadata_uri or options.context) and (named or not is_selected):
+        if uri := load_bookie_settings(conf, {}).metadata_uri:
+            options.metadata_uri = uri
+            options.read_only |= use_configured_uri(options, uri).read_only
+        elif named:
+            options.bookie_conf = conf  # `resolve_context` reports that it names no cluster
         options.client_conf = str(conf)  # upstream's shell also uses these keys
     elif named or _describes(conf, resolve_context(options).metadata_uri):
         options.client_conf = str(conf)

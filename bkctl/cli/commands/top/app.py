@@ -20,6 +20,7 @@ from bkctl.cli.event_loop import run, store_use_of, termination_signals
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, emit
+from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataUnreachableError
@@ -121,11 +122,13 @@ def top(
         )
     if web and (once or record is not None):
         raise BadInputError("--web excludes --once and --record: every browser has its own view")
+    if not once:
+        warn_unused("without --once")
     if once:
         snapshot = _last(replay) if replay is not None else run(_take_snapshot(record))
         _print(snapshot)
     elif web:
-        _serve(host, port, allow_remote=allow_remote)
+        _serve(host, port, allow_remote=allow_remote, is_replay=replay is not None)
     else:
         _require_terminal()
         code = _shown(_Wishes(refresh, screen, record, replay, is_public=allow_remote))
@@ -301,8 +304,10 @@ async def _view(wishes: _Wishes) -> "TopApp":
     from bkctl.tui.preferences import preferences_path, read_preferences
 
     preferences = read_preferences(preferences_path())
+    for problem in preferences.problems:  # these stay visible after the view has ended
+        note(f"warning: {problem}")
     if _in_browser():
-        preferences.path = None
+        preferences.path, preferences.problems = None, ()
     refresh_ms = preferences.refresh_ms if wishes.refresh_s is None else int(wishes.refresh_s * 1000)
     feed = await _feed(refresh_ms, wishes.record, wishes.replay)
     ascii_only = not _in_browser() and sys.stderr.encoding.lower().replace("-", "") != "utf8"
@@ -313,7 +318,7 @@ async def _view(wishes: _Wishes) -> "TopApp":
         feed,
         context.name or "cluster",
         start=wishes.screen,
-        commands=None if _in_browser() else Subcommands(context.metadata_uri, read_only=context.read_only),
+        commands=None if _in_browser() else Subcommands(context),
         entry_logs=None if wishes.is_public and _in_browser() else _entry_logs(context.metadata_uri),
         why_no_entries="with --allow-remote, entries are not shown, because the page is unauthenticated",
         preferences=preferences,
@@ -324,7 +329,7 @@ async def _view(wishes: _Wishes) -> "TopApp":
 
 
 def _entry_logs(uri: str) -> "EntryLogs":
-    """Create the source of entries. It connects later, when the current context may be another one."""
+    """Create the source of entries."""
     from bkctl.cli.arguments import read_password
     from bkctl.client.factory import open_store
     from bkctl.monitoring.entries.live import LiveEntryLogs
@@ -375,11 +380,15 @@ async def _outlived_by(server: int, view: "TopApp") -> None:
     view.exit(int(ExitCode.TERMINATED))
 
 
-def _serve(host: str, port: int, *, allow_remote: bool) -> None:
+def _serve(host: str, port: int, *, allow_remote: bool, is_replay: bool) -> None:
     """Serve the view to browsers, with a separate read-only process for each."""
+    from bkctl.security.child_process import child_bkctl
     from bkctl.tui.web import ViewServer, validate_host
 
-    words = [word for word in sys.argv[1:] if word != "--web"]
-    command = [sys.executable, "-m", "bkctl", *words]
-    server = ViewServer(command, validate_host(host, allow_remote=allow_remote), port)
+    options, address = global_options(), validate_host(host, allow_remote=allow_remote)
+    words = [word for word in options.arguments if word != "--web"]
+    child = child_bkctl(words, None if is_replay else resolve_context(options))
+    os.environ.clear()  # textual-serve can only pass on the environment of this process
+    os.environ.update(child.environment)
+    server = ViewServer(child.arguments, address, port)
     run(server.run(lambda url: note(f"serving {url}; Ctrl-C ends it")))

@@ -2,21 +2,16 @@
 
 import asyncio
 import os
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NoReturn
 
 from bkctl.config.contexts import read_contexts
+from bkctl.security.child_process import child_bkctl
 from bkctl.tui.contexts import ContextChoice
-
-BKCTL = (sys.executable, "-m", "bkctl")
 
 _CONNECT_TIMEOUT = "30s"
 _MESSAGE_CHARS_MAX = 400
-_CLUSTER_VARIABLES = (
-    "BKCTL_METADATA_URI", "BKCTL_CONTEXT", "BKCTL_CLIENT_CONF", "BKCTL_LEDGER_PASSWORD", "BKCTL_TYPED",
-)  # fmt: skip
 
 
 class ContextSwitch:
@@ -34,13 +29,14 @@ class ContextSwitch:
 
     async def try_out(self, name: str) -> str:
         """Connect to the metadata store of a context, with the credentials of that context."""
+        words = ["--read-only", f"--context={name}", "cookie", "list", "--timeout", _CONNECT_TIMEOUT]
+        child = child_bkctl([*words, "--no-input"], None)
         process = await asyncio.create_subprocess_exec(
-            *(*BKCTL, "--read-only", f"--context={name}", "cookie", "list"),
-            *("--timeout", _CONNECT_TIMEOUT, "--no-input"),
+            *child.arguments,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.PIPE,
-            env=_neutral_environment(),
+            env=child.environment,
             start_new_session=True,  # Ctrl-C must reach only the view
         )
         try:
@@ -59,9 +55,5 @@ def restart_with(name: str, options: Sequence[str]) -> NoReturn:
     Credentials are process-wide, and passwords, tickets and connections are cached. Only a new program image
     guarantees that none of them reaches the other cluster.
     """
-    os.execve(BKCTL[0], [*BKCTL, "top", f"--context={name}", *options], _neutral_environment())
-
-
-def _neutral_environment() -> dict[str, str]:
-    """Return the environment without the variables that select a cluster or hold its credentials."""
-    return {name: value for name, value in os.environ.items() if name not in _CLUSTER_VARIABLES}
+    child = child_bkctl(["top", f"--context={name}", *options], None)
+    os.execve(child.arguments[0], child.arguments, child.environment)

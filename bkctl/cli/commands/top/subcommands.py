@@ -14,20 +14,20 @@ from typing import TYPE_CHECKING
 
 import click
 
-from bkctl.cli.commands.top.context_switch import BKCTL
+from bkctl.cli.options import INHERITED
 from bkctl.cli.shared.command_words import parse_command
 from bkctl.cli.shared.health_report import stopped_bookies
 from bkctl.cli.traits import traits_of
+from bkctl.config.contexts import Context
 from bkctl.errors import BadInputError, BkctlError, RefusedError
 from bkctl.monitoring.advice import StoppedBookies
 from bkctl.monitoring.snapshot import Snapshot
-from bkctl.security.credentials import subprocess_environment
+from bkctl.security.child_process import child_bkctl
 from bkctl.tui.commands import INTERRUPT, CommandInfo, CommandTerminal, Outcome
 
 if TYPE_CHECKING:
     from bkctl.operations.metadata.changes import RecordedChange
 
-_CLUSTER_OPTIONS = {"--context", "--metadata-uri", "--conf"}
 _INTERACTIVE = (("top",), ("repl",), ("demo",))
 # The pane shows no colours, and cannot host a pager.
 _PANE_ENVIRONMENT = {"TERM": "xterm", "NO_COLOR": "1", "PAGER": "cat", "MANPAGER": "cat"}
@@ -35,23 +35,24 @@ _READ_BYTES = 16 * 1024
 
 
 class Subcommands:
-    """Runs commands on the cluster at `uri` with this process's credentials, whatever the current context."""
+    """Runs commands on the view's cluster and with its credentials, whatever the current context."""
 
-    def __init__(self, uri: str, *, read_only: bool) -> None:
-        self._uri = uri
-        self.read_only = read_only
+    def __init__(self, cluster: Context) -> None:
+        self._cluster = cluster
+        self.read_only = cluster.read_only
 
     def inspect(self, words: Sequence[str]) -> CommandInfo:
         try:
-            path, command, arguments, options = parse_command(words)
+            parsed = parse_command(words)
         except click.UsageError:
             return CommandInfo()  # the command itself explains the mistake
+        path, command, arguments, options, _ = parsed
         traits, name = traits_of(command), " ".join(path)
         if "--help" in options:
             return CommandInfo()
         if path in _INTERACTIVE:
             raise BadInputError(f"'{name}' needs a terminal of its own")
-        if selecting := options & _CLUSTER_OPTIONS:
+        if selecting := parsed.cluster_options:
             raise RefusedError(
                 f"{min(selecting)} would send these credentials to another cluster; c switches the context"
             )
@@ -75,13 +76,12 @@ class Subcommands:
 
         earlier = set(undo_files())
         guard = () if may_change and not self.read_only else ("--read-only",)
-        with subprocess_environment() as inherited:
-            environment = inherited | _PANE_ENVIRONMENT | {"BKCTL_METADATA_URI": self._uri}
-            pid, code = await _run_on_terminal([*BKCTL, *guard, *words], environment, terminal)
+        child = child_bkctl([*guard, INHERITED, *words], self._cluster)
+        pid, code = await _run_on_terminal(child.arguments, child.environment | _PANE_ENVIRONMENT, terminal)
         return Outcome(code, await asyncio.to_thread(_undo_of, pid, earlier) if may_change else ())
 
     def stopped(self, snapshot: Snapshot) -> StoppedBookies | None:
-        return stopped_bookies(snapshot, self._uri)
+        return stopped_bookies(snapshot, self._cluster.metadata_uri)
 
 
 def _names(kind: str, snapshot: Snapshot) -> list[str]:

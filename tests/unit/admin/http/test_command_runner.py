@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import sys
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 from bkctl.admin.http.command_runner import CommandRunner
 from bkctl.formats.cookie import make_cookie
 from bkctl.metadata.store import MetadataStore
+from bkctl.security.child_process import ChildProcess
 from bkctl.types import BookieId
 from tests.support.polling import eventually_async
 
@@ -36,9 +38,13 @@ async def test_a_bookie_without_ledgers_is_removed(
     assert "no bookie b1:3181" in caplog.text
 
 
-async def test_what_is_in_flight_ends_with_the_process_that_was_asked(tmp_path: Path) -> None:
+async def test_what_is_in_flight_ends_with_the_process_that_was_asked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     code = f"import pathlib, time; pathlib.Path({str(tmp_path)!r}, 'begun').touch(); time.sleep(600)"
-    errands = CommandRunner("memory://", [sys.executable, "-c", code])
+    child = ChildProcess([sys.executable, "-c", code], dict(os.environ))
+    monkeypatch.setattr("bkctl.admin.http.command_runner.child_bkctl", lambda *_: child)
+    errands = CommandRunner("memory://")
     assert all(errands.submit("x") for _ in range(16))
     assert not errands.submit("one too many")
     await eventually_async((tmp_path / "begun").exists)

@@ -1,0 +1,325 @@
+"""With two clusters, a command reaches only the one that the most specific selection names."""
+
+import asyncio
+import io
+import itertools
+import os
+import shlex
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from unittest.mock import patch
+
+import click
+import pytest
+
+from bkctl.cli.commands.top import subcommands
+from bkctl.cli.context import resolve_context
+from bkctl.cli.options import GlobalOptions
+from bkctl.cli.parameters import choices
+from bkctl.cli.traits import traits_of
+from bkctl.config.contexts import Context, edit_contexts
+from bkctl.errors import RefusedError
+from bkctl.metadata.drivers.sqlite_database import Database
+from bkctl.security.child_process import child_bkctl
+from tests.support.forking.process import path_with_bkctl, run_bkctl
+from tests.support.sweeps import sweep
+from tests.unit.cli.changing_commands import ROWS
+from tests.unit.cli.changing_fixtures import cluster, prepare_command  # noqa: F401 # a fixture
+from tests.unit.cli.declared_traits import NODES
+
+OPTIONS = ("-u", "-C", "-c")
+DEFAULTS = ("BKCTL_METADATA_URI", "BKCTL_CONTEXT", "current", "BOOKIE_CONF")
+OF_SHELL = ("use", "repl -u", "repl -C", "repl -c")
+PAIRS = list(itertools.combinations((*OPTIONS, *OF_SHELL, *DEFAULTS), 2))  # the first of each pair wins
+DELETE = ["ledger", "delete", "1", "--confirm", "1"]
+
+WITHOUT_STORE = {
+    "cluster down", "cluster bookie add", "cluster bookie kill", "cluster bookie start",
+    "cluster bookie stop", "generate k8s", "bookie layout finalize", "shell convert-to-db-storage",
+    "shell convert-to-interleaved-storage", "shell rebuild-db-ledger-locations-index",
+    "shell rebuild-db-ledgers-index", "shell regenerate-interleaved-storage-index-file",
+}  # fmt: skip
+SERVERS = {"bookie start", "autorecovery start"}  # test_bookie_options.py covers their settings
+COMMANDS = {
+    " ".join(node.path): node
+    for node in NODES
+    if traits_of(node.command).changes and traits_of(node.command).cluster
+    if " ".join(node.path) not in WITHOUT_STORE | SERVERS
+}
+VALUES = {"LEDGER": "1", "FILE": "{work}/f.cookie", "PATH": "/ledgers", "DIRECTORY": "/d"}
+LINES = {
+    "cluster init": "cluster init",
+    "cluster rolling-restart": "cluster rolling-restart --exec true,{{bookie}}",
+    "metadata backup": "metadata backup {work}/new.gz",
+    "shell bookieformat": "shell -conf {work}/f.conf bookieformat -n -f",
+    "shell bookiesanity": "shell -conf {work}/f.conf bookiesanity",
+    "shell updatecookie": "shell -conf {work}/f.conf updatecookie -d force",
+    "shell updateledgers": "shell -conf {work}/f.conf updateledgers -b ip",
+    "shell decommissionbookie": "shell decommissionbookie -bookieid f",
+    "shell nukeexistingcluster": "shell nukeexistingcluster -p /ledgers -f",
+    "shell updateBookieInLedger": "shell updateBookieInLedger -sb f -db e",
+    "shell lostbookierecoverydelay": "shell lostbookierecoverydelay -s 1",
+    "shell forceauditchecks": "shell forceauditchecks -calc",
+}
+
+
+class TwoClusters:
+    """The contexts `meant` and `other`, whose stores begin with the same content."""
+
+    def __init__(self, small, directory, bkctl):
+        self._small, self._directory, self.bkctl = small, directory, bkctl
+        self.uris = {"meant": small.uri, "other": f"sqlite://{directory}/other.db"}
+        for name, uri in self.uris.items():
+            (directory / f"{name}.conf").write_text(f"metadataServiceUri={uri}\n")
+            with edit_contexts() as contexts:
+                contexts.add(Context(name, uri))
+
+    def prepare(self, command="ledger delete"):
+        """Bring both clusters into the state that a command needs, and return its words."""
+        if command in ROWS and command not in LINES:
+            words = prepare_command(self._small, command)[1]
+        else:
+            self._small.bring_back("filled")
+            words = self._small.words(LINES.get(command) or generated_line(COMMANDS[command]))
+        with self._open("meant") as source, self._open("other") as copy:
+            source.backup(copy)
+        self._before = self._nodes("meant")
+        return words
+
+    def _open(self, name):
+        return closing(sqlite3.connect(self.uris[name].removeprefix("sqlite://")))
+
+    def _nodes(self, name):
+        with self._open(name) as store:
+            return dict(store.execute("SELECT path, data FROM node"))
+
+    def changed(self):
+        return [name for name in self.uris if self._nodes(name) != self._before]
+
+    def value(self, way, name):
+        if name and way.endswith(("-u", "URI")):
+            return self.uris[name]
+        return str(self._directory / f"{name}.conf") if way.endswith(("-c", "CONF")) else name
+
+    def select(self, ways):
+        """Apply the ways that are not options. Return the options of the command and those of its shell."""
+        make_current(ways.get("current"))
+        own, of_shell = [], []
+        for way, name in ways.items():
+            value = self.value(way, name)
+            if way in OPTIONS:
+                own += [way, value]
+            elif way in OF_SHELL:
+                of_shell += ["-e", f"use '{value}'"] if way == "use" else [way.removeprefix("repl "), value]
+            elif way != "current":
+                os.environ[way] = value
+        return own, of_shell
+
+    def run(self, words, ways, *, in_shell=False):
+        with patch.dict(os.environ):
+            own, of_shell = self.select(ways)
+            if of_shell or in_shell:
+                return self.bkctl("repl", "--keep-going", *of_shell, "-e", shlex.join([*own, *words]))
+            return self.bkctl(*own, *words)
+
+    def run_in_top(self, words, ways):
+        """Run the process that `top` would start, after another terminal has changed the contexts."""
+        with (
+            patch.dict(os.environ),
+            patch.object(subcommands, "_run_on_terminal", return_value=(0, 0)) as start,
+        ):
+            self.select(ways)
+            uri, name, conf = (self.value(way, ways[way]) if way in ways else None for way in OPTIONS)
+            options = GlobalOptions(
+                metadata_uri=uri, context=name, bookie_conf=conf and self._directory / conf
+            )
+            resolve_context(options)
+            make_current("other")
+            asyncio.run(subcommands.Subcommands(resolve_context(options)).run(words, None, may_change=True))
+        arguments, environment, _ = start.call_args.args
+        with patch.dict(os.environ, environment, clear=True):
+            return self.bkctl(*arguments[arguments.index("bkctl") + 1 :])
+
+
+def make_current(name):
+    with edit_contexts() as contexts:
+        contexts.current = name
+
+
+def generated_line(node):
+    words = list(node.path)
+    for parameter in node.command.params:
+        if parameter.required or parameter.name == "bookies":
+            words += parameter.opts[:1] if isinstance(parameter, click.Option) else []
+            words += choices(parameter)[:1] or [VALUES.get(parameter.metavar, "f")]
+    return " ".join(words)
+
+
+@pytest.fixture
+def two(cluster, tmp_path, bkctl, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("XDG_STATE_HOME", str(cluster.work / "state"))
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    clusters = TwoClusters(cluster, tmp_path, bkctl)
+    clusters.prepare()
+    return clusters
+
+
+@sweep(("winner", "loser"), PAIRS, every=4)
+def test_only_the_selected_cluster_changes(two, winner, loser):
+    ways = {winner: "meant", loser: "other"}
+    assert (two.run(DELETE, ways, in_shell=True).code, two.changed()) == (0, ["meant"])
+    if ways.keys().isdisjoint(OF_SHELL):
+        for run in two.run, two.run_in_top:
+            assert (run(two.prepare(), ways).code, two.changed()) == (0, ["meant"])
+
+
+@sweep("command", COMMANDS, every=12)
+def test_every_changing_command_opens_only_the_selected_store(two, monkeypatch, command):
+    """Each command gets five of the pairs in rotation, and also runs from `top` and after an empty -C."""
+    words, opened = two.prepare(command), set()
+
+    def stop(_database, path, *_args, **_options):
+        opened.add(f"sqlite://{path}")
+        raise RefusedError("the test ends the command here")
+
+    def opened_by(run, ways):
+        opened.clear()
+        result = run(words, ways)
+        return sorted(opened) or result
+
+    monkeypatch.setattr(Database, "__init__", stop)
+    has_conf = not {"-c", "-conf"}.isdisjoint(words)
+    pairs = [pair for pair in PAIRS if pair[0] == "-c" or not has_conf]
+    if not traits_of(COMMANDS[command].command).is_operation:  # a shell would start a process for it
+        pairs = [pair for pair in pairs if set(pair).isdisjoint(OF_SHELL)]
+    if words[0] == "shell":  # as in Apache BookKeeper, BOOKIE_CONF wins there
+        pairs = [pair for pair in pairs if pair != ("current", "BOOKIE_CONF")]
+    for number in range(5):
+        winner, loser = pairs[(list(COMMANDS).index(command) + 13 * number) % len(pairs)]
+        assert opened_by(two.run, {winner: "meant", loser: "other"}) == [two.uris["meant"]], (winner, loser)
+    if not has_conf:
+        assert opened_by(two.run_in_top, {"current": "meant", "BOOKIE_CONF": "other"}) == [two.uris["meant"]]
+        assert opened_by(two.run, {"-C": "", "current": "other"}).code == 2
+
+
+@sweep("command", [name for name in ROWS if name in COMMANDS and not name.startswith("bench")], every=10)
+def test_a_complete_change_ignores_a_switch_of_the_current_context(two, monkeypatch, command):
+    words, create = two.prepare(command), Database.__init__
+
+    def switch_and_create(*args, **options):
+        make_current("other")
+        create(*args, **options)
+
+    monkeypatch.setattr(Database, "__init__", switch_and_create)
+    assert two.run(words, {"current": "meant"}).code in (0, ROWS[command].over)
+    assert "other" not in two.changed()
+
+
+@pytest.mark.parametrize("fallback", ["current", "BOOKIE_CONF"])
+@pytest.mark.parametrize("way", [*OPTIONS, *OF_SHELL, *DEFAULTS[:2]])
+def test_an_empty_selection_changes_no_other_cluster(two, tmp_path, way, fallback):
+    (tmp_path / ".conf").touch()
+    for words in DELETE, ["shell", "deleteledger", "-l", "1", "-f"]:
+        assert (two.run(words, {way: "", fallback: "other"}).code, two.changed()) == (2, [])
+    if way != "use":
+        read = two.run(["ledger", "list"], {way: "", fallback: "other"})
+        assert (read.code, "warning: " in read.err) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("lines", "changed"),
+    [
+        ("use typo", []), ("use", []), ("use $NAME", []), ("use $_", []), ("use meant | cat", []),
+        ("context use typo", []), ("context use meant --typo", []), ("context add x typo --use", []),
+        ("explain nothing && use meant", []), ("use typo; context add x memory://", []),
+        ("context add other {other} --replace --protect", []), ("use typo || use meant", ["meant"]),
+        ("context use meant", ["meant"]), ("context add x {meant} --use", ["meant"]),
+        ("use meant; context use other", ["meant"]), ("context use meant --dry-run", ["other"]),
+        ("context add x {meant}", ["other"]),
+    ],
+)  # fmt: skip
+def test_a_shell_follows_its_own_selections_and_has_no_cluster_after_a_failed_one(two, lines, changed):
+    make_current("other")
+    two.bkctl("repl", "--keep-going", "-e", lines.format(**two.uris), "-e", shlex.join(DELETE))
+    assert two.changed() == changed
+
+
+def test_a_shell_can_return_to_a_cluster_without_a_name(two):
+    uri = two.uris["meant"]
+    result = two.bkctl("repl", "-u", uri, "-e", f"use typo || health || use {uri}", "-e", shlex.join(DELETE))
+    assert (f"use {uri}" in result.err, two.changed()) == (True, ["meant"])
+
+
+@pytest.mark.parametrize("way", [*OPTIONS, *DEFAULTS])
+def test_a_shell_keeps_its_cluster_when_another_terminal_changes_the_files(two, tmp_path, monkeypatch, way):
+    def lines():
+        with edit_contexts() as contexts:
+            contexts.add(Context("meant", two.uris["other"]))
+            contexts.current = "other"
+        (tmp_path / "other.conf").replace(tmp_path / "meant.conf")
+        yield shlex.join(DELETE)
+
+    monkeypatch.setattr("bkctl.cli.commands.repl.app._stdin_lines", lines)
+    assert (two.run(["repl"], {way: "meant"}).code, two.changed()) == (0, ["meant"])
+
+
+def test_the_last_id_of_another_cluster_is_not_deleted_in_the_shells(two):
+    lines = "ledger show 1 -C meant; ledger delete $_ --confirm 1"
+    assert (two.bkctl("repl", "-C", "other", "-e", lines).code, two.changed()) == (2, [])
+    assert (two.bkctl("repl", "-C", "other", "-e", f"{lines} -C meant").code, two.changed()) == (0, ["meant"])
+
+
+XARGS = "ledger show 1 -o name | xargs bkctl ledger delete --confirm 1"
+
+
+@sweep(
+    ("ways", "line"),
+    [
+        ({"-c": "meant", "current": "other"}, XARGS),
+        *(
+            ({winner: "meant", loser: "other"}, XARGS)
+            for winner, loser in itertools.combinations(OPTIONS + DEFAULTS, 2)
+        ),
+        ({"current": "meant"}, "!bkctl context use other\nledger delete 1 --confirm 1 | version"),
+        (
+            {"current": "meant"},
+            "!bkctl context use other\nledger list --limit 1 -o name | ledger rm - --confirm 1",
+        ),
+        ({"-u": "other"}, "!BKCTL_CONTEXT=meant bkctl ledger delete 1 --confirm 1"),
+        ({"-C": "other"}, "!BKCTL_CONTEXT=meant bkctl ledger delete 1 --confirm 1"),
+        ({"-u": "other"}, f"{XARGS} -C meant"),
+    ],
+)
+def test_the_processes_of_a_pipeline_change_only_the_selected_cluster(two, ways, line):
+    with patch.dict(os.environ, PATH=path_with_bkctl()):
+        result = run_bkctl([*two.select(ways)[0], "repl", "-e", line], capture_output=True)
+    assert (result.returncode, two.changed()) == (0, ["meant"]), result.stderr
+
+
+def test_a_child_has_its_parents_credentials_and_mode_and_ignores_local_modules(two, tmp_path):
+    (tmp_path / "json.py").write_text("raise SystemExit(99)")
+    parent = Context("gone", two.uris["meant"], True, str(tmp_path / "meant.conf"))
+    child = child_bkctl(["context", "show", "-o", "csv"], parent)
+    shown = subprocess.check_output(child.arguments, env=child.environment, cwd=tmp_path, text=True)
+    assert f"gone,false,{parent.metadata_uri},true,{parent.client_conf}".lower() in shown.lower()
+
+
+class Terminal(io.StringIO):
+    def isatty(self):
+        return True
+
+
+@pytest.mark.parametrize(
+    "command", [name for name in ROWS if name in COMMANDS and "--confirm" in ROWS[name].words]
+)
+def test_a_destructive_command_names_its_cluster_and_respects_its_protection(two, command):
+    words = two.prepare(command)
+    at = words.index("--confirm")
+    with patch.multiple(sys, stdin=Terminal(), stderr=Terminal()):
+        assert two.run(words[:at] + words[at + 2 :], {"current": "meant"}).code == 4
+        assert f"Cluster meant ({two.uris['meant']})\nThis " in sys.stderr.getvalue()
+    with edit_contexts() as contexts:
+        contexts.add(Context("meant", two.uris["meant"], read_only=True))
+    assert (two.run(words, {"current": "meant"}).code, two.changed()) == (4, [])
