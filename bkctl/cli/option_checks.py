@@ -62,6 +62,8 @@ def _ignored_options(context: click.Context, command: str, traits: Traits) -> di
         ignored.pop("--conf", None)
     if is_dry_run() and not traits.rows:  # the plan has all formats
         ignored.pop("--output", None)
+    if "--output" in ignored and global_options().machine_readable_errors:
+        ignored["--output"] += ", except that errors are also printed as JSON"
     return ignored
 
 

@@ -227,7 +227,7 @@ class Upkeep:
         Returns:
             The position of that record, or None if the subscriber has not processed any.
         """
-        found = await self._position(_checked(subscriber_id))
+        found = await self._position(checked_subscriber_id(subscriber_id))
         return None if found == dlsn.BEFORE_FIRST else found
 
     async def resume_position(self, subscriber_id: str) -> Dlsn | None:
@@ -239,7 +239,7 @@ class Upkeep:
         Returns:
             The position after its last committed record, or None if it has never committed.
         """
-        found = await self._position(_checked(subscriber_id), unset=None)
+        found = await self._position(checked_subscriber_id(subscriber_id), unset=None)
         return None if found is None else found.following()
 
     async def commit(self, subscriber_id: str, position: Dlsn) -> None:
@@ -254,7 +254,7 @@ class Upkeep:
             raise BadInputError(f"a position must be a Dlsn, not {type(position).__name__}")
         if isinstance(position, ReaderPosition):
             position = position._replace(slot=position.slot - 1)
-        path, data = self._paths.subscriber(_checked(subscriber_id)), dlsn.encode(position)
+        path, data = self._paths.subscriber(checked_subscriber_id(subscriber_id)), dlsn.encode(position)
         tree = self._store.tree
         try:
             await self._store.call(partial(tree.set, path, data, ANY_VERSION))
@@ -277,7 +277,7 @@ class Upkeep:
             NotFoundError: The subscriber does not exist.
         """
         self._store.require_writable()
-        path = self._paths.subscriber(_checked(subscriber_id))
+        path = self._paths.subscriber(checked_subscriber_id(subscriber_id))
         if await self._store.call(partial(self._store.tree.exists, path)) is None:
             raise NotFoundError(f"stream {self._name} has no subscriber {subscriber_id}")
         await self._delete_below(path)
@@ -336,7 +336,7 @@ class Upkeep:
             pass
 
 
-def _checked(subscriber_id: str) -> str:
+def checked_subscriber_id(subscriber_id: str) -> str:
     """Return `subscriber_id`. Raises BadInputError if it is not a valid node name."""
     if (
         not subscriber_id

@@ -1,9 +1,10 @@
 """Creates a cluster, also at a root where an earlier cluster has left streams behind."""
 
 from contextlib import suppress
+from pathlib import Path
 
 from bkctl.client.factory import new_tree
-from bkctl.errors import NoClusterError
+from bkctl.errors import MetadataUnreachableError, NoClusterError
 from bkctl.formats import service_uri
 from bkctl.formats.layout import DEFAULT_LAYOUT, layout_of
 from bkctl.formats.ledger_path import ManagerType
@@ -26,8 +27,11 @@ async def create_cluster(metadata_uri: str) -> bool:
 
 async def check_store(metadata_uri: str) -> None:
     """Raise the error of `create_cluster` for an invalid URI or an unreachable store, and create nothing."""
+    uri = service_uri.parse(metadata_uri)
+    if uri.driver is service_uri.Driver.SQLITE and not Path(uri.path).parent.is_dir():
+        raise MetadataUnreachableError(f"cannot create {uri.path}, because its directory does not exist")
     with suppress(NoClusterError):
-        async with tree_session(new_tree(service_uri.parse(metadata_uri), create=False)):
+        async with tree_session(new_tree(uri, create=False)):
             pass
 
 

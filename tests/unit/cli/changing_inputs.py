@@ -88,7 +88,7 @@ FAILING = {
     "cluster bookie add": [""],
     "cluster certificates": ["h1 authority --dir {work}/new", "h1 --client me=a/b --dir {work}/new"],
     "cluster down": ["--dir {work}/f"],
-    "cluster init": ["-u nonsense", "-u sqlite://{work}/entries"],
+    "cluster init": ["-u nonsense", "-u sqlite://{work}/missing/new.db", "-u sqlite://{work}/entries"],
     "cluster nuke": ["--confirm wrong"],
     "cluster rebalance": [],
     "cluster rolling-restart": ["nobody --exec {work}/restart-{{bookie}} --yes"],

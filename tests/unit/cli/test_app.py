@@ -126,7 +126,7 @@ def test_wrong_usage_is_one_line_and_exit_code_2(bkctl: Bkctl, line: str) -> Non
 
 
 def test_json_output_says_errors_also_as_json(bkctl: Bkctl) -> None:
-    result = bkctl("context", "use", "nobody", "-o", "json")
+    result = bkctl("context", "show", "nobody", "-o", "json")
     text, document = result.err.splitlines()
     assert text.startswith("bkctl: no context 'nobody'")
     assert json.loads(document) == {

@@ -201,7 +201,7 @@ def subscribers(
 
 async def _check_subscribers(namespace: str | None, stream: str, moved: str, forget: str | None) -> None:
     """Check both changes before the first one. Raises BadInputError or NotFoundError."""
-    from bkctl.streams.retention import _checked as checked_subscriber_id
+    from bkctl.streams.retention import checked_subscriber_id
 
     async with namespace_to_read(namespace) as logs:
         await logs.store.versions(stream)  # raises if the stream does not exist
