@@ -254,12 +254,13 @@ class ClusterPoller:
         if ledger_id is None or stored is None:
             return
         bookie_ids = bookies_of(stored.value)
-        lacs = (self._readings.get(("lac", ledger_id, bookie_id)).value for bookie_id in bookie_ids)
+        lacs = [self._readings.get(("lac", ledger_id, bookie_id)).value for bookie_id in bookie_ids]
         known = last_known_entry(stored.value, lacs)
+        may_have_unconfirmed = not stored.value.closed and any(lac is not None for lac in lacs)
         for bookie_id in bookie_ids:
             lac = partial(self._source.lac, ledger_id, stored.value, bookie_id)
             self._readings.request(("lac", ledger_id, bookie_id), lac)
-            if known >= 0 or not stored.value.closed:
+            if known >= 0 or may_have_unconfirmed:
                 entries = partial(self._read_listing, ledger_id, bookie_id, known)
                 every_ms = self.settings.entries_every_ms
                 self._readings.request(("entries", ledger_id, bookie_id), entries, every_ms=every_ms)
