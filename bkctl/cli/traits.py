@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 if TYPE_CHECKING:
-    from bkctl.cli.render import Column
+    from bkctl.cli.rows.columns import Column
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
