@@ -157,7 +157,10 @@ def unmarked_ledgers(snapshot: Snapshot) -> list[ReplicationMarker]:
     if len(replication.marks) < replication.mark_count:  # any ledger may have a marker that was not read
         return []
     marked = {marker.ledger_id for marker in replication.marks}
-    return [each for each in counts.exposed if each.ledger_id not in marked][: found.unmarked]
+    # Once a bookie is audited, its ledgers without a marker have been repaired since the last scan.
+    audited = {bookie_id for marker in replication.marks for bookie_id in marker.missing}
+    waiting = [each for each in counts.exposed if not audited.issuperset(each.missing)]
+    return [each for each in waiting if each.ledger_id not in marked][: found.unmarked]
 
 
 def is_scan_outdated(snapshot: Snapshot) -> bool:

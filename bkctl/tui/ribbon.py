@@ -95,8 +95,8 @@ def replica_counts_text(replica: ReplicaView, palette: Palette) -> Text:
     has, should = found
     if should == 0 and replica.beyond_lac:
         return Text(f"+{numbers.count(replica.beyond_lac)}", palette.warning)
-    if should == 0:
-        return Text("none", palette.muted)
+    if should == 0:  # any expected entries are newer than the bookie's response
+        return Text("-" if any(replica.expected) else "none", palette.muted)
     style = palette.ok if has >= should else palette.error if has == 0 else palette.warning
     text = "all" if has >= should else f"-{numbers.count(should - has)}"
     return Text(text, style)

@@ -7,6 +7,7 @@ from rich.text import Text
 from textual.app import ComposeResult
 
 from bkctl.filters.values import ValueType
+from bkctl.monitoring.event_log import is_routine
 from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import Event, Severity
 from bkctl.runtime.timestamps import iso_time
@@ -91,7 +92,8 @@ def events_equivalent(events: Sequence[Event], order: str | None) -> Equivalent:
     `order` is the value of --sort if these are all recent events by time, and None if they are a selection.
     """
     stored_ms = [event.time_ms for event in events if event.host]
-    words = ("events", "--since", iso_time(min(stored_ms, default=0)), "--no-ledgers", "--filter", "host!=-")
+    routine = "--ledgers" if any(map(is_routine, events)) else "--no-ledgers"
+    words = ("events", "--since", iso_time(min(stored_ms, default=0)), routine, "--filter", "host!=-")
     if order is None:
         return ListCommand(words, _identity, omits=_OBSERVED).for_rows(events)
     remark = f"It omits {_OBSERVED}." if len(stored_ms) < len(events) else ""

@@ -90,9 +90,7 @@ class ReplicationView(View):
         replication = reading.value
         self.table.empty = frame.error_text(reading) or _empty_text(frame.snapshot)
         marked = () if replication is None else replication.marks
-        # Once a bookie is audited, its ledgers without a marker have been repaired since the last scan.
-        audited = {bookie_id for marker in marked for bookie_id in marker.missing}
-        unmarked = [each for each in unmarked_ledgers(frame.snapshot) if not audited.issuperset(each.missing)]
+        unmarked = unmarked_ledgers(frame.snapshot)
         self._unmarked_ids = {each.ledger_id for each in unmarked}
         self.table.show(sorted([*marked, *unmarked], key=lambda each: each.ledger_id), palette)
 

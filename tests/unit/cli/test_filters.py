@@ -153,7 +153,9 @@ def test_only_a_terminal_gets_plain_titles_and_no_empty_columns(cluster, monkeyp
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setenv("NO_COLOR", "1")
     monkeypatch.setenv("COLUMNS", "200")
-    assert cluster.run(*options).out.split("\n")[0].split() == ["LEDGER", "STATE", "E", "Qw", "Qa", "CREATED"]
+    titles, row = cluster.run(*options).out.splitlines()
+    assert titles.split() == ["LEDGER", "STATE", "E", "Qw", "Qa", "LAST", "ENTRY", "SIZE", "CREATED"]
+    assert row.split().count("?") == 2  # the end of an open ledger is unknown, not empty
     assert cluster.run(*options, "-o", "table").out == released
     nothing = cluster.run("ledger", "list", "--meta", "no=ledger")
     assert (nothing.out, nothing.err) == ("", "no ledgers\n")

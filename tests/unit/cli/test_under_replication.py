@@ -85,6 +85,17 @@ def test_an_obstacle_is_named_before_the_repair_starts(bkctl, cluster):
     assert summary(bkctl).endswith("but is blocked for 1: no replacement bookie is writable")
 
 
+def test_blocked_ledgers_are_counted_by_cause(bkctl, cluster):
+    cluster.source.ledgers[LedgerId(3)] = ledger(
+        (0,), quorums=(1, 1), state=MetadataState.CLOSED, last_entry_id=9
+    )
+    lose(cluster, 0)
+    cluster.source.set_state(2, BookieState.READONLY)
+    counts = json.loads(bkctl("top", "--once", "-o", "jsonl").out)["counts"]["value"]
+    assert (counts["blocked"], list(counts["blocked_by_cause"].values())) == (2, [1, 1])
+    assert "1: no replacement bookie is writable" in summary(bkctl)
+
+
 @pytest.mark.parametrize(
     ("marker", "count"),
     [

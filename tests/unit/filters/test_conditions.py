@@ -59,12 +59,12 @@ HOLD = [
     "name=a+b c", "fenced=yes", "fenced!=false", "missing=", "missing=-", "missing!=5", "size!=-",
     "ctime<10m", "ctime>30d", "created=2026-03-10", "ctime=2026-03", "ctime=2026", "ctime~T11:30",
     "ctime=2026-03-10T11:30:15Z", "ctime=2026-03-10T12:30+01:00", "ctime=2026-03-10 11:30:15 UTC",
-    "ctime=2026-03-10 06:30:15 -0500", "ctime>2026-03-10", "ctime>2026-03-10T12:00:00+01:00", "any>1h",
+    "ctime=2026-03-10 06:30:15 -0500", "ctime<=2026-03-10", "ctime>2026-03-10T12:00:00+01:00", "any>1h",
 ]  # fmt: skip
 DO_NOT_HOLD = [
     "id=9007199254740992", "size=1.5K", "size!=1.5 KiB", "used>82%", "used=80%", "uptime>1h", "state=ro",
     "name=A+B C", "fenced=no", "missing>0", "missing<5", "missing~x", "size=-", "ctime<30d", "ctime<7d",
-    "ctime>10m", "ctime<=2026-03-10", "ctime=2026-03-09", "ctime=2026-03-10T11:30+01:00", "any<30d",
+    "ctime>10m", "ctime>2026-03-10", "ctime=2026-03-09", "ctime=2026-03-10T11:30+01:00", "any<30d",
 ]  # fmt: skip
 INVALID = [
     "", "size", "=5", "colour=red", "size>", "ctime<", "name~", "size>big", "size=big", "size>nan",

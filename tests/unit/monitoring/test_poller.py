@@ -517,6 +517,19 @@ def test_the_only_entry_of_a_ledger_is_looked_for() -> None:
     staged(story)
 
 
+def test_entries_beyond_the_lac_are_counted_although_none_is_confirmed() -> None:
+    async def story(stage: Stage) -> None:
+        one = LedgerId(7)
+        stage.source.ledgers[one] = ledger((0, 1))
+        stage.source.stored[one, bookie_id(0)] = Availability.of(range(30))
+        stage.collector.select(ledger_id=one)
+        await stage.after()
+        view = (await stage.after()).ledger.value
+        assert (view.beyond_lac, [replica.beyond_lac for replica in view.replicas]) == (30, [30, 0])
+
+    staged(story)
+
+
 def test_the_inspected_ledger_shows_lac_and_replicas_of_each_bookie() -> None:
     async def story(stage: Stage) -> None:
         one = LedgerId(7)

@@ -3,6 +3,7 @@
 import asyncio
 
 from bkctl.cli.commands.top.subcommands import Subcommands
+from bkctl.config.contexts import Context
 from bkctl.tui.commands import INTERRUPT, Outcome
 
 
@@ -10,7 +11,7 @@ class FakeCommands(Subcommands):
     """Notes what is run. A change prints `prompt`, if there is one, and succeeds if the answer is `y`."""
 
     def __init__(self, *, read_only=False, prompt="", outcome=Outcome(0), output="done\r\n"):  # noqa: B008
-        super().__init__("memory://", read_only=read_only)
+        super().__init__(Context("", "memory://", read_only=read_only))
         self.ran = []
         self.may_finish = asyncio.Event()
         self.may_finish.set()
