@@ -54,6 +54,8 @@ COUNTS = {
     "only_in_maintenance": 0,
     "blocked": 0,
     "obstacle": "",
+    "exposed": [],
+    "blocked_by_cause": {},
 }
 REPLICATION = {
     "enabled": True,
