@@ -124,7 +124,7 @@ def test_the_life_of_a_ledger_needs_no_id_and_leaves_the_shell_working(shell):
     terminal.press("q")
     shell.finish()
     shell.answer("ledger recover $_", "[y/N]", "y", "ledger 77: closed at entry 0")
-    shell.run("ledger read $_ && ledger show 5 || ledger delete $_ --confirm 1", "first entry", "77: deleted")
+    shell.run("ledger read $_ && explain none || ledger delete $_ --confirm 1", "first entry", "77: deleted")
     shell.answer("undo apply last", "[y/N]", "y", "as before")
     shell.run("ledger create -E 9; ledger delete $_ --confirm 1", "$_ has no value yet")
     shell.process.send_signal(signal.SIGTERM)  # no command has left its handler behind

@@ -13,6 +13,7 @@ from tests.support.tiers import TESTS, Tier, tier_of
 
 # A developer's own cluster and terminal must not reach the commands under test.
 _USER_VARIABLES = (
+    "BKCTL_INHERITED",
     "BKCTL_CLIENT_CONF", "BKCTL_CONTEXT", "BKCTL_JAVA_OPTS", "BKCTL_LEDGER_PASSWORD", "BKCTL_LOG_FORMAT",
     "BKCTL_LOG_LEVEL", "BKCTL_LOG_NAMESPACE", "BKCTL_METADATA_URI", "BKCTL_MOUNT_POINTS", "BKCTL_PAGER",
     "BKCTL_REASON", "BOOKIE_CONF", "COLORTERM", "COLUMNS", "EDITOR", "FORCE_COLOR", "KUBERNETES_SERVICE_HOST",

@@ -8,7 +8,7 @@ import shlex
 import sqlite3
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, nullcontext
 from unittest.mock import patch
 
 import click
@@ -212,6 +212,7 @@ def test_a_complete_change_ignores_a_switch_of_the_current_context(two, monkeypa
         make_current("other")
         create(*args, **options)
 
+    monkeypatch.setattr("tests.unit.cli.conftest.all_changes_kept", nullcontext)  # some have no undo
     monkeypatch.setattr(Database, "__init__", switch_and_create)
     assert two.run(words, {"current": "meant"}).code in (0, ROWS[command].over)
     assert "other" not in two.changed()

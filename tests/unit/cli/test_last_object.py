@@ -55,3 +55,8 @@ def test_a_deletion_affects_the_ledger_that_was_named_last(bkctl, uri, line):
             bkctl("repl", "-u", uri, "-e", f"ledger show 1; {line}; ledger delete $_ --confirm 1").code == 0
         )
     assert bkctl("ledger", "list", "-u", uri, "-o", "name").out == "1\n"
+
+
+def test_the_number_of_a_local_bookie_cannot_be_mistaken_for_a_ledger():
+    command = parse_command(["cluster", "bookie", "stop", "1"])
+    assert last_object_after(None, command, ResultIds(), failed=False, uses_last=False) is None

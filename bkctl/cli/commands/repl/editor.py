@@ -92,7 +92,7 @@ def _name_of(context: Context) -> str:
 
 def _greet(context: Selection) -> None:
     if isinstance(context, BkctlError):
-        where = f"No cluster is selected: {one_line(str(context))}"
+        where = f"bkctl: {one_line(str(context))}"
     else:
         uri = f" ({one_line(context.metadata_uri)})" if context.name else ""
         where = f"Cluster {_name_of(context)}{uri}\nTry 'health', 'bookie list' or 'ledger list'."

@@ -85,6 +85,8 @@ def _key_of(parameter: click.Parameter, command: ParsedCommand) -> str:
 def _id_of(word: str, key: str, command: ParsedCommand) -> str:
     if word == STDIN or ("," in word and key != "stream") or "-ledgeridformat" in command.options:
         return ""
+    if command.path[:2] == ("cluster", "bookie") and word.isdigit():
+        return ""  # a number or a port, which other commands would take for a ledger id
     if key != "ledger_id":
         return word
     with suppress(BadInputError):
