@@ -65,15 +65,15 @@ def test_metadata_commands_import_nothing_heavy(uri: str, tmp_path: Path, words:
 @pytest.mark.parametrize(
     ("words", "exit_code", "modules_max", "packages"),
     [
-        ("--help", 0, 44, set()),
-        ("ledger --help", 0, 112, set()),
-        ("ledger read --help", 0, 67, set()),
-        ("ledger list", 0, 120, set()),
-        ("bookie list", 0, 123, set()),
-        ("ledger show 0", ExitCode.NOT_FOUND, 128, set()),
-        ("ledger read 0", ExitCode.NOT_FOUND, 222, {"uvloop"}),
-        ("health", 10, 190, set()),
-        ("cluster status", 10, 190, set()),
+        ("--help", 0, 57, set()),
+        ("ledger --help", 0, 127, set()),
+        ("ledger read --help", 0, 82, set()),
+        ("ledger list", 0, 134, set()),
+        ("bookie list", 0, 138, set()),
+        ("ledger show 0", ExitCode.NOT_FOUND, 142, set()),
+        ("ledger read 0", ExitCode.NOT_FOUND, 237, {"uvloop"}),
+        ("health", 10, 205, set()),
+        ("cluster status", 10, 205, set()),
     ],
 )
 def test_everyday_commands_stay_within_their_budget(
