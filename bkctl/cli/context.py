@@ -123,7 +123,9 @@ def configure_client_security(context: Context, own: "BookieSettings | None" = N
     Raises BadInputError if a file or a setting is invalid.
     """
     from bkctl.client.factory import configure_process
+    from bkctl.security.secrets import prompt_for_cluster
 
+    prompt_for_cluster(context.metadata_uri)
     if own is None and context.bookie_conf:
         from bkctl.config.bookie import load_bookie_settings
 

@@ -27,7 +27,8 @@ _BYTES_MAX = 4096
 
 _PROMPTED_VARIABLE = "BKCTL_TYPED"  # the environment variable that passes prompted secrets to subprocesses
 
-_prompted: dict[str, str] = {}  # prompted secrets, keyed by their description
+_prompted: dict[str, str] = {}  # prompted secrets, keyed by their cluster and description
+_cluster = ""
 _inline: list[str] = []
 
 log = logging.getLogger(__name__)
@@ -122,16 +123,23 @@ def prompted_secrets_environment() -> dict[str, str]:
     return {_PROMPTED_VARIABLE: json.dumps(_prompted)} if _prompted else {}
 
 
+def prompt_for_cluster(metadata_uri: str) -> None:
+    """Assign the following prompts to a cluster, so that a shell never sends its secrets to another one."""
+    global _cluster
+    _cluster = metadata_uri
+
+
 def _prompt(what: str) -> str:
-    if what not in _prompted and _PROMPTED_VARIABLE in os.environ:
+    key = _cluster + what
+    if key not in _prompted and _PROMPTED_VARIABLE in os.environ:
         _prompted.update(json.loads(os.environ[_PROMPTED_VARIABLE]))
-    if what not in _prompted:
+    if key not in _prompted:
         if not sys.stdin.isatty():
             raise BadInputError(f"{what}: cannot prompt without a terminal; specify a file or env:NAME")
         from getpass import getpass
 
         try:
-            _prompted[what] = getpass(f"{what[:1].upper()}{what[1:]}: ")
+            _prompted[key] = getpass(f"{what[:1].upper()}{what[1:]}: ")
         except EOFError:
             raise BadInputError(f"{what}: no input was entered") from None
-    return _prompted[what]
+    return _prompted[key]

@@ -4,6 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from bkctl.cli.context import configure_client_security
+from bkctl.config.contexts import Context
 from bkctl.errors import BadInputError
 from bkctl.security import secrets
 
@@ -95,7 +97,18 @@ def test_a_person_is_asked_once(monkeypatch: pytest.MonkeyPatch) -> None:
     assert asked == ["The password of alice: "]
 
 
+def test_each_cluster_has_its_own_prompted_secrets(monkeypatch):
+    answers = iter(["first", "second"])
+    monkeypatch.setattr(secrets, "_prompted", {})
+    monkeypatch.setattr("sys.stdin", type("Terminal", (), {"isatty": lambda _: True})())
+    monkeypatch.setattr("getpass.getpass", lambda _: next(answers))
+    for name, expected in ("prod", "first"), ("test", "second"), ("prod", "first"):
+        configure_client_security(Context(name, f"memory:///{name}"))
+        assert secrets.read_secret("prompt", WHAT) == expected
+
+
 def test_commands_of_a_process_need_not_ask_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    secrets.prompt_for_cluster("")
     monkeypatch.setattr(secrets, "_prompted", {WHAT: "s3cret"})
     variables = secrets.prompted_secrets_environment()
     monkeypatch.setattr(secrets, "_prompted", {})
