@@ -1,6 +1,6 @@
 """The methods of `BookKeeperAdmin` for maintenance mode and rolling restarts."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from bkctl.errors import RefusedError
@@ -196,6 +196,7 @@ class MaintenanceOperations(AdminBase):
         bookie_timeout_s: float = DEFAULT_BOOKIE_TIMEOUT_S,
         pause_s: float = DEFAULT_PAUSE_S,
         ignore: Iterable[str] = (),
+        environment: Mapping[str, str] | None = None,
         result: "RollingRestartResult | None" = None,
         progress: ProgressCallback | None = None,
     ) -> "RollingRestartResult":
@@ -211,6 +212,7 @@ class MaintenanceOperations(AdminBase):
                 and how long to wait for other bookies before that.
             pause_s: The time between two bookies. A maintenance expires after the sum of both times.
             ignore: The names of `StopReason`s that do not forbid a restart.
+            environment: The environment of the command. By default, it inherits that of this process.
             result: A new result to fill, so that the caller also has it after a cancellation.
             progress: Receives progress events and messages.
 
@@ -230,7 +232,7 @@ class MaintenanceOperations(AdminBase):
 
         require_positive(bookie_timeout_s=bookie_timeout_s)
         require_non_negative(pause_s=pause_s)
-        options = RestartOptions(bookie_timeout_s, pause_s, parse_ignored(ignore))
+        options = RestartOptions(bookie_timeout_s, pause_s, parse_ignored(ignore), environment)
         result = RollingRestartResult() if result is None else result
         await RollingRestart(self._store, self._credentials, plan, options, result, progress).run()
         return result

@@ -12,7 +12,7 @@ import re
 import shlex
 import signal
 import tempfile
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
@@ -89,6 +89,7 @@ async def run_command(
     timeout_s: float,
     progress: ProgressCallback | None,
     on_start: Callable[[str], Awaitable[None]] | None = None,
+    environment: Mapping[str, str] | None = None,
 ) -> None:
     """Run a command without a terminal or input. Raises RestartError unless it exits with 0 in time.
 
@@ -99,7 +100,12 @@ async def run_command(
     with tempfile.TemporaryFile() as output:
         try:
             process = await asyncio.create_subprocess_exec(
-                *words, stdin=asyncio.subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+                *words,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+                env=environment,
             )
         except OSError as error:
             raise RestartError(f"cannot run {words[0]}: {error.strerror}") from None

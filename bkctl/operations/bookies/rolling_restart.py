@@ -19,7 +19,7 @@ Invariants:
 import asyncio
 import enum
 import hashlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -275,6 +275,7 @@ class RestartOptions:
     timeout_s: float
     pause_s: float
     ignored: frozenset[str]
+    environment: Mapping[str, str] | None = None
 
     def request(self, bookie_id: BookieId) -> MaintenanceRequest:
         duration_s = self.timeout_s + self.pause_s
@@ -484,7 +485,9 @@ class RollingRestart:
 
     async def _execute(self, step: PlannedRestart, on_start: Callable[[str], Awaitable[None]]) -> None:
         if isinstance(self._plan.restart, str):
-            await run_command(step.command, self._options.timeout_s, self._progress, on_start)
+            await run_command(
+                step.command, self._options.timeout_s, self._progress, on_start, self._options.environment
+            )
             return
         try:
             async with asyncio.timeout(self._options.timeout_s) as limit:

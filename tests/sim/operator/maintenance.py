@@ -163,7 +163,7 @@ class MaintenanceSimulation(Simulation):
         self._with_admin("roll", roll)
 
     async def _run_command(
-        self, words: Sequence[str], _timeout_s: float, _progress: Any, on_start: Any
+        self, words: Sequence[str], _timeout_s: float, _progress: Any, on_start: Any, _environment: object
     ) -> None:
         delays_s = self._delays_s.pop(asyncio.get_running_loop(), (0, 1.2 * _ADD_INTERVAL_S))
         remote = self._start_restart(self._bookie(words[1]), *delays_s)

@@ -83,3 +83,10 @@ def test_a_failing_command_stops_the_run_and_a_corrected_one_resumes_it(
     resumed = rows(run(*line, "true {bookie}", "--resume"))
     assert [row["outcome"] for row in resumed] == ["earlier", "restarted", "restarted"]
     assert run("undo", "list", "-o", "name").out == ""
+
+
+def test_the_restart_command_inherits_the_selected_cluster(run, cluster, monkeypatch):
+    monkeypatch.setenv("BKCTL_METADATA_URI", "memory:///another")
+    script = "sh -c 'echo {bookie} of $BKCTL_METADATA_URI; exit 1'"
+    failed = run("cluster", "rolling-restart", "--yes", "--exec", script, "-u", cluster.uri)
+    assert f"a of {cluster.uri}" in failed.err

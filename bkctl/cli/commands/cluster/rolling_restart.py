@@ -8,12 +8,14 @@ import typer
 from bkctl.cli import quantities
 from bkctl.cli.arguments import Ignore
 from bkctl.cli.confirm import confirm_change, note
+from bkctl.cli.context import resolve_context
 from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import is_dry_run
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
+from bkctl.config.contexts import environment_with
 from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
@@ -94,7 +96,7 @@ def rolling_restart(
     BookKeeper's bookies. The auditor's bookie is last.
 
     The command runs on this machine, without a shell or a terminal. A substituted value may contain only
-    letters, digits and `_.:-`, and may not begin with a dash.
+    letters, digits and `_.:-`, and may not begin with a dash. If it runs bkctl, that works on this cluster.
 
     The first failure stops the run. Run it again, from any machine, to resume. Ctrl-C waits for a running
     command, and a second Ctrl-C ends that too.
@@ -133,6 +135,7 @@ def rolling_restart(
                 bookie_timeout_s=bookie_timeout_s,
                 pause_s=pause_s,
                 ignore=ignored,
+                environment=environment_with(resolve_context(global_options())),
                 result=result,
                 progress=progress,
             ),
