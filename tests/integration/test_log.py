@@ -64,6 +64,11 @@ def test_an_interrupted_writer_completes_its_segment(bkctl, interrupt):
     assert (segment["state"], segment["records"]) == ("complete", 1)
 
 
+def test_impossible_sizes_create_no_stream(bkctl):
+    assert bkctl.run("log", "write", "too-wide", "-E", "9", stdin=b"x\n").returncode == ExitCode.UNREACHABLE
+    assert bkctl.run("log", "show", "too-wide").returncode == ExitCode.NOT_FOUND
+
+
 def test_a_second_writer_learns_of_the_current_one_and_may_take_over(bkctl: CommandLine) -> None:
     first = bkctl.start("log", "write", "fought-for", "--ids", stdin=subprocess.PIPE)
     assert first.stdin is not None

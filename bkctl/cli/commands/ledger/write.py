@@ -173,7 +173,7 @@ def _leading_ledger(words: list[str]) -> LedgerId | None:
     return None
 
 
-_COLUMNS = [
+_COLUMNS: list[Column] = [
     Column("ledger_id"),
     Column("state"),
     Column("entries"),

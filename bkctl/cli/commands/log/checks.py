@@ -25,7 +25,7 @@ def check_stream_names(streams: Sequence[str]) -> None:
 async def check_creation(
     namespace: str | None, sizes: "RequestedReplication | None" = None, locked: str | None = None
 ) -> None:
-    """Check for a dry run that the namespace exists or would be created.
+    """Check that the namespace exists or would be created.
 
     A writer also needs bookies for a ledger with these `sizes`, and the lock of the stream `locked`.
     """

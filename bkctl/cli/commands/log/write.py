@@ -114,9 +114,11 @@ def write(
     source.check_input()
     check_stream_names([stream])
     require_change_allowed(namespace)
+    waits = wait > 0 and "--wait" in given_options()
     if is_dry_run():
-        expects_writer = take_over or (wait > 0 and "--wait" in given_options())
-        run(check_creation(namespace, sizes, None if expects_writer else stream))
+        run(check_creation(namespace, sizes, None if take_over or waits else stream))
+    elif sizes != RequestedReplication() and not waits:  # before a stream is created or its writer is fenced
+        run(check_creation(namespace, sizes))
     stops = ", after stopping its current writer" if take_over else ""
     confirm.preview(f"appends the input to stream {stream}{stops}; a missing stream is created")
     if take_over:

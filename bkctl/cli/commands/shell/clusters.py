@@ -145,7 +145,7 @@ def deleteledger(
             emit("LedgerDeletion", [{"ledger_id": ledger_id, "state": "deleted"}], _DELETION_COLUMNS)
 
 
-_DELETION_COLUMNS = [Column("ledger_id"), Column("state")]
+_DELETION_COLUMNS: list[Column] = [Column("ledger_id"), Column("state")]
 
 
 @Traits(changes=True, prompts=True)
