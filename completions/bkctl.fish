@@ -277,7 +277,7 @@ complete -c bkctl -n '__bkctl_at bookie' -a du -d 'Show what fills a bookie\'s e
 complete -c bkctl -n '__bkctl_at bookie' -a maintenance -d 'Reserve bookies for a planned stop, so that they are not re-replicated.'
 complete -c bkctl -n '__bkctl_at bookie' -a ok-to-stop -d 'Check whether bookies may stop.'
 complete -c bkctl -n '__bkctl_at bookie' -a readonly -d 'Make bookies read-only for maintenance, or writable again.'
-complete -c bkctl -n '__bkctl_at bookie' -a decommission -d 'Remove bookies: move their replicas to other bookies, then delete their cookies.'
+complete -c bkctl -n '__bkctl_at bookie' -a decommission -d 'Remove bookies: move their replicas to others, then delete their cookies.'
 complete -c bkctl -n '__bkctl_at bookie' -a recover -d 'Move the replicas of bookies to other bookies, in every ledger that names them.'
 complete -c bkctl -n '__bkctl_at bookie' -a expand -d 'Add empty directories to a stopped bookie.'
 complete -c bkctl -n '__bkctl_at bookie' -a log-level -d 'Change how much running bookies log, until they restart.'

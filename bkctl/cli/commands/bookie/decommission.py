@@ -76,7 +76,7 @@ def decommission(
         bool, typer.Option("--if-down", help="Refuse a running bookie, and stop if the bookie returns.")
     ] = False,
 ) -> None:
-    """Remove bookies: move their replicas to other bookies, then delete their cookies.
+    """Remove bookies: move their replicas to others, then delete their cookies.
 
     `bkctl bookie decommission b1:3181 --dry-run`
     `bkctl bookie decommission b1:3181 b2:3181 --rate 50M --yes`
