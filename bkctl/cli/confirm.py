@@ -15,8 +15,11 @@ With --dry-run, a command ends at its first confirmation or call of `preview`, s
 before that. To print a more detailed plan instead, it checks `is_dry_run` before it confirms.
 """
 
+import os
 import sys
 from collections.abc import Iterable
+from contextlib import ExitStack
+from typing import TextIO
 
 import click
 import typer
@@ -28,9 +31,9 @@ from bkctl.errors import RefusedError
 from bkctl.runtime.text import one_line
 
 
-def note(text: str) -> None:
+def note(text: str, *, despite_quiet: bool = False) -> None:
     """Print a message to stderr unless --quiet is given. It is not part of the result."""
-    if not global_options().quiet:
+    if despite_quiet or not global_options().quiet:
         import logging
 
         from bkctl.runtime.log_format import message_line
@@ -98,8 +101,14 @@ def _target_text() -> str:
 def confirm_warning() -> None:
     """Ask on a terminal whether to continue after a warning. Raises RefusedError unless the user agrees."""
     options = global_options()
-    if not (options.yes or options.dry_run or options.read_only) and _can_prompt(options):
-        _require_yes("Continue anyway?")
+    if options.yes or options.dry_run or options.read_only or options.no_input or not sys.stderr.isatty():
+        return
+    with ExitStack() as stack:
+        try:  # stdin may be a pipe with the ids
+            terminal = sys.stdin if sys.stdin.isatty() else stack.enter_context(open(os.ctermid()))
+        except OSError:
+            return
+        _require_yes("Continue anyway?", terminal)
 
 
 def check_confirmation(*, what: str, expected: str, given: str | None) -> None:
@@ -118,12 +127,12 @@ def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
     if not _can_prompt(options):
         raise _needs_option(plan, "--yes")
     name_cluster()
-    _require_yes(f"This {plan}.\nContinue?")
+    _require_yes(f"This {plan}.\nContinue?", sys.stdin)
 
 
-def _require_yes(question: str) -> None:
+def _require_yes(question: str, terminal: TextIO) -> None:
     sys.stderr.write(f"{question} [y/N] ")
-    if _read_answer().lower() not in ("y", "yes"):
+    if _read_answer(terminal).lower() not in ("y", "yes"):
         raise _unconfirmed("not confirmed; nothing was changed")
 
 
@@ -158,7 +167,7 @@ def confirm_destruction(
     what, asked = also_typed or (what, expected)
     name_cluster()
     sys.stderr.write(f"This {plan}.\nType {what} to continue: ")
-    if (answer := _read_answer()) != expected:
+    if (answer := _read_answer(sys.stdin)) != expected:
         check_confirmation(what=what, expected=asked, given=answer)
 
 
@@ -190,6 +199,6 @@ def _can_prompt(options: GlobalOptions) -> bool:
     return not options.no_input and sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def _read_answer() -> str:
+def _read_answer(terminal: TextIO) -> str:
     sys.stderr.flush()
-    return sys.stdin.readline().strip()
+    return terminal.readline().strip()

@@ -145,6 +145,8 @@ def _configure_logging(options: GlobalOptions) -> None:
         level,
         f"{'%(asctime)s %(levelname)s %(name)s' if is_log else '%(levelname)s'}: %(message)s",
     )
+    # A stream's writer must report reduced replication despite --quiet.
+    logging.getLogger("bkctl.streams.recovery").setLevel(logging.WARNING if options.quiet else logging.NOTSET)
     # The driver's messages would repeat bkctl's own error messages.
     logging.getLogger("kazoo").setLevel(logging.WARNING if options.verbose else logging.CRITICAL)
 

@@ -19,7 +19,7 @@ def show_events() -> Iterator[ProgressCallback]:
 
     def show(event: Progress | Notice) -> None:
         if isinstance(event, Notice):
-            note(event.message)
+            show_notice(event)
         elif event.finished:
             if event.step in bars:
                 bars.pop(event.step)[0].close()
@@ -59,4 +59,4 @@ def _is_file(stream: TextIO) -> bool:
 def show_notice(event: Progress | Notice) -> None:
     """Print a notice. This callback is for operations that need no progress bar."""
     if isinstance(event, Notice):
-        note(event.message)
+        note(event.message, despite_quiet=event.concerns_durability)

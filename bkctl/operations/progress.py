@@ -30,9 +30,15 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """A warning or remark that the operator should see. It does not stop the operation."""
+    """A warning or remark that the operator should see. It does not stop the operation.
+
+    Attributes:
+        message: The text.
+        concerns_durability: Data may be less safe than expected, so even a quiet program should show it.
+    """
 
     message: str
+    concerns_durability: bool = False
 
     def __str__(self) -> str:
         return self.message
@@ -46,6 +52,12 @@ def notify(progress: ProgressCallback | None, message: str) -> None:
     """Send a `Notice` to the callback, if there is one."""
     if progress is not None:
         progress(Notice(message))
+
+
+def warn(progress: ProgressCallback | None, message: str) -> None:
+    """Send a `Notice` that concerns durability."""
+    if progress is not None:
+        progress(Notice(f"warning: {message}", concerns_durability=True))
 
 
 @contextmanager

@@ -18,12 +18,19 @@ async def assess_impact(uri: str, ledger_ids: Sequence[LedgerId]) -> LedgerImpac
         return await measure_impact(store, ledger_ids)
 
 
-async def assess_replicas(uri: str, bookie_id: BookieId) -> "BookieReplicas":
-    """Determine what depends on a bookie's data. This reads the metadata of all ledgers."""
-    from bkctl.operations.bookies.last_replicas import find_replicas
+async def assess_replicas(uri: str, bookie_id: BookieId, directories: Sequence[str] = ()) -> "BookieReplicas":
+    """Determine what depends on a bookie's data. This reads the metadata of all ledgers.
 
+    If the `directories` have a cookie, that decides whose data they hold.
+    """
+    from bkctl.offline.cookies import version_source
+    from bkctl.operations.bookies.last_replicas import find_replicas, find_replicas_on_disk
+
+    cookie = next(filter(None, (version_source(directory).cookie for directory in directories)), None)
     async with metadata_store(uri) as store:
         with show_events() as progress:
+            if cookie is not None:
+                return await find_replicas_on_disk(store, cookie, progress)
             return await find_replicas(store, bookie_id, progress)
 
 

@@ -13,7 +13,7 @@ from bkctl.errors import (
     MetadataVersionError,
     UnauthorizedAccessError,
 )
-from bkctl.operations.progress import ProgressCallback, notify
+from bkctl.operations.progress import ProgressCallback, notify, warn
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Versioned
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ class NewLedger:
             ledger_id=self.ledger_id,
         )
         if chosen.shortfall:
-            notify(progress, f"warning: {chosen.shortfall}; to fail instead, use --ensemble")
+            warn(progress, f"{chosen.shortfall}; to fail instead, use --ensemble")
         return writer
 
 
@@ -127,7 +127,7 @@ async def check_placement(
     schedule = RoundRobinSchedule(sizes.ensemble_size, sizes.write_quorum_size, sizes.ack_quorum_size)
     await client.chooser.ensemble(schedule, custom_metadata)
     if chosen.shortfall:
-        notify(progress, f"warning: {chosen.shortfall}")
+        warn(progress, f"{chosen.shortfall}")
 
 
 async def claim_ledger(

@@ -27,7 +27,7 @@ from bkctl.operations.ledgers.appender import EntryAppender
 from bkctl.operations.ledgers.archive import ArchivedLedger, read_archive
 from bkctl.operations.ledgers.create import attach_writer, check_placement
 from bkctl.operations.metadata.recording import without_undo
-from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.operations.progress import ProgressCallback, notify, report_step, warn
 from bkctl.runtime.text import count_of
 from bkctl.runtime.threads import in_thread
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
@@ -217,7 +217,7 @@ class _LedgerImport:
         chosen = await requested.choose(self._client.metadata.registration)
         sizes, name = chosen.sizes, f"ledger {self._source.ledger_id}"
         if chosen.shortfall:
-            notify(self._progress, f"warning: {name}: {chosen.shortfall}")
+            warn(self._progress, f"{name}: {chosen.shortfall}")
         elif requested.ensemble is None and sizes.ensemble_size < metadata.ensemble_size:
             notify(
                 self._progress,

@@ -90,7 +90,7 @@ def test_fewer_replicas_than_usual_are_reported(bkctl: Bkctl, uri: str, there: i
 
     asyncio.run(register())
     told = "only 2 of 3 bookies are writable, so the ensemble size is 2, and each entry gets 2 replicas"
-    made = bkctl("ledger", "create", "-u", uri)
+    made = bkctl("ledger", "create", "-u", uri, "--quiet")
     assert (made.code, told in made.err) == (0, there < 3)
     assert told not in bkctl("ledger", "create", "-u", uri, "--ensemble", "2").err
 

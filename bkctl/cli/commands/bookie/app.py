@@ -14,7 +14,7 @@ from typer.core import TyperCommand
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import confirm_option, require_changes_allowed
-from bkctl.cli.context import metadata_store, metadata_uri
+from bkctl.cli.context import configure_client_security, metadata_store, metadata_uri
 from bkctl.cli.description import emit_descriptions, emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
@@ -232,8 +232,8 @@ def format_bookie(
     def confirm_format(plan: str, identity: str, loses_entries: bool) -> None:
         if loses_entries and confirmed is not None and not accept_loss:
             raise RefusedError(
-                f"nothing was deleted, because this {plan}; start their other bookies, start and decommission"
-                f" {identity}, or add --accept-loss"
+                f"nothing was deleted, because this {plan}; check the cluster with 'bkctl health', start and"
+                f" decommission {identity}, or add --accept-loss"
             )
         confirm.confirm_destruction(plan, what="the bookie id", expected=identity, given=confirmed)
 
@@ -266,7 +266,9 @@ def erase_bookie(
 
     def confirm_erasure(directories: list[str]) -> None:
         where = ", ".join(directories) or "no directory"
-        replicas = run(assess_replicas(loaded.metadata_uri, identity))
+        if (loaded.tls or loaded.client_login) and (cluster := global_options().target) is not None:
+            configure_client_security(cluster, loaded)  # the check connects to the other bookies
+        replicas = run(assess_replicas(loaded.metadata_uri, identity, directories))
         has_data = any(Path(directory, "current").is_dir() for directory in directories)
         loses_entries = has_data and bool(replicas.last_replicas)
         plan = f"deletes all entries of bookie {identity} in {where}; {replicas}"
