@@ -12,9 +12,17 @@ import click
 
 from bkctl.cli.audit import note_change, note_cluster
 from bkctl.cli.confirm import note, require_target_writable
+from bkctl.cli.option_warnings import is_change
 from bkctl.cli.options import GlobalOptions, command_line, global_options
 from bkctl.cli.traits import assert_declared, traits_of
-from bkctl.config.contexts import Context, Selection, context_of_uri, select_context, selection_of_parent
+from bkctl.config.contexts import (
+    Context,
+    Selection,
+    context_of_uri,
+    record_choice,
+    select_context,
+    selection_of_parent,
+)
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
@@ -72,17 +80,24 @@ def _checked(context: Context, options: GlobalOptions) -> Context:
     failed = context.failed_selection
     if given == ["-c"] and context.is_default:
         failed = f"{options.bookie_conf} has no metadataServiceUri"
-    if failed and traits_of(running.command).changes:
-        raise click.UsageError(
-            f"nothing was changed, because {failed}; name the cluster with -C NAME or -u URI", running
-        )
+    if is_change():
+        _require_no_fallback(failed)
     if failed:
         note(f"warning: {failed}, so this reads '{context.label}'")
     return replace(context, failed_selection=failed, warnings=())
 
 
-def report_current_context(name: str, previous: str | None) -> None:
-    """Report which context is now selected, and how to return to the `previous` one."""
+def _require_no_fallback(failed_selection: str) -> None:
+    if failed_selection:
+        message = f"nothing was changed, because {failed_selection}; name the cluster with -C NAME or -u URI"
+        raise click.UsageError(message, click.get_current_context())
+
+
+def announce_current_context(name: str, previous: str | None) -> None:
+    """Apply a new current context to a running script, and report how to return to the `previous` one."""
+    if global_options().inherited is None and record_choice(name) and selection_of_parent() is not None:
+        note(f"the rest of this script, and commands outside its session, now work on '{name}'")
+        return
     if inherited_selection(global_options()) is not None:
         note(f"commands outside this session now work on '{name}'")
         return
@@ -152,6 +167,7 @@ def metadata_uri_to_change(*, stored: bool = True) -> str:
     """
     assert_declared("--read-only")
     context = _chosen()
+    _require_no_fallback(context.failed_selection)  # a reading command may commit a subscriber
     require_target_writable()
     if stored:  # the store then refuses to open during a Pulsar metadata migration
         global_options().changes_metadata = True

@@ -22,6 +22,7 @@ from bkctl.runtime.user_directories import user_directory
 URI_VARIABLE = "BKCTL_METADATA_URI"
 NAME_VARIABLE = "BKCTL_CONTEXT"
 INHERITED_VARIABLE = "BKCTL_INHERITED"  # the selection of a parent process, as JSON
+CHOICE_VARIABLE = "BKCTL_CHOICE_FILE"  # holds the name of the context that a script has selected itself
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _FILE_KEYS: dict[str, type] = {"current": str, "contexts": dict}
@@ -218,7 +219,9 @@ def _stored_context(contexts: Contexts, name: str) -> Context:
 def environment_with(selection: Selection) -> dict[str, str]:
     """Return this process's environment, changed so that bkctl inherits `selection`."""
     environment = {
-        key: value for key, value in os.environ.items() if key not in (URI_VARIABLE, NAME_VARIABLE)
+        key: value
+        for key, value in os.environ.items()
+        if key not in (URI_VARIABLE, NAME_VARIABLE, CHOICE_VARIABLE)
     }
     if isinstance(selection, BkctlError):
         return environment | {INHERITED_VARIABLE: json.dumps(str(selection))}
@@ -228,6 +231,48 @@ def environment_with(selection: Selection) -> dict[str, str]:
         if values[key]:
             values[key] = os.path.abspath(values[key])
     return environment | _public_variables(selection) | {INHERITED_VARIABLE: json.dumps(values)}
+
+
+@contextlib.contextmanager
+def script_environment(selection: Selection) -> Iterator[dict[str, str]]:
+    """Yield `environment_with(selection)` for a user's script.
+
+    Unless the cluster was named explicitly, the script's own `context use` or `cluster up` must apply to its
+    later commands. That choice is kept in a file, because another terminal can change the current context.
+    """
+    if isinstance(selection, Context) and not selection.is_default:
+        yield environment_with(selection)
+        return
+    import tempfile
+
+    descriptor, path = tempfile.mkstemp(prefix="bkctl-choice-")
+    os.close(descriptor)
+    try:
+        yield environment_with(selection) | {CHOICE_VARIABLE: path}
+    finally:
+        Path(path).unlink(missing_ok=True)
+
+
+def record_choice(name: str) -> bool:
+    """Select a context for the rest of the script of `script_environment`. Return False outside of one."""
+    path = os.environ.get(CHOICE_VARIABLE)
+    if not path or not os.path.exists(path):
+        return False
+    Path(path).write_text(name, encoding="utf-8")
+    return True
+
+
+def _recorded_choice() -> Selection | None:
+    if not (path := os.environ.get(CHOICE_VARIABLE)):
+        return None
+    try:
+        name = Path(path).read_text(encoding="utf-8")
+    except OSError:
+        return BadInputError("the command that started this script has ended; use -C NAME or -u URI")
+    try:
+        return replace(select_context(None, name), is_default=True) if name else None
+    except BkctlError as error:
+        return error
 
 
 def selection_of_parent() -> Selection | None:
@@ -242,7 +287,7 @@ def selection_of_parent() -> Selection | None:
     variables = {key: os.environ[key] for key in (URI_VARIABLE, NAME_VARIABLE) if key in os.environ}
     exported = _public_variables(selection) if isinstance(selection, Context) else {}
     if variables == exported:
-        return selection
+        return _recorded_choice() or selection
     if URI_VARIABLE in exported and variables.get(URI_VARIABLE) == exported[URI_VARIABLE]:
         # The script has added a context, which the exported URI must not override.
         return select_context(None, variables[NAME_VARIABLE], None, selection)

@@ -26,7 +26,7 @@ _SEPARATOR = re.compile(r"(\|\||&&|\||;)(?:\\\n)*([^\s|;]*)")  # and the text th
 _PIECE = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*+)"|\\(.)|(\$_|[\w/.-]+|[^'"\\])""", re.DOTALL)
 _IN_DOUBLE_QUOTES = re.compile(r'\\(["\\$`\n])|(\$_|.)', re.DOTALL)
 _HOME = re.compile(r"~[\w.-]*(?=/|\Z)")
-_EXPANSION = re.compile(r"`|\$(?:[^\W_]\w*|[{(\[?$!#@*'-])")
+_EXPANSION = re.compile(r"`|\$(?:[^\W_]\w*|_\w+|[{(\[?$!#@*'-])")
 _PATTERN = re.compile(r"[*?()]|\{[^{},]*(?:,|\.\.)[^{}]*+\}")
 _QUOTED = "'"  # stands for quoted text where a word is searched for syntax
 

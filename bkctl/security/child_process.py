@@ -6,11 +6,18 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from bkctl.config.contexts import INHERITED_VARIABLE, NAME_VARIABLE, URI_VARIABLE, Selection, environment_with
+from bkctl.config.contexts import (
+    CHOICE_VARIABLE,
+    INHERITED_VARIABLE,
+    NAME_VARIABLE,
+    URI_VARIABLE,
+    Selection,
+    environment_with,
+)
 from bkctl.security.secrets import prompted_secrets_environment
 
 _CLUSTER_VARIABLES = (
-    URI_VARIABLE, NAME_VARIABLE, INHERITED_VARIABLE,
+    URI_VARIABLE, NAME_VARIABLE, INHERITED_VARIABLE, CHOICE_VARIABLE,
     "BKCTL_CLIENT_CONF", "BKCTL_LEDGER_PASSWORD", "BKCTL_TYPED",
 )  # fmt: skip
 _PACKAGE_PARENT = str(Path(__file__).parents[2])

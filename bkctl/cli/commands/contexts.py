@@ -9,7 +9,7 @@ import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.context import report_current_context, resolve_context
+from bkctl.cli.context import announce_current_context, resolve_context
 from bkctl.cli.description import Description, emit_descriptions, fields_of
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
@@ -72,7 +72,7 @@ def use_context(name: Name) -> None:
         contexts.get(name)
         confirm.preview(f"selects the context '{name}'")
         previous, contexts.current = contexts.current, name
-    report_current_context(name, previous)
+    announce_current_context(name, previous)
 
 
 @app.command("add")
@@ -154,7 +154,7 @@ def add_context(
             contexts.current = name
         current = contexts.current
     if current == name:
-        report_current_context(name, previous)
+        announce_current_context(name, previous)
     else:
         confirm.note(f"commands still work on '{current}'; to change that: bkctl context use {name}")
 

@@ -288,6 +288,8 @@ XARGS = "ledger show 1 -o name | xargs bkctl ledger delete --confirm 1"
             {"current": "meant"},
             "!bkctl context use other\nledger list --limit 1 -o name | ledger rm - --confirm 1",
         ),
+        ({"current": "other"}, "!sh -c 'bkctl context use meant && bkctl ledger delete 1 --confirm 1'"),
+        ({"current": "meant"}, "!bkctl context use other\n!bkctl ledger delete 1 --confirm 1"),
         ({"-u": "other"}, "!BKCTL_CONTEXT=meant bkctl ledger delete 1 --confirm 1"),
         ({"-C": "other"}, "!BKCTL_CONTEXT=meant bkctl ledger delete 1 --confirm 1"),
         ({"-u": "other"}, f"{XARGS} -C meant"),
@@ -324,3 +326,16 @@ def test_a_destructive_command_names_its_cluster_and_respects_its_protection(two
     with edit_contexts() as contexts:
         contexts.add(Context("meant", two.uris["meant"], read_only=True))
     assert (two.run(words, {"current": "meant"}).code, two.changed()) == (4, [])
+
+
+def test_the_last_object_of_the_shells_cluster_is_not_changed_on_another(two, bkctl):
+    line = "ledger show 1; ledger delete $_ --confirm 1 -C"
+    assert (bkctl("repl", "-C", "meant", "-e", f"{line} other").code, two.changed()) == (2, [])
+    assert (bkctl("repl", "-C", "meant", "-e", f"{line} meant").code, two.changed()) == (0, ["meant"])
+
+
+def test_an_empty_selection_allows_reads_of_a_changing_command_but_no_commit(two, bkctl):
+    assert bkctl("context", "use", "other").code == 0
+    assert bkctl("autorecovery", "delay", "-C", "").code == 0
+    commit = bkctl("log", "read", "orders", "--subscriber", "s", "-C", "")
+    assert (commit.code, "nothing was changed" in commit.err) == (2, True)

@@ -15,7 +15,7 @@ from tests.unit.inspection.scripted_cluster import scripted_cluster
 # An argument with any other placeholder is expected to name a ledger, a stream or a bookie.
 OTHER_ARGUMENTS = {
     "", "A", "B", "BACKUP", "CODE", "COMMAND", "DIR", "DIRECTORY", "DURATION", "FILE", "HOST", "JOURNAL",
-    "KEY", "LOG", "NAME", "NAMESPACE", "PATH", "RACK", "RUN", "TARGET", "TOPIC", "URI",
+    "KEY", "LATER", "LOG", "NAME", "NAMESPACE", "PATH", "RACK", "RUN", "TARGET", "TOPIC", "URI",
 }  # fmt: skip
 
 
@@ -60,3 +60,7 @@ def test_a_deletion_affects_the_ledger_that_was_named_last(bkctl, uri, line):
 def test_the_number_of_a_local_bookie_cannot_be_mistaken_for_a_ledger():
     command = parse_command(["cluster", "bookie", "stop", "1"])
     assert last_object_after(None, command, ResultIds(), failed=False, uses_last=False) is None
+
+
+def test_a_variable_that_begins_with_an_underscore_is_not_the_last_object(bkctl):
+    assert "$_old is not supported" in bkctl("repl", "-e", "log create $_old").err

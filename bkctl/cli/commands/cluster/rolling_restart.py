@@ -3,6 +3,7 @@
 import shlex
 from typing import TYPE_CHECKING, Annotated
 
+import click
 import typer
 
 from bkctl.cli import quantities
@@ -15,7 +16,7 @@ from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
-from bkctl.config.contexts import environment_with
+from bkctl.config.contexts import script_environment
 from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
@@ -127,6 +128,8 @@ def rolling_restart(
         first = next((shlex.join(step.command) for step in plan.steps if step.command), command)
         confirm_change(f"restarts {count_of(len(plan.remaining), 'bookie')}, one at a time, as in: {first}")
     result = RollingRestartResult()
+    cluster = resolve_context(global_options())
+    environment = click.get_current_context().with_resource(script_environment(cluster))
     try:
         run_admin(
             uri,
@@ -135,7 +138,7 @@ def rolling_restart(
                 bookie_timeout_s=bookie_timeout_s,
                 pause_s=pause_s,
                 ignore=ignored,
-                environment=environment_with(resolve_context(global_options())),
+                environment=environment,
                 result=result,
                 progress=progress,
             ),

@@ -13,7 +13,7 @@ from typing import Any
 import typer
 
 from bkctl.cli import confirm
-from bkctl.cli.context import report_current_context
+from bkctl.cli.context import announce_current_context
 from bkctl.cli.description import emit_status
 from bkctl.cli.event_loop import termination_signals
 from bkctl.cli.exit_codes import ExitCode
@@ -119,7 +119,7 @@ def _announce(directory: Path, state: ClusterState) -> None:
         "pid": None if state.supervisor is None else state.supervisor.pid,
     }
     emit_status("LocalCluster", [row], COLUMNS)
-    report_current_context(state.context or "", next(iter(state.way_back), None))
+    announce_current_context(state.context or "", next(iter(state.way_back), None))
     confirm.note("to try a recovery while 'bkctl top' runs in another terminal:")
     confirm.note("    seq 1000 | bkctl ledger write")
     confirm.note("    bkctl cluster bookie add     # a spare bookie for the new replicas")

@@ -1,6 +1,7 @@
 """The cluster of a shell, which changes only through a command that is entered in that shell."""
 
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from bkctl.cli.confirm import note
 from bkctl.cli.context import resolve_context
@@ -49,6 +50,16 @@ class ShellCluster:
         options = self.options
         valued = {"-C": options.context, "-u": options.metadata_uri, "-c": options.bookie_conf}
         return [word for name, value in valued.items() if value for word in (name, str(value))]
+
+    def differs_from(self, command: ParsedCommand) -> bool:
+        """Return whether the options of a command select another cluster."""
+        conf = command.value_of("--conf") or command.value_of("-conf")
+        uri, name = command.value_of("--metadata-uri"), command.value_of("--context")
+        try:
+            selected = select_context(uri, name, Path(conf) if conf else None, self.selection)
+        except (BkctlError, OSError):  # the command itself reports that
+            return False
+        return selected.metadata_uri != self.metadata_uri
 
     def use(self, name: str) -> "ShellCluster":
         """Return the cluster for `use NAME`. Raises BkctlError and OSError."""

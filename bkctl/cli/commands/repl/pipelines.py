@@ -117,6 +117,15 @@ def _expand(session: Session, stage: Stage) -> Command:
     command = Command(stage, words, parsed=None if "--help" in parsed.options else parsed)
     if last is not None and command.traits.changes and last.scope not in ("", scope_of(parsed)):
         raise BadInputError(f"{LAST} comes from a command with {last.scope}; add that, or type the id")
+    if (
+        last is not None
+        and command.traits.changes
+        and not last.scope
+        and session.cluster.differs_from(parsed)
+    ):
+        raise BadInputError(
+            f"{LAST} comes from this shell's cluster, but the command names another; type the id"
+        )
     return command
 
 

@@ -1,12 +1,13 @@
 """The state that lasts from one command of the shell to the next."""
 
-from dataclasses import dataclass
+from contextlib import ExitStack
+from dataclasses import dataclass, field
 
 from bkctl.cli.commands.repl.cluster import ShellCluster
 from bkctl.cli.commands.repl.last_object import LastObject
 from bkctl.cli.options import INHERITED, GlobalOptions
 from bkctl.cli.shared.command_words import ParsedCommand
-from bkctl.config.contexts import environment_with
+from bkctl.config.contexts import script_environment
 
 
 class ShellExit(Exception):  # noqa: N818 it is no error
@@ -25,6 +26,7 @@ class Session:
         last: the ledger, stream or bookie that `$_` stands for.
         code: the exit code of the last pipeline.
         changes: how often the cluster or the choice of it may have changed.
+        scripts: holds the files of external commands, which may continue in the background.
     """
 
     options: GlobalOptions
@@ -36,6 +38,7 @@ class Session:
     last: LastObject | None = None
     code: int = 0
     changes: int = 0
+    scripts: ExitStack = field(default_factory=ExitStack)
 
     def switch_to(self, cluster: ShellCluster) -> None:
         if cluster.metadata_uri != self.cluster.metadata_uri:
@@ -70,4 +73,4 @@ class Session:
     def external_environment(self) -> dict[str, str]:
         """Return the environment of an external command, in which `bkctl` uses this shell's cluster."""
         last = "" if self.last is None or self.last.scope else self.last.id
-        return environment_with(self.cluster.selection) | {"BKCTL_LAST": last}
+        return self.scripts.enter_context(script_environment(self.cluster.selection)) | {"BKCTL_LAST": last}

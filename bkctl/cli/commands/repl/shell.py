@@ -52,6 +52,8 @@ def run_texts(session: Session, texts: Iterable[str], source: str) -> int:
             _run_lines(session, parse_lines(texts, COMMAND_NAMES), source)
     except ShellExit as end:
         return end.code
+    finally:
+        session.scripts.close()
     return session.code
 
 
