@@ -26,7 +26,7 @@ def read_list_lines(noun: str, *, commas: bool = True) -> list[str]:
 
 def _is_table(lines: list[str], *, commas: bool) -> bool:
     """Return whether all lines have padded columns, or several lines have the same number of fields."""
-    if lines and all("  " in line for line in lines):
+    if lines and all("  " in line or "\t" in line for line in lines):
         return True
     separator = re.compile(r", ?|\s+" if commas else r"\s+")
     if len(lines) < 2 or not any(separator.search(line.strip(",")) for line in lines):

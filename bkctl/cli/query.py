@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import jmespath
-from jmespath.functions import Functions
+from jmespath.functions import Functions, signature
 
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.errors import BadInputError
@@ -57,16 +57,24 @@ def item_fields(expression: str) -> set[str]:
     return names if "items" in names else set()
 
 
+class _Unjoined(Functions):
+    """Leaves the parts of `join` separate, so that each item's part can be found in the result."""
+
+    @signature({"types": ["string"]}, {"types": ["array"]})
+    def _func_join(self, _separator: str, parts: list[Any]) -> list[Any]:
+        return parts
+
+
 def keeps_all_items(expression: str, document: dict[str, Any]) -> bool:
     """Return whether every item contributes to the result of the expression. Raises BadInputError.
 
     An item's contribution consists of the values that the result gains if it is the document's only item.
     The expression's text cannot show this, because even `items[].payload` omits an item without that field.
     """
-    compiled = jmespath.compile(expression)
+    compiled, unjoined = jmespath.compile(expression), jmespath.Options(custom_functions=_Unjoined())
 
     def values_for(items: list[Any]) -> Counter[Any]:
-        return Counter(_scalars(compiled.search(document | {"items": items})))
+        return Counter(_scalars(compiled.search(document | {"items": items}, unjoined)))
 
     def values_or_none(items: list[Any]) -> Counter[Any]:
         try:
@@ -75,9 +83,10 @@ def keeps_all_items(expression: str, document: dict[str, Any]) -> bool:
             return Counter()
 
     try:
-        printed = values_for(document["items"])
+        compiled.search(document)
     except _ERRORS as error:
         raise _invalid(error) from None
+    printed = values_or_none(document["items"])
     constant = values_or_none([])
     expected: Counter[Any] = Counter()
     for item in document["items"]:

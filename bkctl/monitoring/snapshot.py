@@ -400,7 +400,7 @@ class LedgerCounts:
         blocked: those of the remaining ones that cannot be re-replicated.
         obstacle: the reason for one of them.
         exposed: the first ledgers that lack replicas on other bookies than those in maintenance.
-        blocked_by_cause: their number for each cause.
+        blocked_by_cause: the number of `blocked` ledgers for each cause.
     """
 
     ledgers: int = 0

@@ -64,6 +64,14 @@ def test_an_interrupted_writer_completes_its_segment(bkctl, interrupt):
     assert (segment["state"], segment["records"]) == ("complete", 1)
 
 
+def test_a_dry_run_rejects_a_low_txid_and_a_subscriber_may_join_its_records(bkctl):
+    assert bkctl.run("log", "write", "joined", stdin=b"1\n2\n").returncode == 0
+    assert bkctl.run("log", "write", "joined", "--txid", "1", "--dry-run").returncode == ExitCode.USAGE
+    read = ("log", "read", "joined", "--subscriber", "s", "--query")
+    assert bkctl.run(*read, "join(',',items[:1].payload)").returncode == ExitCode.USAGE
+    assert bkctl.run(*read, "join(',',items[].payload)").stdout == b'"1,2"\n'
+
+
 def test_impossible_sizes_create_no_stream(bkctl):
     assert bkctl.run("log", "write", "too-wide", "-E", "9", stdin=b"x\n").returncode == ExitCode.UNREACHABLE
     assert bkctl.run("log", "show", "too-wide").returncode == ExitCode.NOT_FOUND

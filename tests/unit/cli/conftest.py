@@ -56,3 +56,10 @@ def uri(tmp_path: Path, bkctl: Bkctl) -> str:
     uri = f"sqlite://{tmp_path}/metadata.db"
     assert bkctl("cluster", "init", "-u", uri).code == 0
     return uri
+
+
+@pytest.fixture(autouse=True)
+def _without_git(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Omit the commit from results, because only system tests may start Git."""
+    if not request.node.get_closest_marker("system"):
+        monkeypatch.setattr("bkctl.bench.processes._commit", lambda: None)

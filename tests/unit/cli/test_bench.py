@@ -34,13 +34,6 @@ from tests.unit.cli.results import items
 MS = 1_000_000
 
 
-@pytest.fixture(autouse=True)
-def _without_git(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Omit the commit from results, because only system tests may start Git."""
-    if not request.node.get_closest_marker("system"):
-        monkeypatch.setattr("bkctl.bench.processes._commit", lambda: None)
-
-
 class Slow:
     """Takes one entry at a time and answers at once, but for the first one of `stalls`."""
 

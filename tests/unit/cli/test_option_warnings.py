@@ -149,7 +149,7 @@ def test_a_change_on_a_terminal_asks_after_an_ambiguous_input(
     )
 
 
-@pytest.mark.parametrize("text", ["1 3\n2 3\n", "1\t3\n2\t3\n", "1,3\n2,\n", "1          3\n"])
+@pytest.mark.parametrize("text", ["1 3\n2 3\n", "1\t3\n2\t3\n", "1,3\n2,\n", "1          3\n", "1\t3\n"])
 def test_a_piped_table_is_not_a_list_of_targets(bkctl, four_bookies, monkeypatch, text):
     for ledger_id in (1, 2, 3):
         four_bookies.ledger(ledger_id, state=MetadataState.OPEN)
@@ -166,6 +166,16 @@ def test_other_layouts_remain_lists(bkctl, four_bookies, monkeypatch, text):
         four_bookies.ledger(ledger_id)
     give(monkeypatch, text)
     assert bkctl("ledger", "delete", "-", "--confirm", "3").code == 0
+
+
+def test_a_change_with_piped_ids_asks_on_the_terminal(bkctl, four_bookies, monkeypatch, tmp_path):
+    four_bookies.ledger(1)
+    give(monkeypatch, "1")
+    (tmp_path / "tty").write_text("n")
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    monkeypatch.setattr("os.ctermid", lambda: tmp_path / "tty")
+    result = bkctl("ledger", "delete", "-", "--filter", "ledger_id=2", "--confirm", "1")
+    assert (result.code, "[y/N]" in result.err) == (4, True)
 
 
 def test_all_bookies_means_all_beside_a_configuration(bkctl, uri, four_bookies, tmp_path):

@@ -17,6 +17,7 @@ from bkctl.cli.commands.log.namespace import (
     namespace_to_read,
     require_change_allowed,
 )
+from bkctl.cli.commands.log.record_counter import RecordCounter
 from bkctl.cli.confirm import confirm_option
 from bkctl.cli.context import metadata_tree, metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
@@ -245,19 +246,21 @@ async def _names(namespace: str | None, directory: str) -> list[str]:
 async def _list(namespace: str | None, directory: str) -> None:
     rows = RowWriter("LogList", _STREAM_COLUMNS, global_options(), stream=sys.stdout, empty="no streams")
     names_only = rows.needs_only("stream")
+    from_metadata = [column.key for column in _STREAM_COLUMNS if column.key not in ("records", "error")]
+    counter = None if rows.needs_only(*from_metadata) else RecordCounter(global_options().timeout_s)
     async with namespace_to_read(namespace) as logs:
         async for names in logs.store.streams(directory):
             if names_only:
                 rows.write({"stream": name} for name in names)
             for first in range(0, 0 if names_only else len(names), _STREAMS_AT_ONCE):
                 some = names[first : first + _STREAMS_AT_ONCE]
-                rows.write(await asyncio.gather(*(_stream_row(logs, name) for name in some)))
+                rows.write(await asyncio.gather(*(_stream_row(logs, name, counter) for name in some)))
             if rows.full:
                 break
     rows.end()
 
 
-async def _stream_row(logs: "LogNamespace", name: str) -> Row:
+async def _stream_row(logs: "LogNamespace", name: str, counter: RecordCounter | None) -> Row:
     from bkctl.formats.log_record import TXID_MAX
     from bkctl.streams.lock import owner_of
     from bkctl.streams.segments import first_retained
@@ -275,10 +278,8 @@ async def _stream_row(logs: "LogNamespace", name: str) -> Row:
         state = "ended"
     elif writer is not None:
         state = "written"
-    try:
-        row["records"] = await logs.positions(name).count(segments)
-    except BkctlError as error:
-        row["error"] = str(error)
+    if counter is not None:
+        row["records"], row["error"] = await counter.count(logs.positions(name), segments)
     oldest = first_retained(segments)
     return row | {
         "state": state,

@@ -1,13 +1,14 @@
 """Finds the errors of `log create`, `write` and `delete` before they change anything."""
 
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING
 
 from bkctl.cli.commands.log.namespace import namespace_to_read
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.operation_events import show_notice
-from bkctl.errors import ConflictError, NotFoundError
+from bkctl.cli.options import is_dry_run
+from bkctl.errors import BadInputError, ConflictError, NotFoundError
 
 if TYPE_CHECKING:
     from bkctl.client.replication import RequestedReplication
@@ -46,7 +47,15 @@ async def check_creation(
             if locked is not None and await logs.store.exists(locked):
                 await require_no_writer(logs, locked)
         if sizes is not None:
-            await check_placement(client, sizes, {}, show_notice)
+            await check_placement(client, sizes, {}, show_notice if is_dry_run() else None)
+
+
+async def check_txid(namespace: str | None, stream: str, txid: int) -> None:
+    """Raise BadInputError if the metadata of an existing stream already has a higher transaction id."""
+    with suppress(NotFoundError):
+        async with namespace_to_read(namespace) as logs:
+            if txid < (last := await logs.store.max_txid(stream)):
+                raise BadInputError(f"transaction id {txid} is lower than the stream's last one, {last}")
 
 
 async def require_no_writer(logs: "LogNamespace", stream: str) -> None:

@@ -8,7 +8,7 @@ import typer
 
 from bkctl.cli import confirm, quantities
 from bkctl.cli.arguments import AckQuorumSize, EnsembleSize, WriteQuorumSize, read_password
-from bkctl.cli.commands.log.checks import check_creation, check_stream_names
+from bkctl.cli.commands.log.checks import check_creation, check_stream_names, check_txid
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -114,6 +114,8 @@ def write(
     source.check_input()
     check_stream_names([stream])
     require_change_allowed(namespace)
+    if txid is not None and (is_dry_run() or take_over):
+        run(check_txid(namespace, stream, txid))
     waits = wait > 0 and "--wait" in given_options()
     if is_dry_run():
         run(check_creation(namespace, sizes, None if take_over or waits else stream))

@@ -1,0 +1,37 @@
+"""Counts the records of streams for `log list`, which must finish even if the bookies hang."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from bkctl.errors import BkctlError
+
+if TYPE_CHECKING:
+    from bkctl.formats.log_segment import LogSegment
+    from bkctl.streams.positions import Positions
+
+_RESPONSE_S = 4.0  # below a read's timeout, so that hung bookies are recognized here
+_NO_RESPONSE = "the open segment was not counted, because bookies do not respond"
+
+
+class RecordCounter:
+    """Asks the bookies for the records of open segments, until the first timeout."""
+
+    def __init__(self, command_timeout_s: float | None) -> None:
+        self._timeout_s = min(_RESPONSE_S, command_timeout_s / 3) if command_timeout_s else _RESPONSE_S
+        self._has_timed_out = False
+
+    async def count(
+        self, positions: "Positions", segments: "Sequence[LogSegment]"
+    ) -> tuple[int | None, str | None]:
+        """Return the number of records, and the error that prevented the count."""
+        if self._has_timed_out and not all(segment.completed for segment in segments):
+            return None, _NO_RESPONSE
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                return await positions.count(segments), None
+        except BkctlError as error:
+            return None, str(error)
+        except TimeoutError:
+            self._has_timed_out = True
+            return None, _NO_RESPONSE
