@@ -234,6 +234,7 @@ class BlockingPositions(_Wrapper):
     back = _blocking(Positions.back)
     at_txid = _blocking(Positions.at_txid)
     at_time = _blocking(Positions.at_time)
+    count = _blocking(Positions.count)
     count_after = _blocking(Positions.count_after)
     records_before = _blocking(Positions.records_before)
 

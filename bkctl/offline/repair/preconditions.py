@@ -65,7 +65,7 @@ def locked(currents: Iterable[Path], *, databases: Iterable[Path] = ()) -> Itera
     Raises RefusedError if another process holds one of them, or OSError.
     """
     with ExitStack() as held:
-        for directory in currents:
+        for directory in {each.resolve(): each for each in currents}.values():  # one may have two roles
             _lock(held, directory, os.O_RDONLY, fcntl.flock)
         for directory in databases:
             for path in (directory / name / "LOCK" for name in _DATABASES):

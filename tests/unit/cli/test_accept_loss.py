@@ -47,7 +47,7 @@ def cluster(shared: SmallCluster, monkeypatch: pytest.MonkeyPatch) -> SmallClust
 def typed(bkctl: Bkctl, answer: str, *words: str) -> Result:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(confirm, "_can_prompt", lambda options: True)
-        patch.setattr(confirm, "_read_answer", lambda: answer)
+        patch.setattr(confirm, "_read_answer", lambda _terminal: answer)
         return bkctl(*words)
 
 
@@ -84,7 +84,7 @@ def test_decommission_still_accepts_a_loss_with_yes(
 def test_decommission_gives_up_only_what_the_prompt_showed(
     bkctl: Bkctl, cluster: SmallCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def answer() -> str:
+    def answer(_terminal: object) -> str:
         flip(cluster, "a", 7, 8)
         return "b"
 

@@ -61,6 +61,9 @@ LINES = {
     "shell nukeexistingcluster": "shell nukeexistingcluster -p /ledgers -f",
     "shell updateBookieInLedger": "shell updateBookieInLedger -sb f -db e",
     "shell lostbookierecoverydelay": "shell lostbookierecoverydelay -s 1",
+    "shell autorecovery": "shell autorecovery -disable",
+    "shell ledgermetadata": "shell ledgermetadata -l 1 -restorefromfile {work}/1.dump",
+    "shell readledger": "shell readledger -l 1 -r",
     "shell forceauditchecks": "shell forceauditchecks -calc",
 }
 

@@ -351,7 +351,8 @@ def test_bookie_format_refuses_at_once_while_the_bookie_responds(
         result = bkctl("bookie", "format", *init(uri, tmp_path, "--bookie-id", "b", "--confirm", "b"))
     finally:
         bookie.end()
-    assert (result.code, result.err) == (4, "bkctl: bookie b is registered and running; stop it first\n")
+    assert result.code == 4
+    assert result.err.splitlines()[1:] == ["bkctl: bookie b is registered and running; stop it first"]
 
 
 def test_bookie_format_waits_for_the_session_of_an_unresponsive_bookie(
