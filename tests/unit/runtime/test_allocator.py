@@ -24,7 +24,7 @@ ctypes.CDLL(None).malloc_stats()
     [({}, 1), ({"MALLOC_ARENA_MAX": "4"}, 2), ({"GLIBC_TUNABLES": "glibc.malloc.arena_max=4"}, 2)],
 )
 def test_threads_share_an_arena_unless_the_operator_sets_a_limit(variables, arenas, monkeypatch):
-    for name in ("MALLOC_ARENA_MAX", "GLIBC_TUNABLES"):
+    for name in ("MALLOC_ARENA_MAX", "GLIBC_TUNABLES", "TEST_COVERAGE_DIR"):  # coverage starts a thread
         monkeypatch.delenv(name, raising=False)
     command = [sys.executable, "-c", PROGRAM]
     done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=True)

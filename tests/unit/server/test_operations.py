@@ -461,10 +461,15 @@ def test_reads_beyond_the_concurrency_limit_all_get_their_responses(tmp_path: Pa
             single = [a for a in answers if isinstance(a, v2.ReadResponse)]
             assert sorted(a.entry_id for a in single) == sorted([*range(500)] * 10)
             assert all(a.entry == entry(7, a.entry_id) for a in single)
-            assert server.statistics.disk_reads < 2500
             batches = [a for a in answers if isinstance(a, v2.BatchReadResponse)]
             assert {a.request_id: len(v2.unpack_records(a.records)) for a in batches} == dict.fromkeys(
                 range(400), 3
             )
+            # How many of those reads missed the cache depends on the disk's speed, but none does now.
+            disk_reads = server.statistics.disk_reads
+            wire.send(b"".join(read(7, n).encode() for n in range(500)))
+            for _ in range(500):
+                await wire.frame()
+            assert server.statistics.disk_reads == disk_reads > 0
 
     asyncio.run(scenario())
