@@ -57,10 +57,10 @@ def item_fields(expression: str) -> set[str]:
     return names if "items" in names else set()
 
 
-class _Unjoined(Functions):
+class _Unjoined(Functions):  # type: ignore[misc]  # jmespath has no annotations
     """Leaves the parts of `join` separate, so that each item's part can be found in the result."""
 
-    @signature({"types": ["string"]}, {"types": ["array"]})
+    @signature({"types": ["string"]}, {"types": ["array"]})  # type: ignore[untyped-decorator]
     def _func_join(self, _separator: str, parts: list[Any]) -> list[Any]:
         return parts
 
