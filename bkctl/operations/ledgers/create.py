@@ -1,18 +1,19 @@
 """Creates ledgers with default quorum sizes, and opens writers and readers for existing ledgers."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
+from bkctl.client.replication import RequestedReplication
 from bkctl.errors import (
-    BadInputError,
     ConflictError,
     LedgerClosedError,
+    LedgerExistsError,
     MetadataVersionError,
     UnauthorizedAccessError,
 )
-from bkctl.operations.progress import ProgressCallback, notify
+from bkctl.operations.progress import ProgressCallback, notify, warn
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Versioned
 
 if TYPE_CHECKING:
@@ -22,37 +23,6 @@ if TYPE_CHECKING:
     from bkctl.metadata.ledgers import LedgerManager
 
 T = TypeVar("T")
-
-
-ENSEMBLE_SIZE = 3  # the default, if enough bookies are writable
-
-
-@dataclass(frozen=True, slots=True)
-class Replication:
-    """Holds the ensemble size and the quorum sizes of a ledger, with E >= Qw >= Qa >= 1."""
-
-    ensemble_size: int
-    write_quorum_size: int
-    ack_quorum_size: int
-
-
-def resolve_replication(
-    ensemble: int | None, write_quorum: int | None, ack_quorum: int | None, writable_bookies: int
-) -> Replication:
-    """Fill in the sizes that are None.
-
-    E is 3, or the number of writable bookies if that is smaller. Qw equals E, and Qa is a majority of Qw.
-    Raises BadInputError unless E >= Qw >= Qa.
-    """
-    if ensemble is None:
-        ensemble = max(1, min(ENSEMBLE_SIZE, writable_bookies), write_quorum or 0, ack_quorum or 0)
-    write_quorum = max(ensemble if write_quorum is None else write_quorum, 1)
-    ack_quorum = write_quorum // 2 + 1 if ack_quorum is None else ack_quorum
-    if not ensemble >= write_quorum >= ack_quorum:
-        raise BadInputError(
-            f"need E >= Qw >= Qa, not {ensemble}, {write_quorum}, {ack_quorum}; change -E, -Q or -A"
-        )
-    return Replication(ensemble, write_quorum, ack_quorum)
 
 
 UNCLAIMED = "bkctl.unclaimed"  # this key in the custom metadata marks a ledger that has had no writer yet
@@ -87,35 +57,31 @@ class NewLedger:
         ledger_id, ledgers = self.ledger_id, client.metadata.ledgers
         if ledger_id is None or await ledgers.exists(ledger_id):
             return await self._create(client, progress, unclaimed=unclaimed)
-        if holders := await bookies_with_entries(client, ledger_id):
-            danger = (
-                f"{holders[0]} still has entries of a deleted ledger {ledger_id}, and a recovery of the new "
-                "ledger would treat them as its own"
-            )
-            if unclaimed or keep_open:
-                raise ConflictError(f"{danger}; choose another id, or run 'bkctl gc run --all --wait'")
-            notify(progress, f"{danger}; if this command is interrupted, delete the new ledger")
+        is_reused = await _check_reuse(client, ledger_id, progress, stays_open=unclaimed or keep_open)
         with ledgers.recreating(ledger_id):
             writer = await self._create(client, progress, unclaimed=unclaimed)
-        if holders:  # a garbage collection that began earlier must not delete the new entries
+        if is_reused:  # a garbage collection that began earlier must not delete the new entries
             await bookies_with_entries(client, ledger_id)
         return writer
+
+    async def check(
+        self, client: "BookKeeper", progress: ProgressCallback | None, *, stays_open: bool
+    ) -> None:
+        """Report the errors and warnings that `create` would report now, without creating the ledger."""
+        requested = RequestedReplication(self.ensemble, self.write_quorum, self.ack_quorum)
+        await check_placement(client, requested, self.custom_metadata, progress)
+        if self.ledger_id is not None:
+            if await client.metadata.ledgers.exists(self.ledger_id):
+                raise LedgerExistsError(f"ledger {self.ledger_id} already exists; choose another id")
+            await _check_reuse(client, self.ledger_id, progress, stays_open=stays_open)
 
     async def _create(
         self, client: "BookKeeper", progress: ProgressCallback | None, *, unclaimed: bool
     ) -> "LedgerWriter":
-        writable = len(await client.metadata.registration.writable())
-        sizes = resolve_replication(self.ensemble, self.write_quorum, self.ack_quorum, writable)
-        if self.ensemble is None and 0 < writable < ENSEMBLE_SIZE:
-            # The other bookies may return soon, because a metadata outage ends their sessions.
-            known = len(await client.metadata.registration.all())
-            if resolve_replication(None, self.write_quorum, self.ack_quorum, known) != sizes:
-                notify(
-                    progress,
-                    f"only {writable} of {known} bookies are writable, so the ensemble size is "
-                    f"{sizes.ensemble_size}; for a larger one, wait for the other bookies or use --ensemble",
-                )
-        return await client.create_ledger(
+        requested = RequestedReplication(self.ensemble, self.write_quorum, self.ack_quorum)
+        chosen = await requested.choose(client.metadata.registration)
+        sizes = chosen.sizes
+        writer = await client.create_ledger(
             ensemble_size=sizes.ensemble_size,
             write_quorum_size=sizes.write_quorum_size,
             ack_quorum_size=sizes.ack_quorum_size,
@@ -124,10 +90,53 @@ class NewLedger:
             custom_metadata=self.custom_metadata | ({UNCLAIMED: b""} if unclaimed else {}),
             ledger_id=self.ledger_id,
         )
+        if chosen.shortfall:
+            warn(progress, f"{chosen.shortfall}; to fail instead, use --ensemble")
+        return writer
+
+
+async def _check_reuse(
+    client: "BookKeeper", ledger_id: LedgerId, progress: ProgressCallback | None, *, stays_open: bool
+) -> bool:
+    """Return whether bookies have old entries under this id. Raises ConflictError if that is unsafe."""
+    from bkctl.operations.ledgers.reused_id import bookies_with_entries
+
+    holders = await bookies_with_entries(client, ledger_id)
+    if holders:
+        danger = (
+            f"{holders[0]} still has entries of a deleted ledger {ledger_id}, and a recovery of the new "
+            "ledger would treat them as its own"
+        )
+        if stays_open:
+            raise ConflictError(f"{danger}; choose another id, or run 'bkctl gc run --all --wait'")
+        notify(progress, f"{danger}; if this command is interrupted, delete the new ledger")
+    return bool(holders)
+
+
+async def check_placement(
+    client: "BookKeeper",
+    requested: RequestedReplication,
+    custom_metadata: Mapping[str, bytes],
+    progress: ProgressCallback | None,
+) -> None:
+    """Raise NotEnoughBookiesError if such a ledger gets no ensemble now, and report reduced sizes."""
+    from bkctl.quorum.schedule import RoundRobinSchedule
+
+    chosen = await requested.choose(client.metadata.registration)
+    sizes = chosen.sizes
+    schedule = RoundRobinSchedule(sizes.ensemble_size, sizes.write_quorum_size, sizes.ack_quorum_size)
+    await client.chooser.ensemble(schedule, custom_metadata)
+    if chosen.shortfall:
+        warn(progress, f"{chosen.shortfall}")
 
 
 async def claim_ledger(
-    ledgers: "LedgerManager", ledger_id: LedgerId, password: bytes | None
+    ledgers: "LedgerManager",
+    ledger_id: LedgerId,
+    password: bytes | None,
+    added_metadata: Mapping[str, bytes] | None = None,
+    *,
+    dry_run: bool = False,
 ) -> Versioned[LedgerMetadata]:
     """Become the only writer of a ledger that `ledger create` created, and return its metadata.
 
@@ -148,7 +157,10 @@ async def claim_ledger(
         )
     if password is not None and password != (metadata.password or b""):
         raise UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
-    rest = {key: value for key, value in metadata.custom_metadata.items() if key != UNCLAIMED}
+    if dry_run:
+        return found
+    merged = {**metadata.custom_metadata, **(added_metadata or {})}
+    rest = {key: value for key, value in merged.items() if key != UNCLAIMED}
     try:
         return await ledgers.write(ledger_id, replace(metadata, custom_metadata=rest), found.version)
     except MetadataVersionError as error:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
 from bkctl.client.reader import FIRST_ENTRY_ID
+from bkctl.client.replication import Replication, RequestedReplication
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BkctlError,
@@ -24,9 +25,9 @@ from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.operations.files import FilePath
 from bkctl.operations.ledgers.appender import EntryAppender
 from bkctl.operations.ledgers.archive import ArchivedLedger, read_archive
-from bkctl.operations.ledgers.create import attach_writer
+from bkctl.operations.ledgers.create import attach_writer, check_placement
 from bkctl.operations.metadata.recording import without_undo
-from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.operations.progress import ProgressCallback, notify, report_step, warn
 from bkctl.runtime.text import count_of
 from bkctl.runtime.threads import in_thread
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
@@ -117,6 +118,27 @@ async def import_ledgers(
     return LedgerImportResult(tuple(outcomes))
 
 
+async def check_import(
+    client: "BookKeeper",
+    source: FilePath | BinaryIO,
+    sizes: QuorumSizes,
+    progress: ProgressCallback | None,
+    *,
+    new_ids: bool,
+) -> LedgerImportResult:
+    """Verify the archive, and report which of its ledgers could not be imported now."""
+    outcomes = []
+    complete = (found for found, _ in read_archive(source) if found.complete)
+    while (found := await in_thread(next, complete, None)) is not None:
+        try:
+            await _LedgerImport(client, found, sizes, progress, new_ids=new_ids).check()
+        except BkctlError as error:
+            outcomes.append(_outcome(found, None, "failed", error))
+        else:
+            outcomes.append(_outcome(found, None, "can be imported"))
+    return LedgerImportResult(tuple(outcomes))
+
+
 class _LedgerImport:
     """Imports one ledger. After an `error`, its remaining entries are skipped."""
 
@@ -143,6 +165,21 @@ class _LedgerImport:
 
     def outcome(self) -> ImportedLedger:
         return _outcome(self._source, self._ledger_id, self._state or "failed", self.error)
+
+    async def check(self) -> None:
+        """Raise the error with which the import would begin."""
+        ledger_id, ledgers = self._source.ledger_id, self._client.metadata.ledgers
+        if not self._new_ids and await ledgers.exists(ledger_id):
+            self._check_existing(ledger_id, (await ledgers.read(ledger_id)).value)
+        else:
+            await check_placement(
+                self._client, self._replication(), self._source.metadata.custom_metadata, self._progress
+            )
+
+    def _replication(self) -> RequestedReplication:
+        metadata = self._source.metadata
+        archived = Replication(metadata.ensemble_size, metadata.write_quorum_size, metadata.ack_quorum_size)
+        return RequestedReplication(*self._sizes, archived)
 
     async def take(self, payloads: list[bytes], *, is_last: bool) -> None:
         if self.error or self._state:
@@ -175,48 +212,56 @@ class _LedgerImport:
             self._appender = EntryAppender(self._writer, None)
 
     async def _create(self, ledger_id: LedgerId | None) -> LedgerWriter:
-        metadata, (ensemble, write_quorum, ack_quorum) = self._source.metadata, self._sizes
-        if ensemble is None:
-            there = len(await self._client.metadata.registration.writable())
-            ensemble = max(min(metadata.ensemble_size, there), write_quorum or 0, ack_quorum or 0, 1)
-            if ensemble < metadata.ensemble_size:
-                notify(
-                    self._progress,
-                    f"only {count_of(there, 'bookie is', 'bookies are')} writable, so the ensemble size of "
-                    f"ledger {self._source.ledger_id} is {ensemble}",
-                )
-        if write_quorum is None:
-            write_quorum = max(min(metadata.write_quorum_size, ensemble), ack_quorum or 0)
+        metadata = self._source.metadata
+        requested = self._replication()
+        chosen = await requested.choose(self._client.metadata.registration)
+        sizes, name = chosen.sizes, f"ledger {self._source.ledger_id}"
+        if chosen.shortfall:
+            warn(self._progress, f"{name}: {chosen.shortfall}")
+        elif requested.ensemble is None and sizes.ensemble_size < metadata.ensemble_size:
+            notify(
+                self._progress,
+                f"the cluster has fewer than {metadata.ensemble_size} bookies, so the ensemble size of"
+                f" {name} is {sizes.ensemble_size}",
+            )
         return await self._client.create_ledger(
-            ensemble_size=ensemble,
-            write_quorum_size=write_quorum,
-            ack_quorum_size=ack_quorum or min(metadata.ack_quorum_size, write_quorum),
+            ensemble_size=sizes.ensemble_size,
+            write_quorum_size=sizes.write_quorum_size,
+            ack_quorum_size=sizes.ack_quorum_size,
             digest_type=metadata.digest_type or DigestType.CRC32C,
             password=metadata.password or b"",
             custom_metadata={**metadata.custom_metadata, IMPORTING_KEY: self._mark},
             ledger_id=ledger_id,
         )
 
-    async def _resume(self, ledger_id: LedgerId, found: Versioned[LedgerMetadata]) -> LedgerWriter | None:
-        """Return a writer for an existing ledger, or None if it is complete.
+    def _check_existing(self, ledger_id: LedgerId, there: LedgerMetadata) -> bool:
+        """Return whether an existing ledger has all archived entries.
 
         Raises ConflictError if it is another ledger, or if it was closed before the import finished.
         """
-        there, wanted = found.value, self._source.metadata
+        wanted = self._source.metadata
         ours = there.custom_metadata.get(IMPORTING_KEY) == self._mark
         if there.closed and (there.last_entry_id, there.length) == (wanted.last_entry_id, wanted.length):
-            if ours:
-                await self._unmark(ledger_id)
-            elif (there.password, there.ctime_ms) != (wanted.password, wanted.ctime_ms):
+            if not ours and (there.password, there.ctime_ms) != (wanted.password, wanted.ctime_ms):
                 raise ConflictError(f"another ledger has the id {ledger_id}; use --new-ids")
-            self._state = "imported" if ours else "there already"
-            return None
+            return True
         if not ours:
             raise ConflictError(f"another ledger has the id {ledger_id}; use --new-ids")
         if there.state is not MetadataState.OPEN:
             raise ConflictError(
                 f"ledger {ledger_id} was closed before its import finished; delete it, and import it again"
             )
+        return False
+
+    async def _resume(self, ledger_id: LedgerId, found: Versioned[LedgerMetadata]) -> LedgerWriter | None:
+        """Return a writer for an existing ledger, or None if it is complete. Raises ConflictError."""
+        there = found.value
+        if self._check_existing(ledger_id, there):
+            is_marked = there.custom_metadata.get(IMPORTING_KEY) == self._mark
+            if is_marked:
+                await self._unmark(ledger_id)
+            self._state = "imported" if is_marked else "there already"
+            return None
         begun = replace(there, segments=(Segment(FIRST_ENTRY_ID, there.last_segment.ensemble),))
         ledgers = self._client.metadata.ledgers
         return attach_writer(self._client, ledger_id, await ledgers.write(ledger_id, begun, found.version))

@@ -14,7 +14,7 @@ from typer.core import TyperCommand
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import confirm_option, require_changes_allowed
-from bkctl.cli.context import metadata_store, metadata_uri
+from bkctl.cli.context import configure_client_security, metadata_store, metadata_uri
 from bkctl.cli.description import emit_descriptions, emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
@@ -67,6 +67,8 @@ app.commands_of("bkctl.cli.commands.bookie.admin", "readonly", "flush", "log-lev
 
 Confirm = Annotated[str | None, confirm_option("ID", "the bookie id")]
 
+_FORMAT_COLUMNS = [Column("bookie_id"), Column("emptied"), Column("cookie_deleted")]
+
 
 class _StartCommand(TyperCommand):
     """A command that also accepts the flags of Apache BookKeeper's bookie."""
@@ -78,7 +80,7 @@ class _StartCommand(TyperCommand):
 
 
 @app.command("start", _StartCommand)
-@Traits(changes=True, dry_run=None, read_only=False, timeout=False, rows=False)
+@Traits(changes=True, dry_run=None, timeout=False, rows=False)
 def start(
     local: BookieOptions,
     force_read_only: Annotated[
@@ -129,6 +131,10 @@ def start(
     done. With --accept-missing, it runs without that directory instead. It never accepts directories with
     another bookie's data.
     """
+    if global_options().read_only:
+        raise RefusedError(
+            "--read-only forbids starting a bookie; to serve only reads, use --force-read-only"
+        )
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # else numpy starts an unused thread for each core
     from bkctl.cli.commands.bookie.replay_bar import replay_bar
     from bkctl.cli.commands.bookie.standalone import announce_standalone, choose_standalone
@@ -200,35 +206,39 @@ def check_new(loaded: "BookieSettings") -> Row:
 
 
 @app.command("format")
-@Traits(changes=True, prompts=True, one_row=True)
+@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _FORMAT_COLUMNS)
 def format_bookie(
     local: BookieOptions,
     delete_cookie: Annotated[
         bool, typer.Option("--delete-cookie", help="Delete the cookie in the metadata store, too.")
     ] = False,
     confirmed: Confirm = None,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Let --confirm delete entries that no running bookie has.")
+    ] = False,
 ) -> None:
     """Delete all data in the directories of a stopped bookie.
 
     `bkctl bookie format -c bk_server.conf --confirm b1:3181`
 
-    Afterwards only the other replicas of its entries are left. This is Apache BookKeeper's `bookieformat`.
+    Afterwards only the other replicas of its entries are left. If some entries are on no running bookie, the
+    prompt says so, and --confirm also needs --accept-loss. This is Apache BookKeeper's `bookieformat`.
 
     If the bookie is registered but does not respond, this waits up to twice its zkTimeout for the
     registration to expire.
     """
     loaded = local.load()
 
-    def confirm_format(plan: str, identity: str) -> None:
-        from bkctl.cli.shared.impact import describe_ledgers
-
-        if confirmed is None:
-            plan += run(describe_ledgers(loaded.metadata_uri, BookieId(identity)))
+    def confirm_format(plan: str, identity: str, loses_entries: bool) -> None:
+        if loses_entries and confirmed is not None and not accept_loss:
+            raise RefusedError(
+                f"nothing was deleted, because this {plan}; check the cluster with 'bkctl health', start and"
+                f" decommission {identity}, or add --accept-loss"
+            )
         confirm.confirm_destruction(plan, what="the bookie id", expected=identity, given=confirmed)
 
     row = erase_bookie(loaded, confirm_format, delete_cookie=delete_cookie)
-    columns = [Column("bookie_id"), Column("emptied"), Column("cookie_deleted")]
-    emit_sentences("BookieFormat", [row], columns, _format_sentence)
+    emit_sentences("BookieFormat", [row], _FORMAT_COLUMNS, _format_sentence)
 
 
 def _format_sentence(row: Row) -> str:
@@ -238,12 +248,14 @@ def _format_sentence(row: Row) -> str:
 
 
 def erase_bookie(
-    loaded: "BookieSettings", confirm_format: Callable[[str, str], None], *, delete_cookie: bool
+    loaded: "BookieSettings", confirm_format: Callable[[str, str, bool], None], *, delete_cookie: bool
 ) -> Row:
     """Delete the data of a stopped bookie.
 
-    `confirm_format` receives the plan and the bookie id, and raises RefusedError unless the user agrees.
+    `confirm_format` receives the plan, the bookie id, and whether last replicas may be deleted. It raises
+    RefusedError unless the user agrees.
     """
+    from bkctl.cli.shared.impact import assess_replicas
     from bkctl.operations.bookies.control import resolve_own_bookie_id
     from bkctl.operations.bookies.cookies import forget_cookie
     from bkctl.operations.bookies.stopped import erase_directories
@@ -254,7 +266,13 @@ def erase_bookie(
 
     def confirm_erasure(directories: list[str]) -> None:
         where = ", ".join(directories) or "no directory"
-        confirm_format(f"deletes all entries of bookie {identity} in {where}", identity)
+        if (loaded.tls or loaded.client_login) and (cluster := global_options().target) is not None:
+            configure_client_security(cluster, loaded)  # the check connects to the other bookies
+        replicas = run(assess_replicas(loaded.metadata_uri, identity, directories))
+        has_data = any(Path(directory, "current").is_dir() for directory in directories)
+        loses_entries = has_data and bool(replicas.last_replicas)
+        plan = f"deletes all entries of bookie {identity} in {where}; {replicas}"
+        confirm_format(plan, identity, loses_entries)
 
     directories = erase_directories(_directories(loaded), confirm_erasure)
     if delete_cookie:

@@ -3,17 +3,20 @@
 import shlex
 from typing import TYPE_CHECKING, Annotated
 
+import click
 import typer
 
 from bkctl.cli import quantities
 from bkctl.cli.arguments import Ignore
 from bkctl.cli.confirm import confirm_change, note
-from bkctl.cli.context import metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import resolve_context
+from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import is_dry_run
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
+from bkctl.config.contexts import script_environment
 from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
@@ -34,7 +37,13 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, prompts=True, dry_run="Show the order, the commands and the checks; change nothing.")
+@Traits(
+    changes=True,
+    prompts=True,
+    dry_run="Show the order, the commands and the checks; change nothing.",
+    columns=lambda: _COLUMNS,
+    plan_columns=lambda: _PLAN_COLUMNS,
+)
 def rolling_restart(
     command: Annotated[
         str,
@@ -88,7 +97,7 @@ def rolling_restart(
     BookKeeper's bookies. The auditor's bookie is last.
 
     The command runs on this machine, without a shell or a terminal. A substituted value may contain only
-    letters, digits and `_.:-`, and may not begin with a dash.
+    letters, digits and `_.:-`, and may not begin with a dash. If it runs bkctl, that works on this cluster.
 
     The first failure stops the run. Run it again, from any machine, to resume. Ctrl-C waits for a running
     command, and a second Ctrl-C ends that too.
@@ -102,7 +111,7 @@ def rolling_restart(
 
     parse_command(command)
     ignored = parse_ignored(ignore or ())
-    uri = metadata_uri() if is_dry_run() else metadata_uri_to_change()
+    uri = metadata_uri_to_plan()
     plan = run_admin(
         uri,
         lambda admin, progress: admin.plan_rolling_restart(
@@ -119,6 +128,8 @@ def rolling_restart(
         first = next((shlex.join(step.command) for step in plan.steps if step.command), command)
         confirm_change(f"restarts {count_of(len(plan.remaining), 'bookie')}, one at a time, as in: {first}")
     result = RollingRestartResult()
+    cluster = resolve_context(global_options())
+    environment = click.get_current_context().with_resource(script_environment(cluster))
     try:
         run_admin(
             uri,
@@ -127,6 +138,7 @@ def rolling_restart(
                 bookie_timeout_s=bookie_timeout_s,
                 pause_s=pause_s,
                 ignore=ignored,
+                environment=environment,
                 result=result,
                 progress=progress,
             ),

@@ -1,12 +1,14 @@
 """`bkctl log write`: reads records from its input, and appends them to a stream."""
 
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from bkctl.cli import confirm, quantities
 from bkctl.cli.arguments import AckQuorumSize, EnsembleSize, WriteQuorumSize, read_password
+from bkctl.cli.commands.log.checks import check_creation, check_stream_names, check_txid
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -15,20 +17,21 @@ from bkctl.cli.commands.log.namespace import (
 )
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
+from bkctl.cli.option_warnings import given_options
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.entry_source import EntrySource, how_to_write
 from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
+from bkctl.client.replication import RequestedReplication
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.log_record import PAYLOAD_BYTES_MAX, codec_named
-from bkctl.operations.ledgers.create import resolve_replication
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.formats.dlsn import Dlsn
     from bkctl.streams.namespace import LogNamespace
-    from bkctl.streams.recovery import LedgerShape
     from bkctl.streams.writer import LogWriter
 
 _COLUMNS = [Column("stream"), Column("records"), Column("first"), Column("last")]
@@ -56,7 +59,7 @@ AcceptLost = Annotated[
 ]
 
 
-@Traits(changes=True, prompts=True, one_row=True)
+@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _COLUMNS)
 def write(
     stream: StreamArgument,
     files: Annotated[
@@ -98,6 +101,8 @@ def write(
     A stream has one writer at a time. On a cluster without a namespace, this also creates the default one.
     """
     codec = codec_named(compression)
+    sizes = RequestedReplication(ensemble, write_quorum, ack_quorum)
+    password = read_password(None) or b""
     if entry_per is Framing.NONE:
         raise BadInputError("--entry-per none does not separate records; use line or len")
     if entry_per is Framing.FILE and not files:
@@ -107,17 +112,25 @@ def write(
         raise BadInputError(f"'{files[0]}' is one argument too many; {advice}")
     source = _RecordSource(entry_per, tuple(files or ()))
     source.check_input()
+    check_stream_names([stream])
     require_change_allowed(namespace)
+    if txid is not None and (is_dry_run() or take_over):
+        run(check_txid(namespace, stream, txid))
+    waits = wait > 0 and "--wait" in given_options()
+    if is_dry_run():
+        run(check_creation(namespace, sizes, None if take_over or waits else stream))
+    elif sizes != RequestedReplication() and not waits:  # before a stream is created or its writer is fenced
+        run(check_creation(namespace, sizes))
     stops = ", after stopping its current writer" if take_over else ""
     confirm.preview(f"appends the input to stream {stream}{stops}; a missing stream is created")
     if take_over:
         confirm.confirm_change(f"stops the program that writes stream {stream}, if there is one")
 
     async def append() -> Row:
+        from bkctl.streams.recovery import LedgerShape
         from bkctl.streams.writer import WriterOptions
 
         async with namespace_to_create_in(namespace) as logs:
-            shape = await _ledger_options(logs, ensemble, write_quorum, ack_quorum)
             return await _write(
                 logs,
                 stream,
@@ -128,7 +141,7 @@ def write(
                 wait_ms=wait * 1000,
                 accept_lost=accept_lost,
                 options=WriterOptions(codec),
-                shape=shape,
+                shape=LedgerShape(sizes.ensemble, sizes.write_quorum, sizes.ack_quorum, password),
             )
 
     row = run(append(), busy=True)
@@ -142,18 +155,6 @@ class _RecordSource(EntrySource):
     @property
     def entry_bytes_max(self) -> int:
         return PAYLOAD_BYTES_MAX
-
-
-async def _ledger_options(
-    logs: "LogNamespace", ensemble: int | None, write_quorum: int | None, ack_quorum: int | None
-) -> "LedgerShape":
-    from bkctl.streams.recovery import LedgerShape
-
-    writable = len(await logs.client.metadata.registration.writable())
-    sizes = resolve_replication(ensemble, write_quorum, ack_quorum, writable)
-    return LedgerShape(
-        sizes.ensemble_size, sizes.write_quorum_size, sizes.ack_quorum_size, read_password(None) or b""
-    )
 
 
 class _WriteTally:
@@ -217,8 +218,8 @@ async def _write(
         await writer.close()
         written.check_output()
     except BaseException as error:
-        if isinstance(error, Exception):
-            await _close_writer(writer)
+        is_interrupted = not isinstance(error, Exception)
+        await _close_writer(writer, logs.client.settings.add_timeout_ms / 1000 if is_interrupted else None)
         stored = (
             f"{count_of(written.records, 'record')}, up to {written.last}," if written.records else "nothing"
         )
@@ -250,12 +251,12 @@ async def _append(writer: "LogWriter", payloads: list[bytes], txid: int | None, 
         writer.append(payload, txid).add_done_callback(written.settled)
 
 
-async def _close_writer(writer: "LogWriter") -> None:
-    """Complete the segment after an error, so that the records written so far are readable."""
-    try:
-        await writer.close()
-    except BkctlError:
-        pass  # the caller reports the original error
+async def _close_writer(writer: "LogWriter", timeout_s: float | None) -> None:
+    """Complete the segment after an error or a signal, so that the records written so far are readable."""
+    import asyncio
+
+    with suppress(BkctlError, TimeoutError):  # the caller reports the original error
+        await asyncio.wait_for(writer.close(), timeout_s)
 
 
 def _sentence(row: Row) -> str:

@@ -124,7 +124,7 @@ def initnewcluster() -> None:
     note(f"created a cluster at {root}, instance id {row['instance_id']}")
 
 
-@Traits(changes=True)
+@Traits(changes=True, columns=lambda: _DELETION_COLUMNS)
 def deleteledger(
     ledger: Annotated[str, typer.Option("-l", "--ledgerid", metavar="LEDGER", help="The ledger.")],
     force: Annotated[bool, typer.Option("-f", "--force", help="Do not ask.")] = False,
@@ -145,7 +145,7 @@ def deleteledger(
             emit("LedgerDeletion", [{"ledger_id": ledger_id, "state": "deleted"}], _DELETION_COLUMNS)
 
 
-_DELETION_COLUMNS = [Column("ledger_id"), Column("state")]
+_DELETION_COLUMNS: list[Column] = [Column("ledger_id"), Column("state")]
 
 
 @Traits(changes=True, prompts=True)
