@@ -131,8 +131,9 @@ class BackupWriter:
     def abandon(self) -> None:
         """Delete the partial file. Repeated calls have no effect."""
         if self._new is not None:
-            with suppress(OSError):
-                self._raw.close()
+            for file in self._zipped, self._raw:
+                with suppress(OSError):
+                    file.close()
             self._new.unlink(missing_ok=True)
 
 
