@@ -386,7 +386,8 @@ def _serve(host: str, port: int, *, allow_remote: bool, is_replay: bool) -> None
     from bkctl.tui.web import ViewServer, validate_host
 
     options, address = global_options(), validate_host(host, allow_remote=allow_remote)
-    words = [word for word in options.arguments if word != "--web"]
+    # This process has checked the options. Without --web, each child would warn about --port.
+    words = ["--quiet", *(word for word in options.arguments if word != "--web")]
     child = child_bkctl(words, None if is_replay else resolve_context(options))
     os.environ.clear()  # textual-serve can only pass on the environment of this process
     os.environ.update(child.environment)
