@@ -1,6 +1,7 @@
 """Describes what depends on ledgers or on one bookie's data, for prompts and warnings."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from bkctl.cli.context import metadata_store
@@ -26,7 +27,10 @@ async def assess_replicas(uri: str, bookie_id: BookieId, directories: Sequence[s
     from bkctl.offline.cookies import version_source
     from bkctl.operations.bookies.last_replicas import find_replicas, find_replicas_on_disk
 
-    cookie = next(filter(None, (version_source(directory).cookie for directory in directories)), None)
+    cookie = None
+    for directory in directories:
+        with suppress(OSError):  # a bad sector must not prevent a format
+            cookie = cookie or version_source(directory).cookie
     async with metadata_store(uri) as store:
         with show_events() as progress:
             if cookie is not None:

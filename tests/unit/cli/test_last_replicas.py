@@ -69,3 +69,10 @@ def test_a_bookie_that_has_lost_its_own_entries_is_no_other_replica(bkctl, uri, 
             "bkctl.client.transport.channel.BookieChannel.read_lac", side_effect=DataUnknownError("x")
         ):
             assert bkctl(*words).code == ExitCode.REFUSED
+
+
+def test_an_unreadable_cookie_neither_skips_the_check_nor_prevents_the_format(bkctl, conf):
+    words = ("bookie", "format", "-c", conf, "--confirm", "b")
+    with patch("bkctl.offline.cookies.read_version_bytes", side_effect=OSError("bad sector")):
+        assert bkctl(*words).code == ExitCode.REFUSED
+        assert bkctl(*words, "--accept-loss").code == 0
