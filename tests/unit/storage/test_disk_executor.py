@@ -38,3 +38,13 @@ def test_time_in_the_queue_does_not_count_towards_the_age_of_a_job() -> None:
         end.set()
     executor.shutdown()
     assert executor.oldest_ticks == 0
+
+
+def test_a_shutdown_can_cancel_the_queued_jobs() -> None:
+    executor, thawed, ran = DiskExecutor(1, "test"), threading.Event(), []
+    running, queued = executor.submit(thawed.wait), executor.submit(ran.append, "queued")
+    eventually(running.running)
+    executor.shutdown(wait=False, cancel_futures=True)
+    thawed.set()
+    executor.shutdown()
+    assert (running.result(), queued.cancelled(), ran) == (True, True, [])

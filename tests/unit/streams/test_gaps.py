@@ -10,8 +10,10 @@ import pytest
 from bkctl.errors import (
     BookKeeperError,
     ClientClosedError,
+    CorruptDataError,
     EntryGivenUpError,
     NoSuchEntryError,
+    NoSuchLedgerOnMetadataServerError,
     NotFoundError,
     ReadError,
     RecordsGoneError,
@@ -19,11 +21,13 @@ from bkctl.errors import (
 )
 from bkctl.formats import loss_record
 from bkctl.formats.dlsn import Dlsn
+from bkctl.formats.log_segment import LogSegment
 from bkctl.quorum.reads import Entry
 from bkctl.streams.impact import Impact, impact_of
 from bkctl.streams.namespace import LogNamespace
 from bkctl.streams.reader import LogReader
 from bkctl.streams.reader_state import Gap
+from bkctl.streams.segments import sorted_segments
 from bkctl.streams.start import NEWEST, AtTime, AtTxid
 from tests.sim.streams.fault_free import play
 from tests.sim.streams.ledgers import SimReader
@@ -337,3 +341,27 @@ def test_the_impact_counts_the_unread_records_of_each_subscriber() -> None:
         return await impact_of(logs.positions("s"), segments, subscribers, at[7])
 
     assert play(program) == Impact(6, {"behind": 4})
+
+
+@pytest.mark.parametrize("is_truncated", [True, False])
+def test_a_deleted_ledger_counts_as_truncation_only_if_its_segment_is_truncated_soon(
+    is_truncated: bool,
+) -> None:
+    async def program(logs: LogNamespace) -> list[int]:
+        at = await fill(logs)
+        reader = await logs.reader("s")
+        await reader._client.delete_ledger(1)
+        reading = asyncio.create_task(take(reader))
+        await asyncio.sleep(0.2)
+        if is_truncated:
+            await logs.truncate("s", at[4])
+        return await reading
+
+    with pytest.raises(RecordsGoneError if is_truncated else NoSuchLedgerOnMetadataServerError):
+        play(program)
+
+
+@pytest.mark.parametrize("following", [1, 3])
+def test_a_repeated_or_missing_segment_number_is_corruption(following: int) -> None:
+    with pytest.raises(CorruptDataError, match=f"not in sequence: {following} follows 1"):
+        sorted_segments([LogSegment(8, following, 2), LogSegment(7, 1, 1)])

@@ -140,6 +140,16 @@ async def test_two_immediate_requests_each_get_their_own_response() -> None:
     await _closed(link)
 
 
+async def test_nothing_is_written_to_a_transport_that_is_closing() -> None:
+    link, transport = _connected()
+    response = link.request(*link.machine.read_entries(1, [7]), 5_000)
+    transport.is_closing = lambda: True
+    link.flush()
+    assert transport.data == b""
+    await _closed(link)
+    assert isinstance(response.exception(), ClientClosedError)
+
+
 def _connected() -> tuple[BookieConnection[ClientConnectionV2], _Sent]:
     async def never() -> BookieTarget:
         raise AssertionError(await asyncio.Future())
