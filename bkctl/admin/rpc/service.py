@@ -234,12 +234,12 @@ class AdminService:
         return server.scrubber
 
     async def get_retained_ledgers(self, _request: pb.GetRetainedLedgersRequest) -> pb.RetainedLedgers:
-        retained = self._serving().guard.releasable
+        retained = self._serving().retained.releasable
         return pb.RetainedLedgers(count=len(retained), ledger_ids=retained[:_RETAINED_IDS_MAX].tolist())
 
     async def release_ledgers(self, request: pb.ReleaseLedgersRequest) -> pb.GcStatus:
         server = self._serving()
-        await server.guard.release(request.count)
+        await server.deletions.release(request.count)
         return gc_message(server.collector.status())
 
     async def set_read_only(self, request: pb.SetReadOnlyRequest) -> pb.Mode:

@@ -27,6 +27,7 @@ from bkctl.formats.entry import Digester
 from bkctl.formats.index import entry_key
 from bkctl.formats.journal import JournalRecord, RecordKind
 from bkctl.formats.small_files import LogMark
+from bkctl.server.rollback.deletions import Deletions
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_record import read_copy
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
@@ -171,14 +172,14 @@ class JournalRetention:
         """Check soon which files are still needed."""
         self._wake.set()
 
-    async def run(self, guard: StoreGuard) -> None:
+    async def run(self, deletions: Deletions) -> None:
         """Release files on request, and at growing intervals while any remain, until cancelled."""
         interval_s = _CHECK_S_MIN
         while True:
             self._wake.clear()
             remaining = True
             try:
-                remaining = await self.release(guard)
+                remaining = await self.release(deletions)
             except (BkctlError, OSError) as error:
                 log.warning("cannot release the retained journal files, retrying: %s", error)
             with suppress(TimeoutError):
@@ -186,13 +187,13 @@ class JournalRetention:
                     await self._wake.wait()
             interval_s = _CHECK_S_MIN if self._wake.is_set() else min(2 * interval_s, _CHECK_S_MAX)
 
-    async def release(self, guard: StoreGuard) -> bool:
+    async def release(self, deletions: Deletions) -> bool:
         """Delete the files that are not needed, and return whether any remain. Raises BkctlError, OSError."""
         needed: set[tuple[int, int]] = set()
         files = await run_in(self._pool, list_retained, self._fs, self._journals, on_cancel=Cancel.ABANDON)
         self.file_counts = counts = Counter(file.number for file in files)
         for file in files:
-            if await self._is_needed(file, guard):
+            if await self._is_needed(file, deletions):
                 needed.add((file.number, file.offline_ms))
             else:
                 with suppress(FileNotFoundError):
@@ -211,7 +212,7 @@ class JournalRetention:
                 with suppress(FileNotFoundError):
                     await run_in(self._pool, self._fs.unlink, path, on_cancel=Cancel.ABANDON)
 
-    async def _is_needed(self, file: RetainedJournal, guard: StoreGuard) -> bool:
+    async def _is_needed(self, file: RetainedJournal, deletions: Deletions) -> bool:
         if file.number in self._record().numbers(ServiceState.ONLINE):
             return False
         if (ledger_ids := self._ledgers.get(file)) is None:
@@ -223,8 +224,9 @@ class JournalRetention:
             self._ledgers[file] = ledger_ids
         if not ledger_ids:
             return False
-        if not guard.may_delete:
+        if not deletions.may_delete:
             return True
+        guard = deletions.guard
         await guard.verify()
         for ledger_id in ledger_ids:
             if await _needs_replica(LedgerId(ledger_id), guard):

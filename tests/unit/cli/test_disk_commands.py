@@ -104,10 +104,10 @@ def test_health_reports_retained_journal_files_until_they_are_released(site: Sit
     server = site.bookie.server
     site.take_first_offline()
     site.bookie.call(server.directories.retention.retain(0, [LogMark(0, 0)]))
-    assert site.bookie.call(server.directories.retention.release(server.guard))
+    assert site.bookie.call(server.directories.retention.release(server.deletions))
     assert f" for {site.first}" in site("health", "--filter", "code=JOURNAL_FILES_RETAINED", "-o", "json").out
     assert site("ledger", "delete", "0", "--confirm", "1").code == 0
-    assert not site.bookie.call(server.directories.retention.release(server.guard))
+    assert not site.bookie.call(server.directories.retention.release(server.deletions))
     assert "JOURNAL_FILES_RETAINED" not in site("health", "-o", "json").out
 
 

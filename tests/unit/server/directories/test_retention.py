@@ -142,7 +142,7 @@ async def test_the_old_disk_is_completed_after_an_empty_one_was_tried(site):
         old = site.replace_disk(1)
         await server.directory_manager.bring_online(1)
         assert await stored(server) == [UNKNOWN, ENTRIES[1]]
-        assert await server.directories.retention.release(server.guard)
+        assert await server.directories.retention.release(server.deletions)
         await fail(site, server)
         site.disks[1].rename(site.root / "spare")
         old.rename(site.disks[1])
@@ -166,15 +166,15 @@ async def test_files_are_released_when_no_ledger_needs_them(site, moved):
         await fail(site, server)
         await server.flush()
         marker = await eventually_async(lambda: store.underreplication.read_versioned_marker(7))
-        assert await retention.release(server.guard)
+        assert await retention.release(server.deletions)
         if moved:
             elsewhere = replace(CLOSED, segments=(Segment(0, ("bookie-2",)),))
             await store.ledgers.write(7, elsewhere, (await store.ledgers.read(7)).version)
-            assert await retention.release(server.guard)
+            assert await retention.release(server.deletions)
             await store.underreplication.unmark(7, marker.version)
         else:
             await store.ledgers.delete(7)
-        await retention.release(server.guard)
+        await retention.release(server.deletions)
         assert retained(site) == []
 
 
@@ -268,18 +268,19 @@ async def test_files_are_kept_while_their_use_cannot_be_determined(site, cause):
     retention = JournalRetention(
         site.fs, pool, pool, [site.root / "journal"], lambda: server.directories.record
     )
-    guard = AsyncMock(may_delete=cause != "deletion disabled")
+    deletions = AsyncMock(may_delete=cause != "deletion disabled")
+    guard = deletions.guard
     guard.history.record.restore_ids = ()
     deleted = guard.store.ledgers.read.side_effect = NoSuchLedgerOnMetadataServerError("deleted")
     if cause == "unreadable file":
         site.fs.dead.add("bkctl-retained")
     elif cause == "corrupt metadata":
         guard.store.ledgers.read.side_effect = MetadataSerializationError("corrupt")
-    assert await retention.release(guard)
+    assert await retention.release(deletions)
     assert retained(site)
     site.fs.dead.clear()
-    guard.may_delete, guard.store.ledgers.read.side_effect = True, deleted
-    assert not await retention.release(guard)
+    deletions.may_delete, guard.store.ledgers.read.side_effect = True, deleted
+    assert not await retention.release(deletions)
     assert not retained(site)
 
 
