@@ -2,7 +2,7 @@
 
 A bookie can miss a fence if it was formatted and kept its address, or was unavailable during a ledger
 recovery. It would then acknowledge adds from the old writer that no reader will ever see (upstream issue
-4812). After each startup, a ledger's first normal add therefore waits until the bookie has read the ledger's
+4812). After each startup, a ledger's first normal add therefore waits while the bookie reads the ledger's
 metadata.
 
 An entry *belongs here* if its write set includes this bookie and its segment is closed, so that the write set
@@ -16,7 +16,7 @@ For all other entries, the metadata decides:
 | OPEN, this bookie in its last ensemble or announced as its spare | accepted; later adds are not checked |
 | OPEN, this bookie not in its last ensemble | EIO, so that a legitimate writer changes its ensemble |
 | IN_RECOVERY, CLOSED or deleted | EFENCED |
-| no response in time | accepted if the bookie knows all fences (see `fence_lookup`), otherwise EIO |
+| no response in time | accepted if the bookie knows all fences (see `fence_lookup`); otherwise it waits |
 
 If the ledger is fenced or in limbo on this bookie, every add is checked, and only entries that belong here
 are accepted.
@@ -70,7 +70,7 @@ class AddVerdict:
 
 
 ACCEPT_ALL = AddVerdict()
-"""The verdict that accepts all normal adds."""
+"""The verdict that accepts all normal adds, unless the ledger is fenced or in limbo on this bookie."""
 
 VerdictCallback = Callable[[AddVerdict], None]
 """Receives the verdict once it is known. It is called once, on the event loop."""
@@ -92,6 +92,13 @@ class FenceCheckPendingError(Exception):
         self.ledger_id = ledger_id
 
 
+def accepts_writer(metadata: LedgerMetadata, bookie_id: BookieId) -> bool:
+    """Return whether the ledger is open, and its writer may send new entries to this bookie."""
+    if metadata.state is not MetadataState.OPEN:
+        return False
+    return bookie_id in metadata.last_segment.ensemble or is_announced(metadata, bookie_id)
+
+
 def decide_verdict(ledger_id: LedgerId, metadata: LedgerMetadata | None, bookie_id: BookieId) -> AddVerdict:
     """Decide which normal adds `bookie_id` may accept. `metadata` is None if the ledger was deleted.
 
@@ -102,7 +109,7 @@ def decide_verdict(ledger_id: LedgerId, metadata: LedgerMetadata | None, bookie_
     rejection: BookKeeperError | None = None
     if metadata.state is not MetadataState.OPEN:
         rejection = LedgerFencedError(f"ledger {ledger_id} is {metadata.state.name}")
-    elif bookie_id not in metadata.last_segment.ensemble and not is_announced(metadata, bookie_id):
+    elif not accepts_writer(metadata, bookie_id):
         rejection = WriteError(f"{bookie_id} is not in the last ensemble of ledger {ledger_id}")
     finished = tuple(
         (segment.first_entry_id, end, BookieIndex(segment.ensemble.index(bookie_id)))

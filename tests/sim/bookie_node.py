@@ -35,6 +35,7 @@ from bkctl.server.fence_check import (
     decide_verdict,
 )
 from bkctl.server.integrity.preboot_check import LossAction, apply_loss_action, loss_action_for
+from bkctl.server.known_fences import KnownFences, OldLedgers
 from bkctl.server.requests.missing_entry import check_not_limbo, missing_entry_error
 from bkctl.server.requests.reads import LAST_ENTRY, ReadProcessor
 from bkctl.server.requests.v2 import RequestProcessor
@@ -286,6 +287,8 @@ class BookieNode:
             **WITHOUT_HISTORY,
         )
         bookie.node = self
+        if self.check_first_adds:
+            self._scan()
         return bookie
 
     def _look_up(self, ledger_id: LedgerId, then: VerdictCallback) -> None:
@@ -301,26 +304,44 @@ class BookieNode:
         def on_metadata(current: Versioned[LedgerMetadata] | None) -> None:
             respond(decide_verdict(ledger_id, None if current is None else current.value, self.bookie_id))
 
-        def ask() -> None:
-            if self.registered:
-                self.metadata.read(on_metadata, lambda: self.world.after(5 * MS, ask))
-
-        def late() -> None:
-            descriptor = self.storage.ledger(ledger_id)
-            if (
-                waiting
-                and incarnation == 1
-                and (descriptor is None or not (descriptor.fenced or descriptor.limbo))
-            ):
+        def overdue() -> None:
+            if waiting and self.incarnation == incarnation and self._fences.suffice_for(ledger_id):
                 self.world.covered["first add accepted early"] += 1
-                respond(ACCEPT_ALL)  # no ledger is older than the first incarnation
+                respond(ACCEPT_ALL)
 
         self.world.covered["first add checked"] += 1
+        self._read_metadata(on_metadata, lambda: waiting)
+        self.world.after(15 * MS, overdue)
+        self.world.after(60 * MS, overdue)
+
+    def _scan(self) -> None:
+        """Gather the evidence of `StartupScan`. No ledger is older than the first incarnation."""
+        fences = self._fences = KnownFences(self.bookie_id, self.storage)
+        if self.incarnation == 1:
+            fences.old = OldLedgers()
+            return
+
+        def on_metadata(current: Versioned[LedgerMetadata] | None) -> None:
+            fences.old = OldLedgers()
+            if current is not None:
+                fences.old.extend([self.ledger_id])
+                fences.note_metadata(self.ledger_id, current.value)
+
+        self._read_metadata(on_metadata, lambda: True)
+
+    def _read_metadata(self, then: Callable[[Any], None], is_wanted: Callable[[], bool]) -> None:
+        """Read the ledger's metadata, and retry for as long as this incarnation wants it."""
+        incarnation = self.incarnation
+
+        def ask() -> None:
+            if self.incarnation != incarnation or not self.up or not is_wanted():
+                return
+            if self.registered:
+                self.metadata.read(then, lambda: self.world.after(5 * MS, ask))
+            else:
+                self.world.after(20 * MS, ask)
+
         ask()
-        self.world.after(15 * MS, late)
-        self.world.after(
-            60 * MS, lambda: respond(AddVerdict(WriteError("the metadata store does not respond")))
-        )
 
     def request_checkpoint(self) -> None:
         """Do nothing, because this bookie never flushes its cache."""

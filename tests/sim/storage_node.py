@@ -194,8 +194,9 @@ class StorageNode:
             self.acked[ledger_id, entry_id] = entry
 
         peer = _Peer(durable)
+        replaces = len(self.sent[ledger_id, entry_id]) > 1  # only a recovery add may do that
         taken = self.bookie.add_entry(
-            peer, KEY, entry, b"ok", recovery=False, high_priority=False, deferred_sync=False
+            peer, KEY, entry, b"ok", recovery=replaces, high_priority=False, deferred_sync=False
         )
         assert taken, "the test adds more than a cache holds"
 

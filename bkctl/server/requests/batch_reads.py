@@ -12,6 +12,7 @@ from bkctl.formats.request_v2 import BATCH_READ_RESPONSE, first_records
 from bkctl.server.bookie import Bookie
 from bkctl.server.requests.connection_memory import GrowingReservation
 from bkctl.server.requests.missing_entry import missing_entry_error
+from bkctl.server.requests.read_errors import disk_error
 from bkctl.server.requests.reads import LAST_ENTRY, ReadPeer, ReadProcessor
 from bkctl.storage.directory_storage import LedgerDescriptor
 
@@ -118,7 +119,7 @@ class BatchReads:
                 directory, directory.load_records, ledger_id, entry_id, count, bytes_max
             )
         except (OSError, CorruptDataError) as error:
-            raise ReadError(str(error)) from error
+            raise disk_error(f"entry {entry_id} of ledger {ledger_id}", error) from error
         self._bookie.statistics.disk_reads += loaded[1]
         self._reads.throttle.served(peer, began_ns)
         return loaded

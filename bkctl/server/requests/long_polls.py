@@ -60,9 +60,16 @@ class LongPolls:
         self._step_due = False
 
     def begin(self, peer: ReadPeer, request: pb.Request) -> None:
-        """Register a long poll. Raises TooManyRequestsError if there is no memory for it."""
+        """Register a long poll.
+
+        If there is no memory for it, it expires at once, because an error would end a DistributedLog reader.
+        bkctl's client gets TooManyRequestsError instead, on which it backs off.
+        """
         if not peer.account.wait():
-            raise TooManyRequestsError("too many long polls are waiting")
+            if peer.identified:
+                raise TooManyRequestsError("too many long polls are waiting")
+            self._respond(peer, request, False)
+            return
         poll = _Poll(self, peer, request)
         self._polls.setdefault(peer, {})[poll] = None
         self._waiters.add(request.readRequest.ledgerId, poll.waiter)

@@ -19,23 +19,21 @@ from weakref import WeakKeyDictionary
 from bkctl.errors import (
     BookKeeperError,
     CorruptDataError,
-    DataUnknownError,
     NoSuchEntryError,
     NoSuchLedgerError,
-    ReadError,
     WriteOnReadOnlyBookieError,
 )
 from bkctl.formats.availability import encode_ids
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
 from bkctl.formats.index import ENTRY_KEY_BYTES
 from bkctl.formats.record_scan import has_crc
-from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.bookie import Bookie, Peer
-from bkctl.server.denial_check import DenialCheck
+from bkctl.server.denial_check import DenialCallback, DenialCheck
 from bkctl.server.requests.add_coalescer import CoalescingState
-from bkctl.server.requests.connection_memory import ConnectionMemory
+from bkctl.server.requests.connection_memory import POLL_BYTES, ConnectionMemory
 from bkctl.server.requests.directory_reads import DirectoryReads
 from bkctl.server.requests.missing_entry import check_not_limbo, missing_entry_error, no_such_entry_error
+from bkctl.server.requests.read_errors import disk_error, must_time_out
 from bkctl.server.requests.read_throttle import ReadThrottle, ThrottleState
 from bkctl.storage.directory_storage import UNBOUNDED, DirectoryStorage, LedgerDescriptor, NotLoadedError
 from bkctl.storage.gc.source_check import detect_digest
@@ -93,7 +91,7 @@ class ReadProcessor:
     """Serves read requests of all protocol versions. `share` configures the `ReadThrottle`.
 
     Without `denials`, a fencing read is denied an entry whatever the ledger's metadata says. A disk read
-    fails after `timeout_s`.
+    fails after `timeout_s`. Where a method raises ReadError, a temporary cause raises TooManyRequestsError.
     """
 
     def __init__(
@@ -155,23 +153,14 @@ class ReadProcessor:
         self, peer: ReadPeer, ledger_id: int, entry_id: int, master_key: bytes, respond: ReadCallback
     ) -> None:
         """Fence the ledger, and `read` once the fence is durable."""
-        checked = partial(self._respond_to_fencing_read, peer, ledger_id, entry_id, master_key, respond)
+        checked = partial(self.respond_to_fencing_read, peer, ledger_id, entry_id, master_key, respond)
         fence = partial(self._bookie.fence, ledger_id, master_key)
         try:
             peer.account.until(fence, partial(self.read, peer, ledger_id, entry_id, checked))
         except BookKeeperError as error:
             checked(error.with_traceback(None))
 
-    async def fencing_read_error(
-        self, peer: ReadPeer, ledger_id: int, entry_id: int, master_key: bytes, error: BookKeeperError
-    ) -> BookKeeperError:
-        """Return the error to send for a fencing read that has failed with `error`."""
-        result: asyncio.Future[BookKeeperError] = asyncio.get_running_loop().create_future()
-        respond = partial(_settle, result, error=None)
-        self._respond_to_fencing_read(peer, ledger_id, entry_id, master_key, respond, error)
-        return await result
-
-    def _respond_to_fencing_read(
+    def respond_to_fencing_read(
         self,
         peer: ReadPeer,
         ledger_id: int,
@@ -180,21 +169,20 @@ class ReadProcessor:
         respond: ReadCallback,
         result: bytes | BookKeeperError,
     ) -> None:
-        is_denial = isinstance(result, NoSuchEntryError | NoSuchLedgerError)
-        if self._denials is None or peer.identified or not is_denial:
+        """Pass the result of a fencing read to `respond`, after the precautions for the Java client."""
+        if isinstance(result, bytes) or peer.identified:
             respond(result)
-            return
-
-        def checked(unknown: DataUnknownError | None) -> None:
-            peer.account.release(_TASK_BYTES)
-            respond(unknown or result)
-
-        # Not through `spawn`, whose limit would pause the peer's adds while the store is slow.
-        peer.account.hold(_TASK_BYTES)
-        just_deleted = self._bookie.recent_deletions.includes(ledger_id, master_key)
-        self._denials.check(
-            peer.remote_address, LedgerId(ledger_id), entry_id, checked, just_deleted=just_deleted
-        )
+        elif self._denials is not None and isinstance(result, NoSuchEntryError | NoSuchLedgerError):
+            self._denials.check(
+                peer.remote_address,
+                LedgerId(ledger_id),
+                entry_id,
+                result,
+                _charge_until_checked(peer.account, respond),
+                just_deleted=self._bookie.recent_deletions.includes(ledger_id, master_key),
+            )
+        elif not must_time_out(result):
+            respond(result)
 
     def cached(self, descriptor: LedgerDescriptor, entry_id: int) -> bytes | None:
         """Return the entry if it is in memory. Raises NoSuchEntryError if the ledger is known to be empty."""
@@ -322,7 +310,8 @@ class ReadProcessor:
             size_bytes = sum(map(len, found))
             if size_bytes <= expected_bytes or account.has_capacity(size_bytes):
                 account.response_bytes = max(2 * size_bytes, account.response_bytes // 2)
-                peer.send_pieces(found)
+                if found:
+                    peer.send_pieces(found)
                 return
             expected_bytes = size_bytes
             del found  # free the memory while waiting
@@ -402,7 +391,7 @@ class ReadProcessor:
                 elif cached is None:
                     results[number] = unknown.get(number) or no_such_entry_error(ledger_id, entry_id)
                 elif not isinstance(cached, NotLoadedError):
-                    results[number] = ReadError(str(cached))
+                    results[number] = disk_error(f"entry {entry_id} of ledger {ledger_id}", cached)
         return results
 
     async def entry(self, descriptor: LedgerDescriptor, entry_id: int) -> bytes:
@@ -425,7 +414,7 @@ class ReadProcessor:
             try:
                 descriptor.last_entry_id = await self.run(directory, load, descriptor.ledger_id)
             except (OSError, CorruptDataError) as error:
-                raise ReadError(f"last entry of ledger {descriptor.ledger_id}: {error}") from error
+                raise disk_error(f"last entry of ledger {descriptor.ledger_id}", error) from error
         last = _last_entry_id(descriptor)
         assert last is not None
         return last
@@ -457,7 +446,7 @@ class ReadProcessor:
         try:
             digest = await self.run(directory, detect_digest, directory, descriptor.ledger_id)
         except (OSError, CorruptDataError) as error:
-            raise ReadError(f"first entry of ledger {descriptor.ledger_id}: {error}") from error
+            raise disk_error(f"first entry of ledger {descriptor.ledger_id}", error) from error
         return int(lac) if digest is None and lac <= entry_id else -1
 
     async def availability(self, ledger_id: int) -> bytes:
@@ -476,7 +465,7 @@ class ReadProcessor:
             if descriptor.directory.corruption.report_index(error, ledger_id):
                 # As for an offline directory, so that replication workers replace this bookie.
                 raise WriteOnReadOnlyBookieError(f"entries of ledger {ledger_id}: {error}") from error
-            raise ReadError(f"entries of ledger {ledger_id}: {error}") from error
+            raise disk_error(f"entries of ledger {ledger_id}", error) from error
         synced = asyncio.Event()
         self._bookie.force(ledger_id, synced.set)
         await synced.wait()
@@ -501,6 +490,24 @@ def drop_after_error(peer: ReadPeer, error: BaseException) -> None:
     peer.drop()
 
 
+def _charge_until_checked(account: ConnectionMemory, respond: ReadCallback) -> DenialCallback:
+    """Charge memory for a denial that waits for the metadata store, and return its completion.
+
+    It uses the budget of long polls first, because the budget of requests would pause the peer's adds.
+    """
+    release: Callable[[], None] = account.waited
+    if not account.wait():
+        account.hold(POLL_BYTES)
+        release = partial(account.release, POLL_BYTES)
+
+    def checked(error: BookKeeperError | None) -> None:
+        release()
+        if error is not None:
+            respond(error)
+
+    return checked
+
+
 def _settle(future: asyncio.Future[Any], result: object, error: BaseException | None) -> None:
     if future.cancelled():
         return
@@ -523,12 +530,3 @@ def _last_entry_id(descriptor: LedgerDescriptor) -> int | None:
         if indexed is None
         else max(indexed, descriptor.directory.cached_last_entry(descriptor.ledger_id))
     )
-
-
-def v2_rc(error: BookKeeperError) -> int:
-    """Return the v2 result code of `error`.
-
-    Java v2 clients close the connection on the unknown code 107.
-    """
-    code = code_of_error(error)
-    return (ResultCode.EIO if code is ResultCode.EUNKNOWNLEDGERSTATE else code).rc

@@ -23,7 +23,8 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.fence_check import FenceCheckPendingError
 from bkctl.server.requests.batch_reads import BatchReads
 from bkctl.server.requests.plain_reads import PlainReads
-from bkctl.server.requests.reads import ReadPeer, ReadProcessor, v2_rc
+from bkctl.server.requests.read_errors import v2_rc
+from bkctl.server.requests.reads import ReadPeer, ReadProcessor
 from bkctl.server.requests.rejection_log import RejectionLog
 from bkctl.server.requests.v3 import RequestProcessorV3
 from bkctl.types import LedgerId
@@ -136,6 +137,7 @@ class RequestProcessor:
     def forget(self, peer: ReadPeer) -> None:
         """Cancel the waiting requests of a peer that has disconnected."""
         self._v3.forget(peer)
+        self._bookie.overwrites.forget_peer(peer)
 
     def _handle_v3(
         self, peer: ReadPeer, buffer: bytearray, view: memoryview, start: int, stop: int, end: int
@@ -206,7 +208,7 @@ class RequestProcessor:
         ledger_id, entry_id = request.ledger_id, request.entry_id
 
         def respond(result: bytes | BookKeeperError) -> None:
-            rc, entry = (0, result) if isinstance(result, bytes) else (v2_rc(result), b"")
+            rc, entry = (0, result) if isinstance(result, bytes) else (_read_rc(peer, request, result), b"")
             peer.send(v2.ReadResponse(rc, ledger_id, entry_id, entry, request.version).encode())
 
         try:
@@ -221,7 +223,6 @@ class RequestProcessor:
     async def _batch_read(
         self, peer: ReadPeer, request: v2.BatchReadRequest, bytes_max: int, held_bytes: int
     ) -> list[bytes]:
-        rc, records = 0, list[bytes]()
         try:
             _check_version(request.version)
             if request.flags & v2.FENCING:
@@ -231,14 +232,30 @@ class RequestProcessor:
             )
         except BookKeeperError as error:
             self._bookie.statistics.reads.count_failure(error)
-            rc = v2_rc(error)
-            if request.flags & v2.FENCING:
+            reject = partial(_reject_batch, peer, request)
+            if request.flags & v2.FENCING:  # its wait for the metadata store must not occupy this task
                 asked = request.ledger_id, request.entry_id, request.master_key or b""
-                rc = v2_rc(await self.reads.fencing_read_error(peer, *asked, error))
-        response = v2.BatchReadResponse(
-            rc, request.ledger_id, request.entry_id, request.request_id, version=request.version
-        )
-        return [response.encode_head(sum(map(len, records))), *records]
+                self.reads.respond_to_fencing_read(peer, *asked, reject, error.with_traceback(None))
+            else:
+                reject(error)
+            return []
+        return [_batch_head(request, 0, sum(map(len, records))), *records]
+
+
+def _batch_head(request: v2.BatchReadRequest, rc: int, records_bytes: int) -> bytes:
+    response = v2.BatchReadResponse(
+        rc, request.ledger_id, request.entry_id, request.request_id, version=request.version
+    )
+    return response.encode_head(records_bytes)
+
+
+def _reject_batch(peer: ReadPeer, request: v2.BatchReadRequest, error: bytes | BookKeeperError) -> None:
+    assert isinstance(error, BookKeeperError)
+    peer.send(_batch_head(request, _read_rc(peer, request, error), 0))
+
+
+def _read_rc(peer: ReadPeer, request: v2.ReadRequest | v2.BatchReadRequest, error: BookKeeperError) -> int:
+    return v2_rc(error, identified=peer.identified, fencing=bool(request.flags & v2.FENCING))
 
 
 def _check_version(version: int) -> None:

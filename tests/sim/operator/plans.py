@@ -46,6 +46,7 @@ class Plan:
 
     `lost_replies` is the share of metadata writes whose response is lost. With `maintenance`, the steps are
     those of `MaintenanceSimulation`, and with a number of `shards`, those of `ShardSimulation`.
+    Otherwise they are those of `OutageSimulation`.
     """
 
     seed: int
@@ -354,6 +355,40 @@ class _ShardGenerator(_Generator):
         return self.one(self.random_commands, self.random_commands, dangerous)()
 
 
+class _OutageGenerator(_Generator):
+    """Its store becomes unreachable after bookies have restarted, or have lost their fences."""
+
+    def write(self, name: str = "A") -> str:
+        return f"write {name} {self.quorums} {self.one(0, 1, 3)}"
+
+    def outage(self) -> str:
+        return f"outage {self.one('pause', 'pause', 'expire')}"
+
+    def anything(self) -> str:
+        bookie = self.one(self.member(), self.bookie())
+        return self.one(
+            self.write("B"), "add A 1", "close B", "recover A", "recover B", "delete B", "gc", self.outage(),
+            f"restart {bookie}", f"crash {bookie}", "start", f"replace_disks {bookie}", f"move {bookie}",
+        )  # fmt: skip
+
+    def outage_after_restarts(self) -> list[str]:
+        rolling = [f"restart b{number}" for number in range(self.bookies)]
+        replaced = ["restart A.other", f"crash {self.member()}", "add A 1", "start"]
+        restarts = self.one(["restart all"], rolling, replaced, [f"restart {self.member()}"])
+        return [self.write(), *restarts, *self.one([], [self.write("B")]), self.outage()]
+
+    def outage_after_lost_fences(self) -> list[str]:
+        """Replace the disks of fenced bookies. After a move, the metadata no longer shows their loss."""
+        moved = self.one([], ["move A.0"], ["move A.0", "move A.1"])
+        lost = f"replace_disks {self.one('A.other', 'A.other', self.member())}"
+        return [self.write(), "recover A", *moved, lost, *self.one([], ["restart all"]), self.outage()]
+
+    def varied(self, lines: list[str]) -> list[Step]:
+        """Leave the outages unchanged, because they hold and release the processes themselves."""
+        steps = super().varied(lines)
+        return [Step(step.verb, step.words) if step.verb == "outage" else step for step in steps]
+
+
 PROFILES: dict[str, Callable[..., list[str]]] = {
     make.__name__.replace("_", " "): make
     for make in (
@@ -377,6 +412,8 @@ PROFILES: dict[str, Callable[..., list[str]]] = {
         _ShardGenerator.shards_before_a_new_disk,
         _ShardGenerator.random_commands_on_shards,
         _ShardGenerator.young_ledgers_return,
+        _OutageGenerator.outage_after_restarts,
+        _OutageGenerator.outage_after_lost_fences,
     )
 }
 
@@ -395,6 +432,8 @@ def plan_of(seed: int, profile: str | None = None) -> Plan:
     maintenance = PROFILES[profile] in vars(_MaintenanceGenerator).values()
     if maintenance:
         generator: _Generator = _MaintenanceGenerator(seed)
+    elif PROFILES[profile] in vars(_OutageGenerator).values():
+        generator = _OutageGenerator(seed)
     else:
         generator = _ShardGenerator(seed) if profile in _SHARD_PROFILES else _Generator(seed)
     steps = generator.varied(PROFILES[profile](generator))

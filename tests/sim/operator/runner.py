@@ -17,6 +17,7 @@ from bkctl.operations.bookies import decommission
 from bkctl.operations.metadata import undo_log
 from bkctl.operations.metadata.changes import RecordedChange
 from tests.sim.operator.maintenance import MaintenanceSimulation
+from tests.sim.operator.outages import OutageSimulation
 from tests.sim.operator.plans import Plan
 from tests.sim.operator.shard_simulation import ShardSimulation
 from tests.sim.operator.simulation import Command, Simulation, simulated_surroundings
@@ -58,7 +59,7 @@ def run(plan: Plan, *, trace: bool = False) -> Simulation:
     """Run `plan`. Raises ViolationError for a violation, and SimulationError for any other failure."""
     world = World(plan.seed, trace=trace)
     directory = Path(tempfile.mkdtemp(prefix="bkctl-sim-", dir=_MEMORY_DIRECTORY))
-    kind = MaintenanceSimulation if plan.maintenance else ShardSimulation if plan.shards else Simulation
+    kind = MaintenanceSimulation if plan.maintenance else ShardSimulation if plan.shards else OutageSimulation
     simulation = kind(plan, world, directory)
     failures: list[BaseException] = []
     with _simulated(world, simulation):

@@ -3,15 +3,15 @@
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
 from bkctl.formats import request_v2 as v2
-from bkctl.formats.bookie_identity import BookieIdentity, encode_request
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.server import recent_deletions
-from bkctl.server.denial_check import is_named_for
+from bkctl.server.denial_check import ABANDONED_S, is_named_for
 from bkctl.types import LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
 
@@ -116,35 +116,64 @@ async def test_a_deleted_ledger_is_denied_only_briefly_and_only_with_its_passwor
         assert await outcomes(server, 0) == {expected}
 
 
-async def test_without_the_store_only_a_client_that_verified_the_identity_gets_a_denial(tmp_path):
+async def test_without_the_store_a_recovery_can_fence_and_a_verified_client_gets_every_denial(tmp_path):
     async with bookie_with(tmp_path, in_recovery([ME])) as server:
         server.store.tree.suspend()
-        assert await outcomes(server, 0) == {UNKNOWN}
+        assert await outcomes(server, -1) == {DENIED}
         wire = await Wire.to(server)
-        wire.send(encode_request(BookieIdentity(ME)))
-        await wire.frame()
+        await wire.identify()
         assert (await wire.ask(fence(7, 0))).rc == ResultCode.ENOENTRY.rc
         server.store.tree.resume()
 
 
-@pytest.mark.parametrize(
-    ("state", "second"), [(MetadataState.IN_RECOVERY, DENIED), (MetadataState.OPEN, UNKNOWN)]
-)
-async def test_one_lookup_serves_a_recovery_unless_the_ensemble_can_change(tmp_path, state, second):
-    async with bookie_with(tmp_path, replace(in_recovery([ME]), state=state)) as server:
-        assert await outcomes(server, -1) == {DENIED}
+async def test_a_replaced_bookie_does_not_rely_on_the_ensemble_of_the_first_add(tmp_path):
+    """Bookie "a" has replaced this one and has entry 10. A denial in its name would truncate the ledger."""
+    async with bookie_with(tmp_path, replace(in_recovery([ME]), state=MetadataState.OPEN)) as server:
+        wire = await Wire.to(server)
+        for entry_id in range(10):
+            assert (await wire.ask(add(7, entry_id))).rc == 0
+        await server.store.ledgers.write(7, in_recovery([ME], ["a"]), 0)
         server.store.tree.suspend()
-        assert await outcomes(server, 0) == {second}
-        server.store.tree.resume()
+        asyncio.get_running_loop().call_later(20, server.store.tree.resume)
+        assert await outcomes(server, 10) == {UNKNOWN}
 
 
-async def test_waiting_denials_block_no_other_request_and_survive_a_short_outage(tmp_path):
+def batch_fence(ledger_id, entry_id):
+    return v2.BatchReadRequest(v2.FENCING, ledger_id, entry_id, 1, 10, 1000, KEY)
+
+
+@pytest.mark.fault("F12")
+@pytest.mark.parametrize("request_of", [fence, batch_fence])
+@pytest.mark.parametrize("outage_s", [3, 60, ABANDONED_S + 10])
+async def test_waiting_denials_get_no_error_and_block_no_other_request(tmp_path, request_of, outage_s):
     async with bookie_with(tmp_path, in_recovery([ME])) as server:
         server.store.tree.suspend()
         wire = await Wire.to(server)
-        wire.send(b"".join(fence(7, entry_id).encode() for entry_id in range(100)))
+        wire.send(b"".join(request_of(7, entry_id).encode() for entry_id in range(100)))
+        with pytest.raises(TimeoutError):
+            await wire.frame(outage_s)
         assert (await wire.ask(add(8, 0, flags=v2.RECOVERY_ADD))).ledger_id == 8
-        await asyncio.sleep(3)
+        if outage_s > ABANDONED_S:
+            assert server.listener.memory.held_bytes == 0
         server.store.tree.resume()
-        responses = [v2.decode_response(await wire.frame()) for _ in range(100)]
+        if outage_s < ABANDONED_S:
+            responses = [v2.decode_response(await wire.frame(1)) for _ in range(100)]
+            assert {response.rc for response in responses} == {ResultCode.ENOENTRY.rc}
+
+
+async def test_a_mass_failover_waits_within_the_memory_budget_and_reads_in_batches(tmp_path):
+    settings = {"bkctl.checkFirstAdds": "true", "bkctl.heldBytesMaxPerConnection": str(1 << 20)}
+    async with running_bookie(tmp_path, **settings) as server:
+        ledger_ids, tree = range(1500), server.store.tree
+        for ledger_id in ledger_ids:
+            await server.store.ledgers.create(in_recovery([ME]), ledger_id, creator_token=1)
+        tree.suspend()
+        wire = await Wire.to(server)
+        wire.send(b"".join(fence(ledger_id, 0).encode() for ledger_id in ledger_ids))
+        await asyncio.sleep(10)
+        assert 2 << 20 < server.listener.memory.held_bytes < 2.2 * (1 << 20)
+        with patch.object(tree, "sync", wraps=tree.sync) as sync:
+            tree.resume()
+            responses = [v2.decode_response(await wire.frame()) for _ in ledger_ids]
         assert {response.rc for response in responses} == {ResultCode.ENOENTRY.rc}
+        assert sync.call_count < 50

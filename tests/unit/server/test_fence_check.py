@@ -11,21 +11,18 @@ import pytest
 
 from bkctl.errors import (
     BookKeeperError,
-    IncorrectParameterError,
     LedgerFencedError,
-    MetadataSerializationError,
+    MetadataAccessError,
     MetadataUnreachableError,
     WriteError,
 )
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.announced_spare import with_spare
-from bkctl.formats.bookie_identity import BookieIdentity, encode_request
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.metadata.store import MetadataStore
-from bkctl.server import fence_lookup
 from bkctl.server.fence_check import (
     ACCEPT_ALL,
     AddVerdict,
@@ -33,7 +30,6 @@ from bkctl.server.fence_check import (
     FenceCheckPendingError,
     decide_verdict,
 )
-from bkctl.server.fence_lookup import FenceLookup, PreexistingLedgers
 from bkctl.server.integrity.preboot_check import LossAction, apply_loss_action
 from bkctl.server.lifecycle import BookieServer
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
@@ -78,11 +74,6 @@ class Cluster:
 
     async def make(self, ledger_id: int, metadata: LedgerMetadata = OPEN) -> None:
         await self.store.ledgers.create(metadata, LedgerId(ledger_id), creator_token=1)
-
-    async def verify_identity(self) -> None:
-        """Do so as bkctl's client does, so that a fencing read needs no response from the store."""
-        self.wire.send(encode_request(BookieIdentity(ME)))
-        await self.wire.frame()
 
     async def add(self, ledger_id: int, entry_id: int = 0, *, flags: int = 0) -> int:
         """The rc."""
@@ -338,17 +329,18 @@ class SlowStore:
         self.errors: dict[int, Exception] = {}  # of single ledgers
         self.reads = 0
         ledgers = c.server.store.ledgers
-        real: Callable[..., Any] = ledgers.read
+        real: Callable[..., Any] = ledgers.read_many
 
-        async def slow(ledger_id: LedgerId) -> Any:
-            self.reads += 1
+        async def slow(ledger_ids: list[LedgerId]) -> Any:
+            self.reads += len(ledger_ids)
             await self.go_on.wait()
-            error = self.errors.get(ledger_id, self.error)
-            if error is not None:
-                raise error
-            return await real(ledger_id)
+            for ledger_id in ledger_ids:
+                if (error := self.errors.get(ledger_id, self.error)) is not None:
+                    raise error
+            async for group in real(ledger_ids):
+                yield group
 
-        monkeypatch.setattr(ledgers, "read", slow)
+        monkeypatch.setattr(ledgers, "read_many", slow)
 
 
 async def test_other_ledgers_of_the_connection_do_not_wait(
@@ -371,7 +363,7 @@ async def test_a_fence_that_arrives_during_the_check_rejects_the_held_add(
 ) -> None:
     async with cluster(tmp_path) as c:
         await c.make(7)
-        await c.verify_identity()
+        await c.wire.identify()
         store = SlowStore(c, monkeypatch)
         c.wire.send(add(7, 0).encode())
         assert (await c.wire.ask(fence(7))).rc == ResultCode.ENOENTRY.rc
@@ -385,27 +377,24 @@ async def test_an_id_that_no_ledger_can_have_is_a_bad_request(tmp_path: Path) ->
         assert await c.add(-5) == ResultCode.EBADREQ.rc
 
 
-@pytest.mark.parametrize(
-    "trouble", [IncorrectParameterError("more than 10 digits"), MetadataSerializationError("no metadata")]
-)
-async def test_a_failed_lookup_of_one_ledger_does_not_affect_the_others(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: BookKeeperError
-) -> None:
+@pytest.mark.parametrize(("trouble", "rc"), [("corrupt", 101), ("denied", 0)])
+async def test_a_failed_lookup_of_one_ledger_does_not_affect_the_others(tmp_path, monkeypatch, trouble, rc):
     async with cluster(tmp_path) as c:
         for ledger_id in (7, 8, 9):
-            await c.make(ledger_id)
+            await c.make(ledger_id, IN_RECOVERY)
         store = SlowStore(c, monkeypatch)
-        store.errors[8] = trouble
-        for ledger_id in (7, 8, 9):
-            c.wire.send(add(ledger_id, 0).encode())
-        await eventually_async(lambda: store.reads >= 3)
+        if trouble == "denied":
+            store.errors[8] = MetadataAccessError("no permission")
+        else:
+            await c.store.tree.set("/ledgers/00/0000/L0008", b"no metadata", 0)
+        c.wire.send(b"".join(add(ledger_id, 0).encode() for ledger_id in (7, 8, 9)))
         store.go_on.set()
-        answers = [v2.decode_response(await c.wire.frame()) for _ in range(3)]
-        assert {a.ledger_id: a.rc == 0 for a in answers} == {7: True, 8: False, 9: True}
+        responses = [v2.decode_response(await c.wire.frame()) for _ in range(3)]
+        assert {each.ledger_id: each.rc for each in responses} == {7: 104, 8: rc, 9: 104}
 
 
 async def old_ledgers_known(c: Cluster) -> None:
-    await eventually_async(lambda: c.server.fence_lookup.old_ledgers.known)
+    await eventually_async(lambda: c.server.known_fences.old is not None)
 
 
 @pytest.mark.parametrize("trouble", [None, MetadataUnreachableError("away")], ids=["slow", "away"])
@@ -424,53 +413,60 @@ async def test_a_new_ledger_accepts_adds_although_the_store_does_not_respond(
         assert await c.add(7, 3) == ResultCode.EFENCED.rc
 
 
-@pytest.mark.parametrize("why", ["listed", "not listed yet", "its fence may be forgotten"])
-async def test_an_old_ledger_rejects_adds_without_the_store_and_is_checked_again_later(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, why: str
-) -> None:
-    """This bookie was fenced, replaced in the metadata, and formatted: no look before the start finds it."""
+WAITS = None
+ELSEWHERE = OPEN.with_segments((Segment(EntryId(0), (OTHER,)),))
+
+
+@pytest.mark.fault("F12")
+@pytest.mark.parametrize("outage", ["slow", "unreachable"])
+@pytest.mark.parametrize("has_entries", [True, False])
+@pytest.mark.parametrize(
+    ("at_start", "afterwards", "without_store", "with_store"),
+    [
+        (OPEN, "", 0, 0),
+        (with_spare(ELSEWHERE, ME), "", 0, 0),
+        (OPEN, "fenced", 104, 104),
+        (OPEN, "limbo", 101, 101),
+        (CLOSED, "fenced", 104, 104),
+        (OPEN, "tombstones dropped", WAITS, 0),
+        (ELSEWHERE, "", WAITS, 101),  # the add may be meant for the bookie that had this address before
+        (IN_RECOVERY, "", WAITS, 104),
+        (CLOSED, "", WAITS, 104),
+        (ELSEWHERE.with_closed(EntryId(3), 30), "", WAITS, 104),
+    ],
+)
+async def test_after_a_restart_an_add_waits_for_the_store_only_if_the_bookie_cannot_decide(
+    tmp_path, monkeypatch, outage, has_entries, at_start, afterwards, without_store, with_store
+):
     memory = MemoryStore()
-    store = await metadata_store(memory)
-    elsewhere = replace(CLOSED, segments=(Segment(EntryId(0), (OTHER,)),))
-    if why == "listed":
-        await store.ledgers.create(elsewhere, LedgerId(9), creator_token=1)
-    await store.ledgers.create(elsewhere, LedgerId(7), creator_token=1)
     async with cluster(tmp_path, memory) as c:
-        await old_ledgers_known(c)
-        if why == "not listed yet":
-            c.server.fence_lookup.old_ledgers = PreexistingLedgers()
-        elif why != "listed":
-            c.server.fence_lookup.old_ledgers = PreexistingLedgers(known=True)
-            c.server.storage.directories[0].tombstones.forgotten_to = 7
-        slow = SlowStore(c, monkeypatch)
-        assert [await c.add(7, entry_id) for entry_id in (0, 9)] == [ResultCode.EIO.rc] * 2
-        slow.go_on.set()
-        assert [await c.add(7, entry_id) for entry_id in (0, 9)] == [ResultCode.EFENCED.rc] * 2
-    await store.close()
-
-
-async def test_no_rejection_is_logged_if_the_store_responds_just_at_the_timeout(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    async with cluster(tmp_path) as c:
-        await old_ledgers_known(c)
         await c.make(7)
-        c.server.fence_lookup.old_ledgers = PreexistingLedgers()
-        store, verdicts, waits = SlowStore(c, monkeypatch), list[AddVerdict](), list[float]()
+        if has_entries:
+            assert await c.add(7) == 0
+        await c.store.ledgers.write(LedgerId(7), at_start, 0)
+    async with cluster(tmp_path, memory) as c:
+        if afterwards == "fenced":
+            await c.wire.ask(fence(7))
+        elif afterwards == "limbo":
+            apply_loss_action(c.server.storage, LedgerId(7), LossAction.LIMBO, KEY)
+        elif afterwards == "tombstones dropped":
+            c.server.storage.directories[0].tombstones.forgotten_to = 7
+        store = SlowStore(c, monkeypatch)
+        if outage == "unreachable":
+            store.error = MetadataUnreachableError("no connection")
+            store.go_on.set()
 
-        async def ended(task: asyncio.Task[None], timeout_s: float) -> bool:
-            waits.append(timeout_s)
-            if timeout_s == fence_lookup._LONG_WAIT_S:
-                store.go_on.set()
-                while not verdicts:
-                    await asyncio.sleep(0)
-            return False  # it has given all answers, and is about to end
+        c.wire.send(add(7, 4).encode())
+        if without_store is WAITS:
+            with pytest.raises(TimeoutError):
+                await c.wire.frame(timeout_s=40)
+        else:
+            assert v2.decode_response(await c.wire.frame(timeout_s=0.5)).rc == without_store
+            c.wire.send(add(7, 5).encode())
 
-        monkeypatch.setattr(fence_lookup, "_ended", ended)
-        c.server.fence_lookup(LedgerId(7), verdicts.append)
-        await eventually_async(lambda: verdicts)
-        assert (verdicts[0].rejection, len(waits)) == (None, 2)
-        assert "rejected" not in caplog.text
+        store.error = None
+        store.go_on.set()
+        assert v2.decode_response(await c.wire.frame(timeout_s=0.5)).rc == with_store
 
 
 async def test_a_store_that_fails_for_a_moment_fails_no_add(
@@ -478,7 +474,7 @@ async def test_a_store_that_fails_for_a_moment_fails_no_add(
 ) -> None:
     async with cluster(tmp_path) as c:
         await c.make(7)
-        c.server.fence_lookup.old_ledgers = PreexistingLedgers()
+        c.server.known_fences.old = None
         store = SlowStore(c, monkeypatch)
         store.go_on.set()
         store.error = MetadataUnreachableError("away")
@@ -510,48 +506,16 @@ async def test_an_add_to_a_fenced_ledger_waits_for_the_store_and_is_stored_if_it
     async with cluster(tmp_path) as c:
         await old_ledgers_known(c)
         await c.make(7)
-        await c.verify_identity()
+        await c.wire.identify()
         store = SlowStore(c, monkeypatch)
         assert (await c.wire.ask(fence(7))).rc == ResultCode.ENOENTRY.rc
         assert await c.add(7, 0) == ResultCode.EFENCED.rc, "no answer in time"
         c.wire.send(add(7, 0).encode() + add(7, 4).encode())
-        await asyncio.sleep(1)  # the adds of an unfenced ledger would no longer wait
+        await asyncio.sleep(0.1)
         await c.store.ledgers.write(LedgerId(7), CLOSED, 0)
         store.go_on.set()
         answers = [v2.decode_response(await c.wire.frame()) for _ in range(2)]
         assert {answer.entry_id: answer.rc for answer in answers} == {0: 0, 4: ResultCode.EFENCED.rc}
-
-
-async def test_only_ledgers_outside_a_complete_listing_after_the_start_count_as_new(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Also where the session was lost while they were listed: the next server may lag behind."""
-    memory = MemoryStore()
-    store = await metadata_store(memory)
-    there = [5000, 5001, 5900, 1 << 20, (1 << 62) + 3]  # the last one with an id of its caller's
-    for ledger_id in there:
-        await store.ledgers.create(OPEN, LedgerId(ledger_id), creator_token=1)
-    spawned: list[Any] = []
-    check = FenceLookup(store, ME, None, spawned.append)  # type: ignore[arg-type]  # asked for nothing
-    real, listings = store.ledgers.ranges, 0
-
-    async def lagging() -> AsyncIterator[list[LedgerId]]:
-        nonlocal listings
-        listings += 1
-        if listings == 1:
-            store.tree._lose("expired")
-            await store.tree.reopen()
-            return
-        async for found in real():
-            yield found
-
-    monkeypatch.setattr(store.ledgers, "ranges", lagging)
-    assert 1 << 50 in check.old_ledgers, "not known yet"
-    await check.list_old_ledgers()
-    old = check.old_ledgers
-    assert all(ledger_id in old for ledger_id in (*there, 5002))
-    assert not any(ledger_id in old for ledger_id in (0, 4999, 5901, (1 << 20) + 1, 1 << 62, 1 << 62 | 4))
-    await store.close()
 
 
 class _Peer:

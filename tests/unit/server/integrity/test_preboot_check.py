@@ -180,7 +180,7 @@ async def test_a_ledger_in_limbo_gets_unknown_instead_of_any_denial(tmp_path: Pa
             assert (
                 await wire.ask_v3(pb.FORCE_LEDGER, ledgerId=ledger_id)
             ).status == ResultCode.EFENCED.status
-            assert (await plain.ask(read(ledger_id, 0))).rc == ResultCode.EIO.rc  # v2 has no code for it
+            assert (await plain.ask(read(ledger_id, 0))).rc == ResultCode.ETOOMANYREQUESTS.rc
             assert (await plain.ask(fence(ledger_id))).rc == ResultCode.EIO.rc
         assert (await plain.ask(read(5, 0))).rc == ResultCode.ENOLEDGER.rc  # it never had one of these
 
@@ -367,7 +367,7 @@ async def test_a_wiped_directory_is_accepted_with_consent_and_its_ledgers_go_int
         wire = await Wire.to(server)
         assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
         assert (await wire.ask(read(2, 1))).rc == ResultCode.ENOENTRY.rc
-        assert (await wire.ask(read(3, 1))).rc == ResultCode.EIO.rc
+        assert (await wire.ask(read(3, 1))).rc == ResultCode.ETOOMANYREQUESTS.rc
     async with running_bookie(tmp_path, metadata=metadata, **_two(tmp_path)) as server:
         assert traces(server)[3] == (True, True)
 
@@ -419,7 +419,7 @@ async def test_a_lost_journal_puts_all_its_ledgers_in_limbo(tmp_path: Path) -> N
             assert traces(server) == dict.fromkeys((2, 3, 4, 5), (True, True))
             wire = await Wire.to(server)
             assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
-            assert (await wire.ask(read(3, 7))).rc == ResultCode.EIO.rc
+            assert (await wire.ask(read(3, 7))).rc == ResultCode.ETOOMANYREQUESTS.rc
 
 
 async def test_a_bookie_formatted_with_its_cookie_kept_needs_consent(tmp_path: Path) -> None:

@@ -87,7 +87,7 @@ async def test_a_hung_directory_does_not_block_a_connection(tmp_path, monkeypatc
             wire.send(request_for(0, 0).encode() * count + request_for(1, 0).encode())
             early = [v2.decode_response(await wire.frame()) for _ in range(1 if count == 5 else count + 1)]
             assert [each.rc for each in early if each.ledger_id == 1] == [0]
-            assert {each.rc for each in early if each.ledger_id == 0} <= {ResultCode.EIO.rc}
+            assert {each.rc for each in early if each.ledger_id == 0} <= {ResultCode.ETOOMANYREQUESTS.rc}
             assert (await wire.ask(add(1, 1))).rc == 0
             await eventually_async(lambda: count > 5 or server.reads.of(hung)._oldest_checks > 10)
         finally:

@@ -213,7 +213,7 @@ async def test_an_offline_directory_fails_its_queued_job_without_a_denial(tmp_pa
             (job,) = server.reads.of(directory)._jobs
             assert (await wire.ask(batch(1))).ledger_id == 1
             server.directories.slots[0].retire(complete=True)
-            assert v2.decode_response(await wire.frame()).rc == ResultCode.EIO.rc
+            assert v2.decode_response(await wire.frame()).rc == ResultCode.ETOOMANYREQUESTS.rc
         await asyncio.to_thread(server.storage.close_directory, directory)
         assert not directory.read_pool.busy
         assert directory.finish_fetch(job.compiled)[2] == 0  # it never read the disk
@@ -229,6 +229,9 @@ async def test_an_overdue_job_does_not_block_a_connection(tmp_path, monkeypatch)
         with blocked(hung.read_pool):
             wire.send(batch(0).encode() * 3000 + batch(1).encode())
             responses = [v2.decode_response(await wire.frame()) for _ in range(3001)]
-            assert {(each.ledger_id, each.rc) for each in responses} == {(0, ResultCode.EIO.rc), (1, 0)}
+            assert {(each.ledger_id, each.rc) for each in responses} == {
+                (0, ResultCode.ETOOMANYREQUESTS.rc),
+                (1, 0),
+            }
         await eventually_async(lambda: server.reads.of(hung)._overdue is None)
         assert (await wire.ask(batch(0))).rc == 0

@@ -193,6 +193,10 @@ def test_long_polls_end_with_their_connection_and_are_bounded(tmp_path: Path) ->
             polling = await Wire.to(server)
             for _ in range(512):
                 polling.send(polling.v3_frame(pb.READ_ENTRY, **poll))
+            piggyback = poll | {"entryId": -1, "flag": pb.ReadRequest.ENTRY_PIGGYBACK}
+            expired = await polling.ask_v3(pb.READ_ENTRY, **piggyback)
+            assert (expired.status, expired.readResponse.maxLAC) == (pb.EOK, -1)
+            await polling.identify()
             assert (await polling.ask_v3(pb.READ_ENTRY, **poll)).status == pb.ETOOMANYREQUESTS
             assert server.listener.memory.held_bytes >= MIB
             await polling.close()
@@ -275,6 +279,7 @@ def test_fencing_reads_create_only_a_limited_number_of_unknown_ledgers(tmp_path:
     async def scenario() -> None:
         async with running_bookie(tmp_path) as server:
             wire = await Wire.to(server)
+            await wire.identify()
             assert (await wire.ask(add(1, 0))).rc == 0
             for ledger_id in (2, 3):
                 assert (await wire.ask(fence(ledger_id))).rc == ResultCode.ENOENTRY.rc

@@ -246,7 +246,7 @@ async def test_random_histories_give_the_responses_of_the_general_path(tmp_path,
         history.stored = {ids: each for ids, each in history.stored.items() if ids[0] % 2 == 0}
         for _ in range(5):
             await history.compare(range(LEDGERS))
-        assert (await history.wires[0].ask(read(1, ENTRIES - 1))).rc == ResultCode.EIO.rc
+        assert (await history.wires[0].ask(read(1, ENTRIES - 1))).rc == ResultCode.ETOOMANYREQUESTS.rc
         await eventually_async(lambda: not server.listener.memory.held_bytes)
 
 

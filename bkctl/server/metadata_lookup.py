@@ -1,0 +1,135 @@
+"""Reads ledger metadata for the requests that wait for it, in batches.
+
+A request never fails because the store is slow, since clients take most errors as permanent. After a short
+wait it is *overdue*, and may complete from the bookie's own records. Otherwise it waits until the store
+responds, and the client's timeout decides. `fence_lookup` and `denial_check` have the rules for that.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from bkctl.errors import BkctlError, IncorrectParameterError
+from bkctl.metadata.retry import STORE_UNAVAILABLE
+from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.batches import batched
+from bkctl.server.tasks import Spawn
+from bkctl.types import LedgerId, LedgerMetadata
+
+log = logging.getLogger(__name__)
+
+_OVERDUE_S = 0.25
+_OVERDUE_AGAIN_S = 5.0
+_BATCH_LEDGERS = 1000
+_NEXT_BATCH_S = 0.05  # maximum wait for one batch, while the next one accumulates
+_RETRY_S = 0.25
+_WARNING_INTERVAL_S = 60.0
+
+Found = LedgerMetadata | BkctlError
+"""A ledger's metadata, or the error that shows it to be missing or corrupt, or its id to be invalid."""
+
+
+class _Request(NamedTuple):
+    on_found: Callable[[Found], None]
+    on_overdue: Callable[[float], bool]
+
+
+_Batch = dict[LedgerId, list[_Request]]
+
+
+class MetadataLookup:
+    """Reads the metadata of ledgers on the event loop. Its callers limit the memory of waiting requests."""
+
+    def __init__(self, store: MetadataStore, spawn: Spawn) -> None:
+        self._store = store
+        self._spawn = spawn
+        self._next: _Batch = {}
+        self._is_running = False
+        self._warned_s = -_WARNING_INTERVAL_S
+
+    def request(
+        self, ledger_id: LedgerId, on_found: Callable[[Found], None], on_overdue: Callable[[float], bool]
+    ) -> None:
+        """Call `on_found` with metadata that is at least as new as this call.
+
+        While the store does not respond, `on_overdue` is called from time to time with the seconds waited. If
+        it returns True, it has completed the request, and neither function is called again.
+        """
+        self._next.setdefault(ledger_id, []).append(_Request(on_found, on_overdue))
+        if not self._is_running:
+            self._is_running = True
+            self._spawn(self._start_batches())
+
+    async def _start_batches(self) -> None:
+        try:
+            while self._next:
+                waiting, self._next = self._next, {}
+                batches = map(dict, batched(waiting.items(), _BATCH_LEDGERS))
+                tasks = [self._spawn(self._complete(batch)) for batch in batches]
+                await asyncio.wait(tasks, timeout=_NEXT_BATCH_S)
+        finally:
+            self._is_running = False
+
+    async def _complete(self, batch: _Batch) -> None:
+        """Complete all requests of the batch, and remove them from it."""
+        reading = self._spawn(self._read_with_retries(batch))
+        waited_s = _OVERDUE_S
+        await asyncio.wait([reading], timeout=_OVERDUE_S)
+        while not reading.done():
+            _notify_overdue(batch, waited_s)
+            if not batch:
+                reading.cancel()
+                return
+            if waited_s > _OVERDUE_S:
+                self._warn(next(iter(batch)))
+            waited_s += _OVERDUE_AGAIN_S
+            await asyncio.wait([reading], timeout=_OVERDUE_AGAIN_S)
+
+    def _warn(self, ledger_id: LedgerId) -> None:
+        now_s = asyncio.get_running_loop().time()
+        if now_s - self._warned_s >= _WARNING_INTERVAL_S:
+            self._warned_s = now_s
+            log.warning("requests are waiting for the metadata store, such as one for ledger %d", ledger_id)
+
+    async def _read_with_retries(self, batch: _Batch) -> None:
+        for ledger_id in [*batch]:
+            if not self._store.ledgers.can_exist(ledger_id):
+                _deliver(batch, ledger_id, IncorrectParameterError(f"no ledger can have the id {ledger_id}"))
+        while batch:
+            try:
+                await self._store.tree.sync(self._store.root)  # the connected server may lag behind
+                await self._read_all(batch)
+            except BkctlError as error:
+                log.debug("cannot read ledger metadata for waiting requests, retrying: %s", error)
+                await asyncio.sleep(_RETRY_S)
+
+    async def _read_all(self, batch: _Batch) -> None:
+        try:
+            await self._read(batch, [*batch])
+        except STORE_UNAVAILABLE:
+            raise
+        except BkctlError:  # for example, one node denies access, which must not delay the other ledgers
+            for ledger_id in [*batch]:
+                with suppress(BkctlError):
+                    await self._read(batch, [ledger_id])
+            raise
+
+    async def _read(self, batch: _Batch, ledger_ids: list[LedgerId]) -> None:
+        async for group in self._store.ledgers.read_many(ledger_ids):
+            for ledger_id, found in group:
+                _deliver(batch, ledger_id, found)
+
+
+def _deliver(batch: _Batch, ledger_id: LedgerId, found: Found) -> None:
+    for request in batch.pop(ledger_id, ()):
+        request.on_found(found)
+
+
+def _notify_overdue(batch: _Batch, waited_s: float) -> None:
+    for ledger_id, requests in [*batch.items()]:
+        if remaining := [request for request in requests if not request.on_overdue(waited_s)]:
+            batch[ledger_id] = remaining
+        else:
+            del batch[ledger_id]
