@@ -7,6 +7,7 @@ from itertools import count
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import CorruptDataError
+from bkctl.runtime import running_time
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.probe import is_disk_failure
 from bkctl.server.directories.slot import DirectorySlot
@@ -34,6 +35,7 @@ class FailureIsolation:
         self._directories = directories
         self._spawn = spawn
         self._suspected = self._probing = False
+        self._grace_ticks = 0  # while positive, a directory does not go offline for hanging
 
     async def watch(self) -> None:
         """Detect hung disks, until cancelled.
@@ -42,7 +44,7 @@ class FailureIsolation:
         """
         directories = self._directories
         for ticks in count(1):
-            await asyncio.sleep(TICK_S)
+            await running_time.tick(TICK_S)
             self._tick()
             is_due = ticks % self._timeout_s == 0 or any(slot.hangs for slot in directories.slots)
             if is_due and directories.has_several:
@@ -53,11 +55,27 @@ class FailureIsolation:
         self._directories.disks.threads.tick()
         for slot in slots:
             slot.tick()
+        self._update_grace()
         responding = {slot for slot in slots if slot.in_service and not slot.stalls}
         for slot in slots:
             slot.judge(another_responds=bool(responding - {slot}))
         if any(slot.storage.rejects_when_full for slot in slots):
             self._resume_writers()  # their adds are now rejected, which unblocks their other requests
+
+    def _update_grace(self) -> None:
+        """After a stall of all directories, give the slower ones time to follow the first that returns.
+
+        They get as long as the stall has lasted, up to the timeout. A whole timeout after each short stall
+        would let a busy disk keep a dead one in service.
+        """
+        slots = [slot for slot in self._directories.slots if slot.in_service]
+        ticks_max = self._timeout_s + 1  # the first tick may follow the return at once
+        if all(slot.hangs for slot in slots):
+            self._grace_ticks = ticks_max
+        elif all(slot.stalls or slot.hangs for slot in slots):
+            self._grace_ticks = min(self._grace_ticks + 1, ticks_max)
+        else:
+            self._grace_ticks = max(self._grace_ticks - 1, 0)
 
     def suspect(self) -> None:
         """Probe the directories soon, because an I/O error occurred."""
@@ -115,7 +133,7 @@ class FailureIsolation:
                 log.error("cannot record the state of the ledger directories: %s", error)
 
     async def _probe_all(self) -> dict[DirectorySlot, str | None]:
-        """Return why each directory in service has failed, or None for one that works."""
+        """Return why each directory in service has failed, or None if it works. Omit undecided ones."""
         reasons: dict[DirectorySlot, str | None] = {}
         probes: dict[DirectorySlot, asyncio.Future[str | None]] = {}
         for slot in self._directories.slots:
@@ -133,8 +151,10 @@ class FailureIsolation:
             pending = [probed for slot, probed in probes.items() if not (probed.done() or slot.hangs)]
             if not pending:
                 break
-            await asyncio.wait(pending, timeout=TICK_S)
+            await running_time.wait(pending, TICK_S)
         for slot, probed in probes.items():
-            responds = probed.done() and not slot.hangs
-            reasons[slot] = probed.result() if responds else f"{' or '.join(slot.paths)} does not respond"
+            if probed.done() and not slot.hangs:
+                reasons[slot] = probed.result()
+            elif not self._grace_ticks:
+                reasons[slot] = f"{' or '.join(slot.paths)} does not respond"
         return reasons

@@ -14,7 +14,7 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.server.directories import isolation
+from bkctl.server.directories import isolation, labels
 from bkctl.server.disk_monitor import remedy
 from bkctl.server.event_reporter import EventReporter
 from bkctl.server.requests import directory_reads
@@ -245,6 +245,39 @@ async def test_adds_only_wait_if_every_directory_stalls(tmp_path):
         assert {each.rc for each in await responses(wire, 20)} == {0}
 
 
+@pytest.mark.parametrize(
+    ("alone_ticks", "shared_ticks", "later_ticks", "stays"),
+    [(0, 500, 4, True), (0, 500, 120, True), (0, 500, 122, False), (0, 118, 10, True), (100, 5, 20, False)],
+)
+@pytest.mark.parametrize("count", [2, 3])
+async def test_directories_that_hung_together_get_time_to_return(
+    tmp_path, monkeypatch, count, alone_ticks, shared_ticks, later_ticks, stays
+):
+    monkeypatch.setattr(labels, "INTERVAL_S", 86_400)  # a write in progress would age with the ticks
+    async with bookie_with(tmp_path, count) as (server, _wire, gate):
+
+        async def hang(slot):
+            disk = SimpleNamespace(call=lambda: None)
+            blocked = gate(disk, "call")
+            slot.storage.thread.submit(disk.call)
+            await blocked.reached()
+            return blocked
+
+        first, *others = server.directories.slots
+        slower = [await hang(slot) for slot in others]
+        tick(server, alone_ticks)
+        faster = await hang(first)
+        tick(server, shared_ticks)
+        faster.open()
+        await eventually_async(lambda: not first.stalls)
+        tick(server, later_ticks)
+        await server.isolation.isolate_failures()
+        assert [slot.in_service for slot in others] == [stays] * len(others)
+        for disk in slower:
+            disk.open()
+        await tick_until(server, lambda: not any(slot.stuck for slot in server.directories.slots))
+
+
 async def test_a_read_of_the_only_directory_fails_at_its_deadline(tmp_path, monkeypatch):
     async with bookie_with(tmp_path, 1) as (server, wire, gate):
         (slot,) = server.directories.slots
@@ -254,7 +287,7 @@ async def test_a_read_of_the_only_directory_fails_at_its_deadline(tmp_path, monk
             gate(slot.storage, method)
         monkeypatch.setattr(directory_reads, "_CHECK_S", 0.001)
         server.reads.of(slot.storage)._timeout_s = 0.01
-        assert (await wire.ask(read(7, 0))).rc == ResultCode.EIO.rc
+        assert (await wire.ask(read(7, 0))).rc == ResultCode.ETOOMANYREQUESTS.rc
         await tick_until(server, lambda: slot.stuck)
 
 
@@ -272,7 +305,7 @@ async def test_entry_lists_of_a_hung_directory_do_not_block_their_connection(tmp
         statuses = set()
         while pb.EOK not in statuses:
             statuses.add(v3.decode_response(await wire.frame()).status)
-        assert statuses == {pb.EIO, pb.EOK}
+        assert statuses == {pb.ETOOMANYREQUESTS, pb.EOK}
         assert disk.arrived == 1
 
 
