@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 from bkctl.admin.sockets import SILENCE_S
 from bkctl.config.security import SecuritySettings
 from bkctl.errors import SecurityError
-from bkctl.runtime import resolver
+from bkctl.runtime import resolver, running_time
 from bkctl.runtime.keepalive import enable_keepalive
 from bkctl.security.presented import https_settings
 from bkctl.security.tls import ReloadingContext
@@ -67,11 +67,11 @@ class _Handshake(asyncio.Protocol):
         self._acceptor = acceptor
         self._transport: asyncio.Transport
         self._stream: TlsStream
-        self._timer: asyncio.TimerHandle
+        self._timer: running_time.Timer
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_S, self._transport.abort)
+        self._timer = running_time.Timer(HANDSHAKE_TIMEOUT_S, self._transport.abort)
         self._acceptor.waiting.add(self)
         if len(self._acceptor.waiting) > _WAITING_MAX:
             self._reject("too many handshakes are in progress")
@@ -129,7 +129,7 @@ async def connect_tls(protocol: asyncio.Protocol, endpoint: "AdminEndpoint", pro
         if not ready.done():
             ready.set_result(reason)
 
-    async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+    async with running_time.timeout(_CONNECT_TIMEOUT_S):
         transport, _ = await resolver.connect(asyncio.Protocol, endpoint.address.host, endpoint.address.port)
     try:
         enable_keepalive(transport.get_extra_info("socket"), SILENCE_S)
@@ -142,7 +142,7 @@ async def connect_tls(protocol: asyncio.Protocol, endpoint: "AdminEndpoint", pro
         transport.set_protocol(stream)
         transport.resume_reading()
         stream.start()
-        async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
+        async with running_time.timeout(HANDSHAKE_TIMEOUT_S):
             reason = await ready
     except BaseException:
         transport.abort()

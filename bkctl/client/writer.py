@@ -65,6 +65,7 @@ from bkctl.quorum.actions import (
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS, Payload, WriterState
 from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.pending import entries_in
+from bkctl.runtime import running_time
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
 
 # A block of entries is packed, sent and resent as a unit.
@@ -553,7 +554,7 @@ class LedgerWriter:
             raise self._adds.error
         limit_ms = self._settings.store_patience_ms
         try:
-            async with asyncio.timeout(None if limit_ms is None else limit_ms / 1000):
+            async with running_time.timeout(None if limit_ms is None else limit_ms / 1000):
                 error = await asyncio.shield(self._closed)
         except TimeoutError:
             raise MetadataUnreachableError(
@@ -572,8 +573,10 @@ class LedgerWriter:
 
         A program often exits after a close, and then no client is left to send them the missing entries.
         """
-        deadline = self._loop.time() + self._settings.close_linger_ms / 1000
-        while self._adds.lacking and self._loop.time() < deadline:
+        linger_s = self._settings.close_linger_ms / 1000
+        clock = running_time.Clock(running_time.step_of(linger_s))
+        deadline_s = clock.read(self._loop.time()) + linger_s
+        while self._adds.lacking and clock.read(self._loop.time()) < deadline_s:
             await asyncio.sleep(POLL_MS / 1000)
 
     async def abort(self) -> None:

@@ -1,6 +1,5 @@
 """Checks TLS: whether the local key and trust stores are usable, and what bookies offer and accept."""
 
-import asyncio
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,7 +20,7 @@ from bkctl.errors import (
     UnauthorizedAccessError,
 )
 from bkctl.metadata.registration import RegistrationClient
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, running_time
 from bkctl.security.certificate import CertificateInfo, format_days, parse_certificates
 from bkctl.security.key_stores import read_password, trusted_certificates
 from bkctl.security.presented import other_key_stores
@@ -122,12 +121,12 @@ async def probe_tls(channel: BookieChannel, registration: RegistrationClient) ->
     try:
         address = await registration.resolve(bookie_id)
         offer = replace(offer, address=str(address))
-        async with asyncio.timeout(_HANDSHAKE_S):
+        async with running_time.timeout(_HANDSHAKE_S):
             offer = await _handshake(offer, address, keys)
     except SecurityError as error:
         offer = replace(offer, fault=str(error), cause=error.fault)
         with suppress(OSError, BkctlError):  # then no certificate is reported
-            async with asyncio.timeout(_HANDSHAKE_S):
+            async with running_time.timeout(_HANDSHAKE_S):
                 return await _handshake(offer, address, ReloadingContext.for_inspection(keys.settings))
     except (OSError, BkctlError) as error:
         late = connection_errors.within(_HANDSHAKE_S * 1000, "handshake")

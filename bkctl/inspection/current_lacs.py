@@ -9,6 +9,7 @@ from bkctl.errors import BkctlError
 from bkctl.formats.entry import Digester
 from bkctl.inspection.bookie_status import query_lac
 from bkctl.inspection.facts import LacResponse
+from bkctl.runtime import running_time
 from bkctl.runtime.batches import batched
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -44,7 +45,7 @@ async def read_current_lacs(
             return None
         try:
             digester = Digester.of(ledgers[ledger_id], None)
-            async with asyncio.timeout(timeout_s):
+            async with running_time.timeout(timeout_s):
                 response, lac, last, _ = await query_lac(client, ledger_id, bookie_id, digester)
             if last is not None:
                 last_stored[ledger_id] = max(last_stored[ledger_id], last)

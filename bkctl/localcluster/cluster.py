@@ -33,6 +33,7 @@ from bkctl.localcluster.state import (
     read_state,
 )
 from bkctl.localcluster.tls import bookie_conf
+from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel
 from bkctl.security.child_process import child_bkctl
 
@@ -116,7 +117,7 @@ class LocalBookie:
                 start_new_session=True,
             )
         try:
-            async with asyncio.timeout(READY_TIMEOUT_S):
+            async with running_time.timeout(READY_TIMEOUT_S):
                 await self._ready()
         except TimeoutError:
             await self.stop()
@@ -173,7 +174,7 @@ class LocalBookie:
         self.signal(signal.SIGTERM)
         willing = True
         try:
-            async with asyncio.timeout(STOP_TIMEOUT_S):
+            async with running_time.timeout(STOP_TIMEOUT_S):
                 await self._process.wait()
         except TimeoutError:
             willing = False

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, TypeVar
 
 from bkctl.monitoring.snapshot import Reading
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, running_time
 from bkctl.runtime.tasks import cancel
 from bkctl.security.faults import fault_of
 
@@ -52,8 +52,7 @@ class ReadingCache:
 
     async def wait_for_reads(self, refresh_wait_ms: int) -> None:
         """Wait for the reads in flight, for at most `refresh_wait_ms`."""
-        if self._tasks:
-            await asyncio.wait(set(self._tasks.values()), timeout=refresh_wait_ms / 1000)
+        await running_time.wait(self._tasks.values(), refresh_wait_ms / 1000)
 
     def keep(self, wanted: Callable[[Hashable], bool]) -> None:
         """Drop every reading whose key is not `wanted`, and cancel its read."""
@@ -71,7 +70,7 @@ class ReadingCache:
     async def _refresh(self, key: Hashable, read: Callable[[], Awaitable[Any]], attempts: int) -> None:
         limit_ms = attempts * self._timeout_ms
         try:
-            async with self._permits, asyncio.timeout(limit_ms / 1000):
+            async with self._permits, running_time.timeout(limit_ms / 1000):
                 value = await (read() if attempts == 1 else self._first_response(read))
         except (
             Exception

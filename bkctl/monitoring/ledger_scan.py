@@ -34,7 +34,7 @@ from bkctl.monitoring.sources.racks import RackCheck, Racks
 from bkctl.monitoring.stream_ledgers import StreamLedgers
 from bkctl.placement.hosts import NO_HOSTS
 from bkctl.pulsar.owners import describe_owner
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, running_time
 from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.timestamps import now_ms
@@ -334,7 +334,8 @@ class LedgerScanner:
         try:
             # A scan checks its own time limit between batches, which does not help if the store is
             # unresponsive.
-            async with asyncio.timeout(None if longest_ms is None else (1.5 * longest_ms + _SLACK_MS) / 1000):
+            limit_s = None if longest_ms is None else (1.5 * longest_ms + _SLACK_MS) / 1000
+            async with running_time.timeout(limit_s):
                 complete = await self._scan(scan, pause_s)
         except Exception as error:  # any uncaught error would end the background scans permanently
             text = connection_errors.reason(error, late=connection_errors.within(self._settings.timeout_ms))

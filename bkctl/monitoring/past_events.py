@@ -24,6 +24,7 @@ from bkctl.monitoring.event_log import EventMerger, is_routine
 from bkctl.monitoring.ledger_scan import ledger_row
 from bkctl.monitoring.snapshot import Event, Replication, ReplicationMarker, Severity
 from bkctl.monitoring.sources.replication import read_replication
+from bkctl.runtime import running_time
 from bkctl.runtime.batches import batched
 from bkctl.types import LedgerId
 
@@ -76,7 +77,7 @@ async def _newest_creations(
     ledgers: LedgerManager, since_ms: int, warn: Callable[[str], None]
 ) -> list[Event]:
     try:
-        async with asyncio.timeout(_LEDGERS_S_MAX):
+        async with running_time.timeout(_LEDGERS_S_MAX):
             found = await ledger_creation_events(ledgers, since_ms, LEDGERS_MAX)
     except TimeoutError:
         warn(f"without created ledgers: they could not be listed within {_LEDGERS_S_MAX:g} s")

@@ -33,6 +33,7 @@ from bkctl.monitoring.snapshot import (
 )
 from bkctl.monitoring.sources.api import ClusterSource, Member
 from bkctl.monitoring.under_replication import is_scan_outdated, under_replicated
+from bkctl.runtime import running_time
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
 _LAC_SHARE = 0.5  # share of the timeout for a LAC read, so that a hung bookie does not hide the others
@@ -305,7 +306,7 @@ class ClusterPoller:
         each_s = self.settings.timeout_ms * _LAC_SHARE / 1000
         responses: list[Any] = await asyncio.gather(
             *(
-                asyncio.wait_for(self._source.lac(ledger_id, stored.value, bookie_id), each_s)
+                running_time.wait_for(self._source.lac(ledger_id, stored.value, bookie_id), each_s)
                 for bookie_id in stored.value.last_segment.ensemble
             ),
             return_exceptions=True,

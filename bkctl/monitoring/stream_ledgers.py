@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from bkctl.errors import BkctlError, MetadataSerializationError, NoSuchLedgerOnMetadataServerError
 from bkctl.monitoring.snapshot import MissingLedger
 from bkctl.monitoring.sources.api import ClusterSource
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, running_time
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class StreamLedgers:
     async def refresh(self) -> set[LedgerId]:
         """Read the segments of all streams, and return their ledgers."""
         try:
-            async with asyncio.timeout(self._limit_s):
+            async with running_time.timeout(self._limit_s):
                 self._owners = await self._source.stream_owners()
         except (BkctlError, TimeoutError) as error:
             self.error = connection_errors.reason(error)
@@ -56,7 +56,7 @@ class StreamLedgers:
         """Return those of the `unlisted` ledgers that do not exist although a segment still needs them."""
         suspects = sorted(unlisted)[:_CHECKED_MAX]
         try:
-            async with asyncio.timeout(self._limit_s):
+            async with running_time.timeout(self._limit_s):
                 found = await asyncio.gather(*map(self._if_missing, suspects))
         except (BkctlError, TimeoutError) as error:
             self.error = connection_errors.reason(error)

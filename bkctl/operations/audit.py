@@ -3,7 +3,6 @@
 Recording never fails an operation. Error messages are omitted, because they may quote a secret.
 """
 
-import asyncio
 import getpass
 import logging
 import os
@@ -20,6 +19,7 @@ from bkctl.formats import service_uri
 from bkctl.formats.events import OPERATION, OPERATION_STARTED, Event, Report, Severity
 from bkctl.metadata.event_history import EventHistory
 from bkctl.metadata.retry import STORE_UNAVAILABLE
+from bkctl.runtime import running_time
 from bkctl.runtime.redaction import REDACTED, is_secret
 from bkctl.runtime.timestamps import now_ms
 
@@ -108,7 +108,7 @@ class OperationRecord:
         event = Event(time_ms, severity, kind, self._name, text, user, reason=self._reason, result=result)
         self._unwritten.append(Report(event))
         try:
-            async with asyncio.timeout(_WRITE_AFTER_FAILURE_S if failed else _WRITE_S):
+            async with running_time.timeout(_WRITE_AFTER_FAILURE_S if failed else _WRITE_S):
                 await self._append(self._unwritten)
             self._unwritten = []
         except NoClusterError:

@@ -32,6 +32,7 @@ from bkctl.quorum.lac import NEGATIVE
 from bkctl.replicas.fragments import LedgerFragment, find_missing_fragments
 from bkctl.replicas.reader import ReplicaReader
 from bkctl.replicas.sampling import ReplicaSampler
+from bkctl.runtime import running_time
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
 
 LIST_TIMEOUT_MS = 600_000  # the upper limit, for the longest ledgers
@@ -195,7 +196,7 @@ class ReplicaLister:
         if self._backoff.no_list_s:
             deadline_s = list_timeout_ms(self._read_timeout_ms, confirmed + 1) / 1000
         try:
-            async with asyncio.timeout(deadline_s):
+            async with running_time.timeout(deadline_s):
                 listed = await self._lists.channel(bookie_id).list_entries(ledger_id)
         except (*NEGATIVE, DataUnknownError, WriteOnReadOnlyBookieError):  # it lists other ledgers, or will
             raise

@@ -21,6 +21,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from bkctl.runtime import running_time
 from bkctl.runtime.connection_errors import NameLookupError
 
 T = TypeVar("T")
@@ -62,7 +63,7 @@ class Lookup:
         """Wait for up to `timeout_s`, and return what was found. Raises NameLookupError."""
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.add(woken)
-        timer = woken.get_loop().call_later(timeout_s, _wake, woken)
+        timer = running_time.Timer(timeout_s, lambda: _wake(woken))
         try:
             if not self.is_done:
                 await woken

@@ -7,13 +7,13 @@ from contextlib import suppress
 from functools import partial
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.runtime import running_time
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryState
 from bkctl.server.gc.collector import GarbageCollector
 from bkctl.server.integrity.unclean_shutdown import mark_dirty
 from bkctl.server.mode import BookieMode
-from bkctl.storage.checkpoint import wait_for_disks
 from bkctl.storage.journal.files import read_last_marks
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.pools import Cancel, run_in, start_in
@@ -57,7 +57,7 @@ class DiskChecks:
     async def run(self) -> None:
         """Check the disks until cancelled."""
         while True:
-            await self._mode.publish()
+            self._mode.publish_soon()
             self._collector.update_disk_usage(self._policy.usage)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._policy.next_check_s):
@@ -75,7 +75,7 @@ class DiskChecks:
         """Return the reports, or None if the directories have changed meanwhile."""
         check = start_in(self._threads.control, self._directories.disks.monitor.check)
         while not self._wanted.is_set():
-            await wait_for_disks([check], _SLOW_CHECK_S)
+            await running_time.wait([check], _SLOW_CHECK_S)
             if not check.done() or any(each.state is DirectoryState.FAILED for each in check.result()):
                 await self._isolation.isolate_failures()
             if check.done():  # tested last, because a fast thread may finish before the first wait

@@ -6,17 +6,17 @@ for a disk. Two rules prevent a cascade of read-only bookies:
 - A journal is *stuck* only if it syncs nothing at all while records wait. An overloaded one makes progress,
   however long its queue is. `directories.slot` applies the same rule to ledger directories. Latencies are
   only reported; `monitoring.disk_health` compares them.
-- Time is counted in samples, so a pause of the process or its machine counts as one second.
+- Time is counted in samples, which exclude a pause of the process or its machine.
 
 Source: none. Upstream stays writable.
 """
 
-import asyncio
 from collections import deque
 from collections.abc import Sequence
 from weakref import WeakKeyDictionary
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.runtime import running_time
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.disk_monitor import DirectoryRole
 from bkctl.server.mode import BookieMode
@@ -122,7 +122,7 @@ class DiskWatchdog:
     async def run(self) -> None:
         """Sample until cancelled, and keep the bookie read-only while a disk is stuck."""
         while True:
-            await asyncio.sleep(_SAMPLE_S)
+            await running_time.tick(_SAMPLE_S)
             self._now_s += _SAMPLE_S
             self._sample_ledger_directories()
             for path, journal in self.journals.items():

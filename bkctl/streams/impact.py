@@ -7,6 +7,7 @@ from typing import NamedTuple
 from bkctl.errors import BookKeeperError, CorruptDataError
 from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_segment import LogSegment
+from bkctl.runtime import running_time
 from bkctl.runtime.text import count_of
 from bkctl.streams.positions import Positions
 from bkctl.streams.retention import Subscriber
@@ -59,7 +60,7 @@ async def count_until(
 
     async def before(position: Dlsn) -> int | None:
         try:
-            async with asyncio.timeout(_COUNT_TIMEOUT_S):
+            async with running_time.timeout(_COUNT_TIMEOUT_S):
                 return await positions.records_before(segments, position)
         except (BookKeeperError, CorruptDataError, TimeoutError):
             return None

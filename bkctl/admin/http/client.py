@@ -25,7 +25,8 @@ from bkctl.errors import (
 )
 from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.service_info import HTTP, BookieServiceInfo
-from bkctl.runtime import connection_errors, resolver
+from bkctl.runtime import connection_errors, resolver, running_time
+from bkctl.runtime.addresses import authority
 from bkctl.security.certificate import describe_tls_error, is_hostname_mismatch
 from bkctl.types import Address, BookieId
 
@@ -140,7 +141,7 @@ class HttpAdminClient:
         """Send a request and return the status and body. Raises NotFoundError for a 404."""
         where = f"{self._root}{path}"
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with running_time.timeout(self._timeout_s):
                 status, text = await _request(self._endpoint, method, path, body)
         except OSError as error:
             timed_out = connection_errors.within(self._timeout_s * 1000)
@@ -168,8 +169,12 @@ async def http_get(endpoint: AdminEndpoint, path: str) -> str:
     return text
 
 
+def _authority(endpoint: AdminEndpoint) -> str:
+    return authority(endpoint.address.host, endpoint.address.port)
+
+
 def _url(endpoint: AdminEndpoint, path: str = "") -> str:
-    return f"{'https' if endpoint.encrypted else 'http'}://{endpoint.address}{path}"
+    return f"{'https' if endpoint.encrypted else 'http'}://{_authority(endpoint)}{path}"
 
 
 async def _request(
@@ -177,7 +182,7 @@ async def _request(
 ) -> tuple[int, str]:
     """Send a request on a new connection, and return the status and body. A cancellation disconnects."""
     where, content = _url(endpoint, path), "" if body is None else json.dumps(body)
-    headers = {"Host": str(endpoint.address), "Accept": "*/*", "Connection": "close", **endpoint.headers}
+    headers = {"Host": _authority(endpoint), "Accept": "*/*", "Connection": "close", **endpoint.headers}
     if content:
         headers |= {"Content-Type": "application/json", "Content-Length": str(len(content))}
     head = "".join(f"{name}: {text}\r\n" for name, text in headers.items())

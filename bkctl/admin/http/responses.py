@@ -10,6 +10,7 @@ from aiohttp import web
 from bkctl.admin.http.java_json import to_json
 from bkctl.errors import BkctlError
 from bkctl.formats.bounded_json import parse_json
+from bkctl.runtime import running_time
 
 PAGE_SIZE = 100  # ledgers per page of a listing with metadata, as in Apache BookKeeper
 CONCURRENT_LISTS_MAX = 2  # limited because a ledger listing reads much of the metadata store
@@ -39,7 +40,7 @@ async def read_json_object(request: web.Request) -> Mapping[str, Any]:
     slowly.
     """
     try:
-        async with asyncio.timeout(IDLE_TIMEOUT_S):
+        async with running_time.timeout(IDLE_TIMEOUT_S):
             body = await request.text()
     except TimeoutError:
         raise web.HTTPRequestTimeout(text=f"the body was not complete after {IDLE_TIMEOUT_S} s") from None

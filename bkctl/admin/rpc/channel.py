@@ -8,18 +8,18 @@ once, without authorizing or logging it.
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import grpc.aio
 
 from bkctl.admin.rpc import stubs
+from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel
 
 _CHECK_S = 5.0  # a probe follows an interval of this length without a response
 _PROBE_S = 15.0  # with two intervals, a silence lasts 25 s at most
 _PROBE_METHOD = "/bkctl.Keepalive/Probe"
-_STEPS = 5  # a timeout is measured in this many steps; see `completes_within`
 _OPTIONS = (
     ("grpc.enable_http_proxy", 0),
     # By default, a new channel can inherit another one's connection or its reconnect backoff.
@@ -29,23 +29,12 @@ _OPTIONS = (
 
 
 async def completes_within(call: Any, timeout_s: float) -> bool:
-    """Wait for a call, and return whether it has completed.
-
-    The timeout restarts if this process stalls, because that delay is not the service's fault.
-    """
-    done, loop = asyncio.Event(), asyncio.get_running_loop()
+    """Wait for a call, and return whether it has completed."""
+    done = asyncio.Event()
     call.add_done_callback(lambda _: done.set())
-    step_s, left = timeout_s / _STEPS, _STEPS
-    while left:
-        started_s = loop.time()
-        try:
-            async with asyncio.timeout(step_s):
-                await done.wait()
-            return True
-        except TimeoutError:
-            stalled = loop.time() - started_s > 2 * step_s
-            left = _STEPS if stalled else left - 1
-    return False
+    with suppress(TimeoutError):
+        await running_time.wait_for(done.wait(), timeout_s)
+    return done.is_set()
 
 
 class AdminChannel:

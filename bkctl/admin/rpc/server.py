@@ -8,7 +8,6 @@ The server runs on the bookie's event loop, which owns the state that it reports
 and no second thread that would compete with adds for the interpreter.
 """
 
-import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Mapping
@@ -25,6 +24,7 @@ from bkctl.admin.authorizer import Authorizer, Caller, UnauthenticatedError
 from bkctl.admin.rpc import stubs
 from bkctl.admin.rpc.service import AdminService
 from bkctl.errors import UnauthorizedAccessError
+from bkctl.runtime import running_time
 from bkctl.security.permissions import Permission
 
 logging.getLogger("grpc").setLevel(logging.WARNING)
@@ -120,7 +120,7 @@ def _streaming(method_stream: Any, authorize: Any, first: Any) -> Any:
 
 async def _first(requests: AsyncIterator[Any], context: Any) -> Any:
     try:
-        async with asyncio.timeout(_REQUEST_S):
+        async with running_time.timeout(_REQUEST_S):
             return await anext(requests)
     except TimeoutError:
         await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, f"no request within {_REQUEST_S} s")

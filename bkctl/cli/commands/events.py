@@ -158,10 +158,9 @@ async def _print_events(
 async def _follow(
     writer: RowWriter, history: "EventHistory", merger: "EventMerger", refresh_s: float, *, ledgers: bool
 ) -> None:
-    import asyncio
-
     from bkctl.monitoring.past_events import LEDGERS_MAX
     from bkctl.monitoring.snapshot import LedgerQuery
+    from bkctl.runtime import running_time
 
     writer.flush()
     before: Snapshot | None = None
@@ -170,7 +169,7 @@ async def _follow(
         async for snapshot in snapshots:
             new = []
             with suppress(MetadataStoreError, TimeoutError):  # the next reading has these events too
-                new += merger.stored(await asyncio.wait_for(history.read(), _HISTORY_S))
+                new += merger.stored(await running_time.wait_for(history.read(), _HISTORY_S))
             if before is not None:
                 new += merger.derived(_new(before, snapshot))
             _write(writer, new, ledgers=ledgers)

@@ -11,6 +11,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError
 from bkctl.placement.weights import weighted_order, weights
+from bkctl.runtime import running_time
 from bkctl.types import BookieId
 
 _TIMEOUT_S = 1.0  # the longest that a request may delay the creation of a ledger
@@ -44,7 +45,7 @@ class BookieInfoReader:
         now = asyncio.get_running_loop().time()
         self._due_s[bookie_id] = now + _RETRY_S
         try:
-            async with asyncio.timeout(_TIMEOUT_S):
+            async with running_time.timeout(_TIMEOUT_S):
                 _total, free = await self._pool.channel(bookie_id).bookie_info()
         except (BookKeeperError, TimeoutError):
             return

@@ -35,6 +35,7 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import count_of
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, MetadataState
@@ -131,7 +132,7 @@ class Backfill:
         """Continue for up to `copies_linger_ms`, then stop and log the replicas that are still missing."""
         self._closing.set()
         if self._tasks:
-            await asyncio.wait(self._tasks.values(), timeout=self.settings.copies_linger_ms / 1000)
+            await running_time.wait(self._tasks.values(), self.settings.copies_linger_ms / 1000)
             await cancel(self._tasks.values())
         left = [backlog for backlog in self._backlogs.values() if backlog.missing_replicas.by_bookie]
         self._backlogs.clear()

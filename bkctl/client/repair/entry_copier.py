@@ -21,6 +21,7 @@ from bkctl.formats.frame import LENGTH_BYTES
 from bkctl.formats.request_v2 import ADD_ENTRY, ADD_PREFIX, RECOVERY_ADD, VERSION, pack_header
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime import running_time
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
 
 BATCH_ENTRIES_MAX = 1_000
@@ -186,7 +187,7 @@ class EntryCopier:
         router.in_flight.append(batch)
         try:
             channel.send_adds(ledger_id, _frames(master_key, bodies.values()))
-            async with asyncio.timeout(self._settings.add_timeout_ms / 1000):
+            async with running_time.timeout(self._settings.add_timeout_ms / 1000):
                 return await batch.done
         except TimeoutError:
             raise RequestTimeoutError(f"bookie {bookie_id}: timed out while storing replicas") from None

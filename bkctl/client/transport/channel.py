@@ -4,10 +4,15 @@ A v2 connection carries adds and reads. A v3 connection carries fencing reads, d
 Requests that older bookies may not support use separate connections; see `capabilities`.
 
 A connection is opened on first use, and again on the first use after it was lost. Concurrent callers share
-one connection attempt. This module does not retry requests.
+one connection attempt.
+
+A read is sent once more if a connection that has worked is dropped, because bookies and proxies close the
+connections of a client that stalls. Adds, forces and long polls are left to their callers.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from bkctl.client.transport.append_queue import AppendQueue, settle_appends
@@ -82,6 +87,7 @@ class BookieChannel:
         self._v2: BookieConnection[ClientConnectionV2] | None = None
         self._v3: BookieConnection[ClientConnectionV3] | None = None
         self._capabilities = Capabilities(bookie_id, self._open_for_release, self._open_v2, read_timeout_ms)
+        self._drops = 0  # the number of connections that were dropped
         self._closed = False
 
     def attach(self, ledger_id: int, sink: AddSink) -> None:
@@ -159,12 +165,9 @@ class BookieChannel:
         fences the ledger first.
         """
         if fence_key is not None:
-            v3 = self._open_v3()
-            request = v3.machine.fencing_read(ledger_id, entry_id, fence_key, high_priority=high_priority)
-            return cast(bytes, await v3.request(*request, self._read_timeout_ms))
-        v2 = self._open_v2()
-        request = v2.machine.read_entries(ledger_id, (entry_id,), high_priority=high_priority)
-        (value,) = await v2.request(*request, self._read_timeout_ms)
+            fence = partial(self._fencing_read, ledger_id, entry_id, fence_key, high_priority=high_priority)
+            return cast(bytes, await self._read(fence))
+        (value,) = await self._read(self._plain_read, ledger_id, (entry_id,), high_priority=high_priority)
         if isinstance(value, BookKeeperError):
             raise value
         return cast(bytes, value)
@@ -177,9 +180,38 @@ class BookieChannel:
         """
         if not entry_ids:
             return []
+        return cast(list[bytes | BookKeeperError], await self._read(self._plain_read, ledger_id, entry_ids))
+
+    def _plain_read(
+        self, ledger_id: int, entry_ids: Sequence[int], *, high_priority: bool = False
+    ) -> Awaitable[Any]:
         connection = self._open_v2()
-        request = connection.machine.read_entries(ledger_id, entry_ids)
-        return cast(list[bytes | BookKeeperError], await connection.request(*request, self._read_timeout_ms))
+        request = connection.machine.read_entries(ledger_id, entry_ids, high_priority=high_priority)
+        return connection.request(*request, self._read_timeout_ms)
+
+    def _fencing_read(
+        self, ledger_id: int, entry_id: int, key: bytes, *, high_priority: bool
+    ) -> Awaitable[Any]:
+        connection = self._open_v3()
+        request = connection.machine.fencing_read(ledger_id, entry_id, key, high_priority=high_priority)
+        return connection.request(*request, self._read_timeout_ms)
+
+    async def _read(self, send: Callable[..., Awaitable[Any]], *arguments: object, **options: object) -> Any:
+        """Return the response to a read, which is sent once more if its connection is dropped."""
+        drops = self._drops
+        try:
+            return await send(*arguments, **options)
+        except BookKeeperError as error:
+            if not self._should_resend(error, drops):
+                raise
+        return await send(*arguments, **options)
+
+    def _should_resend(self, response: object, drops_before: int) -> bool:
+        return (
+            self._drops > drops_before
+            and isinstance(response, BookieHandleNotAvailableError)
+            and not self._closed
+        )
 
     def request_entry(
         self, ledger_id: int, entry_id: int, callback: Callable[[Any], None], take: Callable[[bytes], bool]
@@ -191,7 +223,16 @@ class BookieChannel:
         """
         connection = self._v2 or self._open_v2()
         request_id, frame = connection.machine.read_entry(ledger_id, entry_id)
-        connection.request_immediately(request_id, frame, self._read_timeout_ms, callback, take)
+        on_response = partial(self._on_entry, ledger_id, entry_id, callback, self._drops)
+        connection.request_immediately(request_id, frame, self._read_timeout_ms, on_response, take)
+
+    def _on_entry(
+        self, ledger_id: int, entry_id: int, callback: Callable[[Any], None], drops: int, response: Any
+    ) -> None:
+        if self._should_resend(response, drops):
+            self._send_reads(ledger_id, (entry_id,), callback, in_parts=False)
+        else:
+            callback(response)
 
     def request_entries(
         self, ledger_id: int, entry_ids: Sequence[int], callback: Callable[[Any], None]
@@ -204,8 +245,23 @@ class BookieChannel:
         Raises:
             ClientClosedError: The channel is closed.
         """
+        drops, missing = self._drops, set(entry_ids)
+
+        def on_response(response: Any) -> None:
+            if isinstance(response, list):
+                missing.difference_update(map(itemgetter(0), response))
+            elif self._should_resend(response, drops):
+                self._send_reads(ledger_id, sorted(missing), callback, in_parts=True)
+                return
+            callback(response)
+
+        self._send_reads(ledger_id, entry_ids, on_response, in_parts=True)
+
+    def _send_reads(
+        self, ledger_id: int, entry_ids: Sequence[int], callback: Callable[[Any], None], *, in_parts: bool
+    ) -> None:
         connection = self._open_v2()
-        request = connection.machine.read_entries(ledger_id, entry_ids, in_parts=True)
+        request = connection.machine.read_entries(ledger_id, entry_ids, in_parts=in_parts)
         connection.send_request(*request, self._read_timeout_ms, callback)
 
     @property
@@ -222,7 +278,7 @@ class BookieChannel:
         def request(machine: ClientConnectionV2) -> tuple[int, bytes]:
             return machine.batch_read(ledger_id, first_entry_id, count_max, bytes_max)
 
-        return cast(Sequence[bytes], await self._request(Release.BATCH_READS, request))
+        return cast(Sequence[bytes], await self._read(self._request, Release.BATCH_READS, request))
 
     async def read_last(self, ledger_id: int, *, fence_key: bytes | None = None) -> bytes:
         """Read the bookie's last entry of a ledger; see `read_entry`."""
@@ -231,7 +287,9 @@ class BookieChannel:
     async def read_lac(self, ledger_id: int) -> tuple[bytes | None, bytes | None]:
         """Return the explicit LAC packet and the last entry. At most one of them is None."""
         try:
-            response = await self._request(Release.LACS, lambda machine: machine.read_lac(ledger_id))
+            response = await self._read(
+                self._request, Release.LACS, lambda machine: machine.read_lac(ledger_id)
+            )
         except BookieHandleNotAvailableError:
             if not self._capabilities.too_old_for(Release.LACS):
                 raise
@@ -261,12 +319,17 @@ class BookieChannel:
 
     async def list_entries(self, ledger_id: int) -> Availability:
         """Return which entries of the ledger the bookie stores."""
-        response = await self._request(Release.LISTS, lambda machine: machine.list_entries(ledger_id))
+        response = await self._read(
+            self._request, Release.LISTS, lambda machine: machine.list_entries(ledger_id)
+        )
         return cast(Availability, response)
 
     async def bookie_info(self) -> tuple[int, int]:
         """Return the total and the free bytes of the bookie's ledger directories."""
-        return cast(tuple[int, int], await self._request(Release.LACS, lambda machine: machine.bookie_info()))
+        return cast(
+            tuple[int, int],
+            await self._read(self._request, Release.LACS, lambda machine: machine.bookie_info()),
+        )
 
     def _request(self, release: Release, request: Request, waits_ms: int = 0) -> Awaitable[Any]:
         return self._capabilities.send(release, request, waits_ms + self._read_timeout_ms)
@@ -348,6 +411,8 @@ class BookieChannel:
                 sink.adds_stored(bookie_id, first_entry_id, last_entry_id)
 
     def _on_connection_lost(self, connection: BookieConnection[Any], error: BookKeeperError) -> None:
+        if connection.was_dropped:
+            self._drops += 1
         if connection is self._v2:
             self._v2 = None
         elif connection is self._v3:

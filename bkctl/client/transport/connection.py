@@ -2,7 +2,7 @@
 
 Requests are queued while the connection is being established. Everything sent in one event loop iteration is
 coalesced into one write, except that large amounts are flushed early, so that the bookie processes them while
-the client packs more. One coarse timer detects all request timeouts.
+the client packs more. One coarse timer detects all request timeouts, which exclude stalls of this process.
 
 A timeout fails only its request. The connection is closed if the bookie stays silent for much longer, so that
 the next one looks up the bookie's address again.
@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
+from operator import itemgetter
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials, connect
@@ -27,7 +28,7 @@ from bkctl.errors import (
     UnauthorizedAccessError,
 )
 from bkctl.formats.bookie_identity import BookieTarget
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, running_time
 from bkctl.runtime.keepalive import enable_keepalive
 from bkctl.security.faults import fault_of
 from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, Event, PartialResponse, Response
@@ -72,6 +73,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         self.add_ledger_ids: set[int] = set()  # ledgers whose adds fail if this connection is lost
         self.connected = False  # whether the connection was ever established
         self.has_responded = False  # whether the bookie has responded to one of the caller's requests
+        self.was_dropped = False  # whether the bookie or the network ended it after a response
         self._peer = peer
         self._locate = locate
         self._silence_ms = silence_ms
@@ -146,7 +148,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         self._waiting[request_id] = callback, self._loop.time() + timeout_ms / 1000, timeout_ms
         self._silence.expect(timeout_ms)
         if self._timer is None:
-            self._timer = self._loop.call_later(min(timeout_ms, TIMER_MS_MAX) / 1000, self._expire)
+            self._start_timer(timeout_ms / 1000, timeout_ms)
 
     def request(self, request_id: int, frames: bytes, timeout_ms: int) -> asyncio.Future[Any]:
         """Send a request and return a future for its response.
@@ -172,7 +174,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
     async def _connect(self) -> None:
         host = ""
         try:
-            async with asyncio.timeout(self._connect_timeout_ms / 1000):
+            async with running_time.timeout(self._connect_timeout_ms / 1000):
                 target = await self._locate()
                 host = target.address.host
                 await connect(self, target, self._credentials)
@@ -239,6 +241,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         if isinstance(exc, BookieHandleNotAvailableError):  # the peer is another bookie
             self._disconnect(exc)
         else:
+            self.was_dropped = self.has_responded and not self._lost
             reason = f"lost: {connection_errors.reason(exc)}" if exc else "closed by the bookie"
             error = BookieHandleNotAvailableError(f"bookie {self._peer}: connection {reason}")
             self._disconnect(_caused_by(exc, error))
@@ -265,22 +268,33 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         else:
             self._transport.writelines(unsent)
 
-    def _expire(self) -> None:
+    def _start_timer(self, left_s: float, timeout_ms: int) -> None:
+        """Start a step of the timeout that expires next, in `left_s`."""
+        step_s = min(running_time.step_of(timeout_ms / 1000), TIMER_MS_MAX / 1000)
+        self._timer = self._loop.call_later(min(left_s, step_s), self._expire, self._loop.time(), step_s)
+
+    def _expire(self, started_s: float, step_s: float) -> None:
         """Check the deadlines after the event loop has polled its sockets.
 
         uvloop runs timers first, so after a stall of this process, responses may be waiting unread.
         """
-        self._timer = self._loop.call_later(_SOCKETS_READ_S, self._fail_timed_out)
+        self._timer = self._loop.call_later(_SOCKETS_READ_S, self._fail_timed_out, started_s, step_s)
 
-    def _fail_timed_out(self) -> None:
+    def _fail_timed_out(self, started_s: float, step_s: float) -> None:
         """Fail the requests that have timed out, and rearm the timer if others are in flight."""
         now = self._loop.time()
+        if stalled_s := running_time.stalled_seconds(now - started_s, step_s):
+            for request_id, (callback, deadline, timeout_ms) in self._waiting.items():
+                postponed = min(
+                    deadline + stalled_s, now + timeout_ms / 1000
+                )  # it may be newer than the stall
+                self._waiting[request_id] = callback, postponed, timeout_ms
         late = [request_id for request_id, (_, deadline, _) in self._waiting.items() if deadline <= now]
         overdue = [self._waiting.pop(request_id) for request_id in late]
-        wait_s = min((deadline - now for _, deadline, _ in self._waiting.values()), default=None)
         self._timer = None
-        if wait_s is not None:
-            self._timer = self._loop.call_later(min(wait_s, TIMER_MS_MAX / 1000), self._expire)
+        if self._waiting:
+            _, deadline, timeout_ms = min(self._waiting.values(), key=itemgetter(1))
+            self._start_timer(deadline - now, timeout_ms)
         if late:  # other responses may have arrived since these requests were sent
             self._silence.expect()
         for request_id, (callback, _, timeout_ms) in zip(late, overdue, strict=True):

@@ -1,12 +1,13 @@
 """Detects a connection on which nothing arrives although a response is due.
 
 TCP's keepalive reveals a failed machine, but not a proxy that has lost its peer, or a process that has
-stopped reading. Time is counted in timer ticks, so that a pause of this process does not count as silence.
+stopped reading. A stall of this process does not count as silence.
 """
 
-import asyncio
 from collections.abc import Callable
 from math import inf
+
+from bkctl.runtime import running_time
 
 SILENCE_MS_MIN = 10_000  # also the shortest interval at which a stalled bookie is connected to again
 _TICKS = 10
@@ -31,7 +32,7 @@ class SilenceTimer:
         self._limit_ms = limit_ms
         self._tick_ms = max(1, limit_ms // _TICKS)
         self._on_silence: Callable[[], None] | None = on_silence
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: running_time.Timer | None = None
 
     def expect(self, timeout_ms: int = 0) -> None:
         """Record that a request was sent. If its timeout exceeds the limit, it applies instead."""
@@ -49,7 +50,8 @@ class SilenceTimer:
             self._timer = None
 
     def _schedule(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(self._tick_ms / 1000, self._tick)
+        tick_s = self._tick_ms / 1000
+        self._timer = running_time.Timer(tick_s, self._tick, tick_s)
 
     def _tick(self) -> None:
         self._timer = None

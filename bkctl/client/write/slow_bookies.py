@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
@@ -17,6 +18,7 @@ from bkctl.errors import BkctlError
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS
 from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.handover import Handover
+from bkctl.runtime import running_time
 from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId
 
 _SLOW_FACTOR = 4  # relative to the median of the other bookies
@@ -31,10 +33,12 @@ log = logging.getLogger(__name__)
 class _Sample:
     """A batch of adds, its bookies, and upper bounds of their response times so far, in ascending order."""
 
-    sent_s: float
+    sent_s: float  # postponed by stalls of this process
     admitted: int
     last_entry_id: int
     bookies: list[BookieId]
+    step_s: float  # the delay of the next poll
+    elapsed_s: float = 0.0  # at the last poll
     took_s: list[float] = field(default_factory=list)
 
 
@@ -89,11 +93,14 @@ class SlowBookies:
         elif self._suspects.isdisjoint(bookies):  # striping has bypassed them, so use the next batch
             self._sampling = adds.watched = False
         else:
-            sample = _Sample(self._loop.time(), adds.admitted, adds.last_add_pushed, bookies)
-            self._actions.call_later(self._slow_s / _SLOW_FACTOR, self._poll, sample)
+            step_s = self._slow_s / _SLOW_FACTOR
+            sample = _Sample(self._loop.time(), adds.admitted, adds.last_add_pushed, bookies, step_s)
+            self._actions.call_later(step_s, self._poll, sample)
 
     def _poll(self, sample: _Sample) -> None:
-        adds, elapsed_s = self._adds, self._loop.time() - sample.sent_s
+        adds, now_s = self._adds, self._loop.time()
+        sample.sent_s += running_time.stalled_seconds(now_s - sample.sent_s - sample.elapsed_s, sample.step_s)
+        elapsed_s = sample.elapsed_s = now_s - sample.sent_s
         waiting = [b for b in adds.behind(sample.admitted) if b in sample.bookies]
         if not waiting or adds.last_acked >= sample.last_entry_id:
             self._score(sample, [])
@@ -103,7 +110,8 @@ class SlowBookies:
         if len(sample.took_s) > median and elapsed_s >= _SLOW_FACTOR * sample.took_s[median]:
             self._score(sample, waiting)
         else:
-            self._actions.call_later(max(elapsed_s, self._slow_s / _SLOW_FACTOR), self._poll, sample)
+            sample.step_s = max(elapsed_s, self._slow_s / _SLOW_FACTOR)
+            self._actions.call_later(sample.step_s, self._poll, sample)
 
     def _end(self) -> None:
         self._sampling = False
@@ -149,7 +157,8 @@ class SlowBookies:
         if handover.proposed:
             return
         if adds.handover is handover and handover.stored_through >= acked_before:
-            self._actions.call_later(self._add_timeout_s, self._watch_spare, handover, adds.last_acked)
+            check = partial(self._actions.guard, self._watch_spare, handover, adds.last_acked)
+            running_time.Timer(self._add_timeout_s, check)
         elif adds.state in ACCEPTING_ADDS:
             if adds.handover is handover:
                 adds.end_handover()

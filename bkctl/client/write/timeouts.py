@@ -15,6 +15,7 @@ from bkctl.client.write.slow_bookies import SlowBookies
 from bkctl.errors import BookKeeperError, RequestTimeoutError
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS
 from bkctl.quorum.adds import LedgerAdds
+from bkctl.runtime import running_time
 from bkctl.types import BookieId, EntryId
 
 _CALLBACKS_PER_ITERATION = 100  # per event loop iteration, which then takes less than a millisecond
@@ -62,21 +63,18 @@ class AddTimeouts:
     def __init__(self, timeout_ms: int, behind: Callable[[int], list[BookieId]]) -> None:
         self._timeout_s = timeout_ms / 1000
         self.interval_s = self._timeout_s / CHECKS_PER_TIMEOUT
+        self._clock = running_time.Clock(self.interval_s)
         self._behind = behind
         self._samples: deque[tuple[float, int]] = deque()  # (time, number of adds sent by then)
         self._resent: dict[BookieId, float] = {}  # when all pending adds were last sent to a bookie
-        self._last_check: float | None = None
 
     def resent_to(self, bookie_ids: Iterable[BookieId], now: float) -> None:
         """Restart the timeout of bookies to which all pending adds were just sent."""
-        self._resent.update(dict.fromkeys(bookie_ids, now))
+        self._resent.update(dict.fromkeys(bookie_ids, self._clock.read(now)))
 
     def check(self, admitted: int, now: float) -> list[BookieId]:
         """Return the bookies that timed out. Call this every `interval_s` with the number of adds sent."""
-        slept = self._last_check is not None and now - self._last_check > 2 * self.interval_s
-        self._last_check = now
-        if slept:  # this process stalled, not the bookies, so responses may be waiting in its sockets
-            self._samples.clear()
+        now = self._clock.read(now)
         self._samples.append((now, admitted))
         due = now - self._timeout_s
         while len(self._samples) > 1 and self._samples[1][0] <= due:
@@ -93,10 +91,12 @@ class QuorumTimeout:
     def __init__(self, timeout_ms: int) -> None:
         self._timeout_s = timeout_ms / 1000
         self.interval_s = self._timeout_s / CHECKS_PER_TIMEOUT
+        self._clock = running_time.Clock(self.interval_s)
         self._samples: deque[tuple[float, EntryId]] = deque()  # (time, last entry added by then)
 
     def overdue(self, last_pushed: EntryId, last_acked: EntryId, now: float) -> bool:
         """Return whether the oldest pending add has timed out. Call this every `interval_s`."""
+        now = self._clock.read(now)
         self._samples.append((now, last_pushed))
         while self._samples and self._samples[0][1] <= last_acked:
             self._samples.popleft()

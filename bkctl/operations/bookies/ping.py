@@ -16,7 +16,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import measure_ms
 from bkctl.operations.bookies.scratch_ledger import ScratchLedger, scratch_ledger
 from bkctl.operations.progress import ProgressCallback, report_step
-from bkctl.runtime import connection_errors, resolver
+from bkctl.runtime import connection_errors, resolver, running_time
 from bkctl.runtime.histogram import Histogram
 from bkctl.types import Address, BookieId, EntryId
 
@@ -190,7 +190,7 @@ async def _run_round(target: _Target, store: MetadataStore, pool: BookiePool, *,
 async def _connect(address: Address, keys: "ReloadingContext | None") -> "StartTls | None":
     """Open a new connection, and close it unless TLS follows. Raises BookieHandleNotAvailableError."""
     try:
-        async with asyncio.timeout(_TIMEOUT_MS / 1000):
+        async with running_time.timeout(_TIMEOUT_MS / 1000):
             if keys:
                 from bkctl.client.transport.start_tls import StartTls
 
@@ -208,7 +208,7 @@ async def _connect(address: Address, keys: "ReloadingContext | None") -> "StartT
 async def _handshake(starting: "StartTls") -> None:
     """Perform the TLS handshake, and close the connection. Raises SecurityError."""
     try:
-        async with asyncio.timeout(_TIMEOUT_MS / 1000):
+        async with running_time.timeout(_TIMEOUT_MS / 1000):
             await starting.encrypt()
     except TimeoutError:
         raise SecurityError(connection_errors.within(_TIMEOUT_MS, "TLS handshake")) from None

@@ -18,6 +18,7 @@ from bkctl.errors import BookKeeperError, MetadataUnreachableError, RequestTimeo
 from bkctl.formats.entry import Digester
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.ledgers.create import create_or_undo
+from bkctl.runtime import running_time
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Segment
 
@@ -48,7 +49,7 @@ class ScratchLedger:
         self._added = asyncio.get_running_loop().create_future()
         self._channel.send_adds(self.ledger_id, frames)
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with running_time.timeout(self._timeout_s):
                 await self._added
         except TimeoutError:
             raise RequestTimeoutError(f"bookie {self._channel.bookie_id}: no response to an add") from None
@@ -122,7 +123,7 @@ async def scratch_ledger_id(
 
 async def _delete(store: MetadataStore, ledger_id: LedgerId) -> None:
     try:
-        async with asyncio.timeout(_DELETE_S_MAX):
+        async with running_time.timeout(_DELETE_S_MAX):
             await store.ledgers.delete(ledger_id)
     except TimeoutError:
         raise MetadataUnreachableError(

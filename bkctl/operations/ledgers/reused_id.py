@@ -8,6 +8,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from bkctl.errors import BookKeeperError
+from bkctl.runtime import running_time
 from bkctl.types import BookieId, LedgerId
 
 if TYPE_CHECKING:
@@ -25,7 +26,7 @@ async def bookies_with_entries(client: "BookKeeper", ledger_id: LedgerId) -> lis
 
     async def has_entries(bookie_id: BookieId) -> bool:
         try:
-            async with asyncio.timeout(_RESPONSE_S):
+            async with running_time.timeout(_RESPONSE_S):
                 return (await client.pool.channel(bookie_id).list_entries(ledger_id)).entry_count > 0
         except (BookKeeperError, TimeoutError):
             return False

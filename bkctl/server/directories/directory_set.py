@@ -25,13 +25,13 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BadInputError, BkctlError, RefusedError
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
+from bkctl.runtime import running_time
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.retention import JournalRetention
 from bkctl.server.directories.slot import DirectorySlot, DiskAccess, RetiredStorage
 from bkctl.server.directories.startup import offline_paths
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole
 from bkctl.server.tasks import Spawn
-from bkctl.storage.checkpoint import wait_for_disks
 from bkctl.storage.directory_record import write_copy, write_to_journals
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import suppress_no_space
@@ -212,7 +212,7 @@ class DirectorySet:
         self.stopped = True
         retired = [slot.retired for slot in self.slots if slot.retired is not None]
         closing = [each.closing for each in retired if each.closing is not None and not each.hung]
-        await wait_for_disks(closing, _CLOSE_WAIT_S)
+        await running_time.wait(closing, _CLOSE_WAIT_S)
 
     # -- changes -----------------------------------------------------------------------------------
 
@@ -253,7 +253,7 @@ class DirectorySet:
         async with self.lock:  # its holder may be about to start closing the directory
             pass
         if slot.retired is not None and slot.retired.closing is not None:
-            await wait_for_disks([slot.retired.closing], _CLOSE_WAIT_S)
+            await running_time.wait([slot.retired.closing], _CLOSE_WAIT_S)
 
     async def join(
         self,
@@ -337,7 +337,7 @@ class DirectorySet:
             for slot in self.slots
             if slot.in_service
         ]
-        await wait_for_disks(writes, self._settings.directory_timeout_s)
+        await running_time.wait(writes, self._settings.directory_timeout_s)
         errors = [write.exception() if write.done() else TimeoutError("timed out") for write in writes]
         if all(errors):
             raise OSError(

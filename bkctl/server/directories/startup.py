@@ -1,6 +1,5 @@
 """Inspects the directories of a starting bookie, and applies the `verdict` to the directory record."""
 
-import asyncio
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -11,6 +10,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLabels, Role
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
+from bkctl.runtime import running_time
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.contents import sample_contents
 from bkctl.server.directories.probe import (
@@ -79,7 +79,7 @@ async def plan_start_with_timeout(
     )
     hung: list[int] = []
     while not planning.done():
-        await asyncio.wait([planning], timeout=TICK_S)
+        await running_time.wait([planning], TICK_S)
         threads.tick()
         for number in threads.hung:
             hung.append(number)

@@ -3,7 +3,6 @@
 Source: upstream AuthHandler.ServerSideHandler.
 """
 
-import asyncio
 from typing import cast
 
 from bkctl.errors import CorruptDataError, UnauthorizedAccessError
@@ -12,6 +11,7 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.frame import LENGTH_BYTES, V3_FIRST_BYTE
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
+from bkctl.runtime import running_time
 from bkctl.server.requests.authenticator import Authenticator, AuthPeer
 from bkctl.server.requests.authorizer import reject_v2
 from bkctl.server.requests.reads import ReadPeer
@@ -87,7 +87,7 @@ class AuthHandler:
             return
         peer.auth.held = frame
         peer.account.hold(len(frame))
-        peer.auth.deadline = asyncio.get_running_loop().call_later(_START_TLS_S, reject)
+        peer.auth.deadline = running_time.Timer(_START_TLS_S, reject)
 
     def _authenticate_v2(self, peer: AuthPeer, packet: v2.AuthPacket) -> None:
         """Process a v2 authentication message.

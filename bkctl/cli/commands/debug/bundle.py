@@ -274,17 +274,15 @@ def _add_metrics(uri: str, made: _Bundle) -> None:
 
 async def _metrics(uri: str, made: _Bundle) -> dict[str, str]:
     """Return the metrics of the registered bookies by file name."""
-    import asyncio
-
     from bkctl.cli.context import metadata_store
-    from bkctl.runtime import connection_errors
+    from bkctl.runtime import connection_errors, running_time
 
     texts: dict[str, str] = {}
     async with metadata_store(uri) as store:
         registered = sorted((await store.registration.sets()).registered)
         for bookie_id in registered[:_BOOKIES_MAX]:
             try:
-                async with asyncio.timeout(_ANSWER_S):
+                async with running_time.timeout(_ANSWER_S):
                     suffix, text = await _metrics_of(store.registration, bookie_id)
                 texts[f"{bookie_id}.{suffix}"] = text
             except (BkctlError, OSError) as error:

@@ -29,6 +29,7 @@ from bkctl.localcluster.cluster import (
 )
 from bkctl.localcluster.state import ClusterState, write_state
 from bkctl.operations import BookKeeperAdmin
+from bkctl.runtime import running_time
 from bkctl.runtime.text import format_bytes
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 
@@ -81,7 +82,7 @@ async def _run_step(title: str, act: Awaitable[str], on_act: Callable[[StepResul
     began = time.monotonic()
     state = "failed"
     try:
-        async with asyncio.timeout(_ACT_TIMEOUT_S):
+        async with running_time.timeout(_ACT_TIMEOUT_S):
             detail = await act
         state = "ok"
     except TimeoutError:

@@ -1,10 +1,10 @@
 """Counts the records of streams for `log list`, which must finish even if the bookies hang."""
 
-import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from bkctl.errors import BkctlError
+from bkctl.runtime import running_time
 
 if TYPE_CHECKING:
     from bkctl.formats.log_segment import LogSegment
@@ -28,7 +28,7 @@ class RecordCounter:
         if self._has_timed_out and not all(segment.completed for segment in segments):
             return None, _NO_RESPONSE
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with running_time.timeout(self._timeout_s):
                 return await positions.count(segments), None
         except BkctlError as error:
             return None, str(error)

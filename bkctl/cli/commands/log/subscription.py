@@ -14,6 +14,7 @@ from bkctl.cli.output_pipe import wait_until_read
 from bkctl.errors import BkctlError, NotFoundError
 from bkctl.formats.dlsn import Dlsn
 from bkctl.metadata.retry import STORE_UNAVAILABLE
+from bkctl.runtime import running_time
 from bkctl.runtime.tasks import supervised
 from bkctl.streams.retention import Upkeep
 
@@ -55,7 +56,7 @@ class Subscription:
             raise
         except BaseException:
             with suppress(BkctlError, OSError):  # the caller reports the original error
-                async with asyncio.timeout(_LAST_COMMIT_S):
+                async with running_time.timeout(_LAST_COMMIT_S):
                     await self._commit()
             raise
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -56,7 +57,9 @@ async def test_a_response_that_arrived_while_the_process_stalled_does_not_time_o
     loop.run_timers()  # before sockets are read, as uvloop does it
     link.data_received(ReadResponse(0, 1, 7, b"entry").encode())
     loop.run_timers()
-    assert given[0] == [b"entry"]
+    assert given == [[b"entry"]]
+    for _ in range(250):
+        loop.run_timers()
     assert [type(late) for late in given[1:]] == [RequestTimeoutError]
     await link.close(ClientClosedError("closed"))
 
@@ -180,8 +183,8 @@ class _Clock:
     def time(self) -> float:
         return self.now_s
 
-    def call_later(self, delay_s: float, callback: Callable[[], None]) -> "_Clock":
-        self._timers.append((self.now_s + delay_s, callback))
+    def call_later(self, delay_s: float, callback: Callable[..., None], *arguments: object) -> "_Clock":
+        self._timers.append((self.now_s + delay_s, partial(callback, *arguments)))
         return self
 
     def cancel(self) -> None:

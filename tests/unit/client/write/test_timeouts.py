@@ -23,17 +23,8 @@ def test_the_timeout_of_newer_adds_counts_from_when_they_were_sent() -> None:
 
 def test_a_resend_restarts_the_timeout() -> None:
     late = AddTimeouts(1000, lambda admitted: [B1])
-    for at in (0.0, 0.3, 0.6):
+    for at in (0.0, 0.2, 0.4, 0.6):
         assert late.check(5, at) == []
     late.resent_to([B1], 0.8)
-    assert [late.check(5, at) for at in (0.9, 1.2, 1.5)] == [[]] * 3
+    assert [late.check(5, at) for at in (1.0, 1.2, 1.4, 1.6)] == [[]] * 4
     assert late.check(5, 1.8) == [B1]
-
-
-def test_no_bookie_times_out_because_the_client_was_paused() -> None:
-    """After a pause of our own, answers may wait unread in the sockets: they get a whole timeout again."""
-    late = AddTimeouts(1000, lambda admitted: [B1])
-    assert late.check(5, 0.0) == []
-    assert late.check(5, 100.0) == []
-    assert [late.check(5, 100 + at / 10) for at in (2, 4, 6, 8)] == [[]] * 4
-    assert late.check(5, 101.0) == [B1]
