@@ -4,7 +4,7 @@ They follow the size of the cluster. During an outage, a new ledger uses the wri
 failing. Its writer must then report the shortfall, because re-replication never raises a write quorum.
 """
 
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -87,12 +87,27 @@ class RequestedReplication:
         known = len({*writable, *await bookies.all()})
         floor = 0 if previous is None else min(previous.ensemble_size, known)
         sizes, full = self.on(max(len(writable), floor)), self.on(known)
-        if sizes == full:
-            return ChosenReplication(sizes)
         verb = "is" if len(writable) == 1 else "are"
-        shortfall = f"only {len(writable)} of {known} bookies {verb} writable"
-        shortfall += f", so the ensemble size is {sizes.ensemble_size}"
-        if sizes.write_quorum_size < full.write_quorum_size:
-            replicas = count_of(sizes.write_quorum_size, "replica")
-            shortfall += f", and each entry gets {replicas} instead of {full.write_quorum_size}"
-        return ChosenReplication(sizes, shortfall)
+        return _reduced(sizes, full, f"only {len(writable)} of {known} bookies {verb} writable")
+
+    async def choose_next(
+        self, bookies: BookieLists, previous: Replication, can_place: Callable[[Replication], Awaitable[bool]]
+    ) -> ChosenReplication:
+        """Choose as `choose` does, but exceed the `previous` sizes only as far as placement allows."""
+        chosen = await self.choose(bookies, previous)
+        count = chosen.sizes.ensemble_size
+        while count > previous.ensemble_size and not await can_place(self.on(count)):
+            count -= 1
+        if count == chosen.sizes.ensemble_size:
+            return chosen
+        return _reduced(self.on(count), chosen.sizes, "the placement policy cannot use more bookies")
+
+
+def _reduced(sizes: Replication, full: Replication, cause: str) -> ChosenReplication:
+    if sizes == full:
+        return ChosenReplication(sizes)
+    shortfall = f"{cause}, so the ensemble size is {sizes.ensemble_size}"
+    if sizes.write_quorum_size < full.write_quorum_size:
+        replicas = count_of(sizes.write_quorum_size, "replica")
+        shortfall += f", and each entry gets {replicas} instead of {full.write_quorum_size}"
+    return ChosenReplication(sizes, shortfall)

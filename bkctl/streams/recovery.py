@@ -14,7 +14,9 @@ from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BkctlError,
     CorruptDataError,
+    IncorrectParameterError,
     NoSuchLedgerOnMetadataServerError,
+    NotEnoughBookiesError,
     StreamTakenError,
 )
 from bkctl.formats.log_record import StoredRecord
@@ -182,9 +184,18 @@ class StreamLedgers:
         if ensemble is not None and write_quorum is not None and ack_quorum is not None:
             return ChosenReplication(Replication(ensemble, write_quorum, ack_quorum))
         requested, store = RequestedReplication(ensemble, write_quorum, ack_quorum), self._client.metadata
-        previous = None if self._replication is None else self._replication.sizes
         retry = store.ledgers.retry_policy(self._client.settings.store_patience_ms)
-        return await retry.call(lambda: requested.choose(store.registration, previous))
+        if self._replication is None:
+            return await retry.call(lambda: requested.choose(store.registration))
+        previous = self._replication.sizes
+        return await retry.call(lambda: requested.choose_next(store.registration, previous, self._can_place))
+
+    async def _can_place(self, sizes: Replication) -> bool:
+        try:
+            await self._client.chooser.ensemble(sizes, {})
+        except (NotEnoughBookiesError, IncorrectParameterError):
+            return False
+        return True
 
     async def _new_ledger(self) -> LedgerWriter:
         chosen, unused = await self._choose_replication(), self._versions.allocation.value

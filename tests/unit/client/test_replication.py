@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from bkctl.client.replication import Replication, RequestedReplication
+from bkctl.errors import NotEnoughBookiesError
 from bkctl.formats import service_uri
 from bkctl.streams.namespace import LogNamespace, bind_namespace
 from bkctl.streams.recovery import LedgerShape
@@ -81,6 +82,33 @@ async def test_a_roll_during_an_outage_keeps_the_fully_replicated_segment():
                 await leave_writable(logs, writable)
                 await writer.write(b"x")
         assert await write_quorums(logs) == [3, 3]
+
+
+@pytest.mark.parametrize(
+    ("usable", "segment_bytes", "expected"),
+    [(1, 1, [1, 1, 1, 3]), (2, 1, [1, 2, 2, 3]), (1, 1 << 20, [1, 3]), (2, 1 << 20, [1, 2, 3])],
+)
+async def test_a_stream_rolls_as_usual_if_placement_cannot_use_the_returned_bookies(
+    monkeypatch, caplog, usable, segment_bytes, expected
+):
+    async with namespace(3) as logs:
+        ensemble = logs.client.chooser.ensemble
+
+        async def limited(quorums, custom_metadata):
+            if quorums.ensemble_size > usable:
+                raise NotEnoughBookiesError("too few hosts")
+            return await ensemble(quorums, custom_metadata)
+
+        monkeypatch.setattr(logs.client.chooser, "ensemble", limited)
+        async with await logs.writer("s", options=WriterOptions(segment_bytes=segment_bytes)) as writer:
+            for writable in (1, 3, 3):
+                await leave_writable(logs, writable)
+                await writer.write(b"x")
+            usable = 3
+            await asyncio.sleep(10)
+            await writer.write(b"x")
+        assert await write_quorums(logs) == expected
+    assert "continuing in the current log segment" not in caplog.text
 
 
 async def test_a_cluster_of_one_bookie_needs_no_sizes_and_gets_no_warning(caplog):
