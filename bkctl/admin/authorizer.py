@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from bkctl.config.security import SecuritySettings
 from bkctl.errors import UnauthorizedAccessError
+from bkctl.runtime.addresses import unmapped
 from bkctl.security.permissions import ANONYMOUS, Identity, Permission, PermissionsFile
 from bkctl.security.roles import Subject, identity_of
 from bkctl.security.tokens import TokensFile
@@ -52,7 +53,7 @@ def identify_caller(transport: asyncio.BaseTransport | None) -> Caller:
         return Caller()
     session, peer = transport.get_extra_info("ssl_object"), transport.get_extra_info("peername")
     certificate = None if session is None else session.getpeercert()
-    host = str(peer[0]).removeprefix("::ffff:") if peer else ""
+    host = unmapped(str(peer[0])) if peer else ""
     return Caller(certificate["subject"] if certificate else (), Address(host, 0).is_loopback)
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP, Endpoint
 from bkctl.metadata.event_history import EventQueue
+from bkctl.runtime.addresses import WILDCARD_HOSTS
 from bkctl.server.component import BookieView
 from bkctl.types import Address
 
@@ -142,4 +143,4 @@ def http_bind_address(settings: BookieSettings) -> tuple[str, int, str] | None:
 
 def _advertised_host(host: str, bookie: Address) -> str:
     """Return the host to advertise for a service bound to `host`, which may be a wildcard address."""
-    return bookie.host if host in ("", "0.0.0.0", "::") else host
+    return bookie.host if host in WILDCARD_HOSTS else host

@@ -6,14 +6,13 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from bkctl.formats.service_info import HTTP, BookieServiceInfo
+from bkctl.runtime.addresses import WILDCARD_HOSTS
 from bkctl.security.credentials import process_access
 from bkctl.types import Address
 
 if TYPE_CHECKING:  # most services use neither TLS nor authentication
     from bkctl.config.security import AccessSettings
     from bkctl.security.tls import ReloadingContext
-
-_WILDCARD_HOSTS = ("", "0.0.0.0", "::")  # the registered host of a service bound to all addresses
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +72,7 @@ def find_endpoint(
     if found is None:
         return None
     bookie = info.bookie_rpc_address
-    host = found.host if found.host not in _WILDCARD_HOSTS or bookie is None else bookie.host
+    host = found.host if found.host not in WILDCARD_HOSTS or bookie is None else bookie.host
     # An Apache BookKeeper registration does not indicate whether the HTTP server uses TLS.
     credentials = access or process_access()
     encrypted = "tls" in found.extensions or (

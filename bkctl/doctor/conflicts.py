@@ -15,12 +15,11 @@ from bkctl.config.bookie import BookieSettings, directories_by_key
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BadInputError
 from bkctl.formats import bookie_id, service_uri
+from bkctl.runtime.addresses import WILDCARD_HOSTS
 from bkctl.security.tls import check_protocols
 from bkctl.security.tokens import TokensFile
 from bkctl.security.zookeeper_access import zookeeper_tls_settings
 from bkctl.server.identity import listening_host
-
-_ALL_ADDRESSES = ("", "0.0.0.0", "::")
 
 
 class Listener(NamedTuple):
@@ -32,7 +31,7 @@ class Listener(NamedTuple):
 
     def collides_with(self, other: "Listener") -> bool:
         hosts = {"127.0.0.1" if each.host == "localhost" else each.host for each in (self, other)}
-        return self.port == other.port != 0 and (len(hosts) == 1 or not hosts.isdisjoint(_ALL_ADDRESSES))
+        return self.port == other.port != 0 and (len(hosts) == 1 or not hosts.isdisjoint(WILDCARD_HOSTS))
 
 
 def listeners(settings: BookieSettings) -> list[Listener]:

@@ -4,6 +4,7 @@ from aiohttp import web
 
 from bkctl.admin.authorizer import Authorizer, identify_caller
 from bkctl.formats.events import OPERATION, Event, Severity
+from bkctl.runtime.addresses import unmapped
 
 
 def request_event(request: web.Request, status: int, started_ms: int, authorizer: Authorizer | None) -> Event:
@@ -15,5 +16,6 @@ def request_event(request: web.Request, status: int, started_ms: int, authorizer
         )
     severity, result = (Severity.INFO, "succeeded") if status < 400 else (Severity.WARNING, "failed")
     subject = f"{request.method} {request.path.rstrip('/')}"
-    text = f"{user or 'anonymous'}@{request.remote}: {subject} on {request.host}: {result} ({status})"
+    peer = unmapped(str(request.remote))
+    text = f"{user or 'anonymous'}@{peer}: {subject} on {request.host}: {result} ({status})"
     return Event(started_ms, severity, OPERATION, subject, text, user, result=result)

@@ -29,6 +29,7 @@ from bkctl.formats.scrub import ScrubStatus
 from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.runtime import connection_errors, resolver
+from bkctl.runtime.addresses import authority
 from bkctl.types import Address, BookieId
 
 if TYPE_CHECKING:
@@ -102,7 +103,7 @@ class AdminClient:
         if self._is_closed:
             raise BookieHandleNotAvailableError(f"{self._where}: the client was closed")
         if self._channel is None:  # otherwise a concurrent call has created it
-            self._channel = AdminChannel(target, str(self.address))
+            self._channel = AdminChannel(target, authority(self.address.host, self.address.port))
         return self._channel
 
     async def _target(self) -> str:

@@ -12,6 +12,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.shared.snapshots import Refresh, create_poller, open_store
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataStoreError
+from bkctl.runtime.addresses import authority
 from bkctl.runtime.log_format import print_ready
 from bkctl.runtime.timestamps import now_ms
 
@@ -66,7 +67,7 @@ async def _serve(uri: str, host: str, port: int, refresh_s: float) -> None:
     latest = _LatestSnapshot(uri)
     server = HttpServer(latest.text, None)
     port = await server.open(host, port, "--listen")
-    print_ready(f"http://{host}:{port}/metrics")
+    print_ready(f"http://{authority(host, port)}/metrics")
     notify_ready()
     try:
         while True:

@@ -6,6 +6,7 @@ from typing import Any
 from bkctl.cli.shared.ledger_rows import ledger_row, text_or_base64
 from bkctl.errors import CorruptDataError
 from bkctl.operations.metadata.nodes import NodeSubject, parse_node
+from bkctl.runtime.addresses import authority
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import LedgerId
 
@@ -26,7 +27,7 @@ def decode_node(subject: NodeSubject, data: bytes) -> Any:
                 "instance_id": value.instance_id,
             }
         case "bookie":
-            endpoints = {e.id: f"{e.protocol}://{e.host}:{e.port}" for e in value.endpoints}
+            endpoints = {e.id: f"{e.protocol}://{authority(e.host, e.port)}" for e in value.endpoints}
             return {"endpoints": endpoints, "properties": dict(value.properties)}
         case "racks":
             return value

@@ -10,7 +10,7 @@ from tests.support.ports import free_port
 from tests.unit.admin.harness import administered_bookie
 
 PAGE = Path(__file__).parents[3] / "docs/admin/security.md"
-WORDS = {"::": "all addresses", "0.0.0.0": "all IPv4 addresses", "127.0.0.1": "127.0.0.1"}
+WORDS = {"::": "all addresses", "0.0.0.0": "all addresses", "127.0.0.1": "127.0.0.1"}
 EVERYWHERE = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
 
 
