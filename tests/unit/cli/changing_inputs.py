@@ -106,7 +106,7 @@ FAILING = {
     "gc accept-store": [],
     "index convert": ["--to nothing -c {work}/f.conf"],
     "index rebuild files": [f"1 {_NO_CONF}"],
-    "ledger accept-loss": ["99 --confirm 99", "1 --confirm 2"],
+    "ledger accept-loss": ["99 --confirm 99", "1 --confirm 2", "1 99 --confirm 2", "1 99 --confirm 1"],
     "ledger create": ["-E 9", "-E 1 -Q 2", "--id 1"],
     "ledger delete": ["99 --confirm 1", "1 99 --confirm 2", "1 --confirm 2"],
     "ledger fence": _RECOVERIES,

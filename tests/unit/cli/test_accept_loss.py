@@ -1,5 +1,6 @@
 """What an operator sees of lost entries: prompts, `ledger accept-loss`, and commands that read ledgers."""
 
+import io
 import itertools
 import json
 from collections.abc import AsyncIterator, Iterator
@@ -258,3 +259,35 @@ def test_the_prompt_of_a_cookie_deletion_counts_the_entries_at_stake(
     refused = bkctl("cookie", "delete", "b")
     assert refused.code == 4
     assert "2 ledgers, and 5 entries of 1 ledger are on no running bookie" in refused.err
+
+
+def test_a_list_is_confirmed_by_its_length_and_continues_after_a_failure(bkctl, cluster):
+    cluster.ledger(8, PAYLOADS, sizes=(1, 1, 1), segments={0: "c"})
+    cluster.ledger(9, PAYLOADS, sizes=(2, 2, 1), segments={0: "cd"}, state=MetadataState.IN_RECOVERY)
+    cluster["d"].limbo = True
+    del cluster["d"].entries[9]
+    before = cluster.nodes()
+
+    def states(line, code):
+        return [
+            each["state"] for each in items(bkctl("ledger", "accept-loss", *line.split(), "-o", "json"), code)
+        ]
+
+    assert states("7,8,9 --dry-run", 9) == ["error", "intact", "lost"]
+    for line, code, text in (
+        ("--lost-bookie b --yes", 4, "1 entry of 1 ledger (7) permanently; fences and closes 1 ledger (9)"),
+        ("--lost-bookie b --confirm 7", 4, "is not the number of listed ledgers, 3"),
+        ("--lost-bookie z --confirm 3", 2, "none of the ledgers has a replica on z"),
+    ):
+        result = bkctl("ledger", "accept-loss", "7", "8", "9", *line.split())
+        assert (result.code, text in result.err) == (code, True), result
+    assert cluster.nodes() == before
+    assert states("99 7 8 9 --lost-bookie b --confirm 4", 9) == ["error", "given_up", "intact", "given_up"]
+    assert states("7 8 9", 0) == ["intact"] * 3
+
+
+def test_a_single_ledger_is_confirmed_by_a_count_only_if_it_is_on_stdin(bkctl, cluster, monkeypatch):
+    assert bkctl("ledger", "accept-loss", "7", "--lost-bookie", "b", "--confirm", "1").code == 4
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"7\n")))
+    found = row(bkctl, "ledger accept-loss - --lost-bookie b --confirm 1")
+    assert (found["state"], "error" in found) == ("given_up", False)

@@ -16,7 +16,14 @@ __all__ = ["cluster"]  # fixtures
 
 _USAGE_ERRORS = ("--nonsense", "--output nonsense", "--limit nonsense", "--timeout nonsense")
 _ROW_ERRORS = ("--columns nonsense", "--sort nonsense", "--filter nonsense=1", "--filter nonsense")
-_SEVERAL_FORMS = {"autorecovery audit", "ledger fence", "ledger recover", "metadata restore", "undo apply"}
+_SEVERAL_FORMS = {
+    "autorecovery audit",
+    "ledger accept-loss",
+    "ledger fence",
+    "ledger recover",
+    "metadata restore",
+    "undo apply",
+}
 # These create a missing store, or do not open it.
 _WITHOUT_STORE = {"cluster init", "cluster down", "metadata restore"}
 

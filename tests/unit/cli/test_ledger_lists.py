@@ -59,6 +59,7 @@ def test_a_word_that_is_no_list_of_ids_is_rejected(word: str) -> None:
         "bookie recover b1:3181 --yes --ledger -",
         "metadata restore missing.backup --yes --ledger -",
         "index rebuild files -",
+        "ledger accept-loss - --confirm 0",
     ],
     every=4,
 )

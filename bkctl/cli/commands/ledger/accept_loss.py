@@ -1,47 +1,60 @@
-"""`bkctl ledger accept-loss`: gives up the lost entries or the unknown end of a ledger."""
+"""`bkctl ledger accept-loss`: gives up the lost entries or the unknown ends of ledgers."""
 
-from typing import TYPE_CHECKING, Annotated
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from bkctl.cli.arguments import LedgerArgument, parse_ledger_id
+from bkctl.cli.arguments import STDIN, LedgerArguments, parse_ledger_ids
+from bkctl.cli.commands.ledger.targets import describe_list
 from bkctl.cli.confirm import check_confirmation, confirm_destruction, confirm_option, note
+from bkctl.cli.context import client_to_change
 from bkctl.cli.description import emit_descriptions
 from bkctl.cli.dry_run import metadata_uri_to_plan, precondition
 from bkctl.cli.event_loop import run
+from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.operation_events import show_events
+from bkctl.cli.option_checks import check_columns
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.render import Column, Row
+from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.traits import Traits
+from bkctl.errors import BkctlError
 from bkctl.operations.bookies.common import parse_bookie_ids
-from bkctl.types import LedgerId
+from bkctl.runtime.text import count_of
+from bkctl.types import BookieId, LedgerId
 
 if TYPE_CHECKING:
+    from bkctl.client.bookkeeper import BookKeeper
+    from bkctl.operations import ProgressCallback
     from bkctl.operations.bookies.accept_loss import LedgerLoss
+
+T = TypeVar("T")
 
 _RANGES_MAX = 1_000
 
 _COLUMNS = [
     Column("ledger_id"),
-    Column("state", words=("intact", "lost", "given_up")),
+    Column("state", words=("intact", "lost", "given_up", "error")),
     Column("lost_entries"),
     Column("lost", text=lambda ranges: " ".join(ranges[:5]) + (" …" if len(ranges) > 5 else "") or "-"),
     Column("end_unknown"),
     Column("last_entry_id"),
     Column("discarded_entries", wide=True),
 ]
+_LIST_COLUMNS = [*_COLUMNS, Column("error")]
 
 
 @Traits(
     changes=True,
     prompts=True,
     dry_run="Show what is lost; change nothing and fence no writer.",
-    one_row=True,
-    columns=lambda: _COLUMNS,
+    columns=lambda: _LIST_COLUMNS,
 )
 def accept_loss(
-    ledger: LedgerArgument,
+    ledgers: LedgerArguments,
     lost_bookie: Annotated[
         list[str] | None,
         typer.Option(
@@ -50,27 +63,42 @@ def accept_loss(
             help="Treat this bookie, which is down or has an offline directory, as lost. Repeatable.",
         ),
     ] = None,
-    confirm: Annotated[str | None, confirm_option("LEDGER", "the ledger id")] = None,
+    confirm: Annotated[
+        str | None,
+        confirm_option("ID|COUNT", "the id of a single ledger, or the number of ledgers in a list"),
+    ] = None,
 ) -> None:
-    """Give up the lost entries or the unknown end of a ledger.
+    """Give up the lost entries or the unknown ends of ledgers.
 
     `bkctl ledger accept-loss 42 --dry-run`
     `bkctl ledger accept-loss 42 --lost-bookie b1:3181 --confirm 42`
+    `bkctl ledger list --state in_recovery -o name | bkctl ledger accept-loss - --dry-run`
 
-    It reads the whole ledger. An entry is lost if all its replicas are corrupt or gone. The end is unknown if
+    It reads all entries. An entry is lost if all its replicas are corrupt or gone. The end is unknown if
     a recovery cannot finish, because bookies of the last ensemble have lost their data. In that case the
     command fences the ledger and closes it at the last entry that the remaining bookies have without a gap,
     and never before a known last add confirmed.
 
     The decision is recorded in the ledger's metadata. Autorecovery stops retrying these entries, bookies take
     the ledger out of limbo, and bkctl reports the date of the decision when a read of such an entry fails.
-    The remaining entries are re-replicated. The loss is permanent, so you must type the ledger id; --yes is
-    not enough.
+    The remaining entries are re-replicated. The loss is permanent, so you must type the ledger id, or the
+    number of ledgers in a list; --yes is not enough.
 
     Exit code 4: a bookie that is down or an offline directory may still have the entries; 6: a registered
-    bookie does not respond.
+    bookie does not respond; 9: it failed for some ledgers of a list.
     """
-    ledger_id, lost_bookies = parse_ledger_id(ledger), parse_bookie_ids(lost_bookie or ())
+    ledger_ids, lost_bookies = parse_ledger_ids(ledgers), parse_bookie_ids(lost_bookie or ())
+    if not ledger_ids:
+        report_empty_list("LedgerLoss")
+    elif len(ledger_ids) > 1:
+        _accept_several(ledger_ids, lost_bookies, confirm)
+    else:
+        is_counted = STDIN in ledgers and confirm == "1"  # a script need not treat a list of one differently
+        _accept_one(ledger_ids[0], lost_bookies, str(ledger_ids[0]) if is_counted else confirm)
+
+
+def _accept_one(ledger_id: LedgerId, lost_bookies: frozenset[BookieId], confirm: str | None) -> None:
+    check_columns(_COLUMNS)
     uri = metadata_uri_to_plan()
     planned = run_admin(
         uri,
@@ -96,16 +124,72 @@ def accept_loss(
     emit_descriptions("LedgerLoss", [_row(ledger_id, loss, dry_run=is_dry_run())], _COLUMNS)
 
 
+def _accept_several(
+    ledger_ids: Sequence[LedgerId], lost_bookies: frozenset[BookieId], confirm: str | None
+) -> None:
+    from bkctl.operations.bookies.loss_lists import accept_losses, plan_losses
+
+    uri, what, count = metadata_uri_to_plan(), "the number of listed ledgers", str(len(ledger_ids))
+    with precondition():
+        check_confirmation(what=what, expected=count, given=confirm)
+    plans = _run(uri, lambda client, progress: plan_losses(client, ledger_ids, lost_bookies, progress))
+    outcomes = {each: plan if isinstance(plan, BkctlError) else plan.loss for each, plan in plans.items()}
+    lost = {each: plan for each, plan in plans.items() if not isinstance(plan, BkctlError) and plan.loss}
+    if lost:
+        summary = _summary({each: plan.loss for each, plan in lost.items()})
+        text = f"affects {len(lost)} of the {count} listed ledgers: it {summary}"
+        text += run(assess_impact(uri, list(lost))).users
+        if is_dry_run():
+            note(f"without --dry-run, this {text}")
+        else:
+            confirm_destruction(text, what=what, expected=count, given=confirm)
+            outcomes |= _run(uri, lambda client, progress: accept_losses(client, lost, progress))
+    emit("LedgerLoss", [_list_row(*each) for each in outcomes.items()], _LIST_COLUMNS)
+    if failed := [each for each, outcome in outcomes.items() if isinstance(outcome, BkctlError)]:
+        note(f"failed for {describe_list(failed)}; the first error: {outcomes[failed[0]]}")
+        raise typer.Exit(ExitCode.PARTIAL)
+
+
+def _run(uri: str, operation: "Callable[[BookKeeper, ProgressCallback], Awaitable[T]]") -> T:
+    """Run an operation on one client, so that all its changes share an undo record."""
+
+    async def in_session() -> T:
+        async with client_to_change(uri) as client:
+            with show_events() as progress:
+                return await operation(client, progress)
+
+    return run(in_session(), busy=True)
+
+
+def _summary(losses: "dict[LedgerId, LedgerLoss]") -> str:
+    parts = []
+    if incomplete := [each for each, loss in losses.items() if loss.entries]:
+        entries = count_of(sum(loss.entries.count for loss in losses.values()), "entry")
+        parts.append(f"gives up {entries} of {describe_list(incomplete)} permanently")
+    if ends := {each: loss.end for each, loss in losses.items() if loss.end is not None}:
+        later = _later_entries(sum(end.discarded for end in ends.values()))
+        parts.append(f"fences and closes {describe_list(list(ends))} and {later}")
+    return "; ".join(parts)
+
+
+def _later_entries(discarded: int) -> str:
+    stored = f", including {discarded:,} that are stored after a gap" if discarded else ""
+    return f"gives up all later entries permanently, although some may have been acknowledged{stored}"
+
+
+def _list_row(ledger_id: LedgerId, outcome: "LedgerLoss | BkctlError") -> Row:
+    if isinstance(outcome, BkctlError):
+        unknown = dict.fromkeys(column.key for column in _COLUMNS)
+        return {**unknown, "ledger_id": ledger_id, "state": "error", "lost": [], "error": str(outcome)}
+    return {**_row(ledger_id, outcome, dry_run=is_dry_run()), "error": None}
+
+
 def _described(ledger_id: LedgerId, loss: "LedgerLoss") -> str:
     parts = [f"gives up {loss.entries} of ledger {ledger_id} permanently"] if loss.entries else []
     if loss.end is not None:
         last, discarded = loss.end.last_entry_id, loss.end.discarded
         where = f"at entry {last}" if last >= 0 else "with no entries"
-        stored = f", including {discarded:,} that are stored after a gap" if discarded else ""
-        parts.append(
-            f"fences ledger {ledger_id}, closes it {where} and gives up all later entries permanently,"
-            f" although some may have been acknowledged{stored}"
-        )
+        parts.append(f"fences ledger {ledger_id}, closes it {where} and {_later_entries(discarded)}")
     return "; ".join(parts)
 
 
