@@ -147,6 +147,7 @@ def _cut(frames: bytes) -> float:
     for repeat in range(_REPEATS):
         spent_ns = count = 0
         cache.clear()
+        ledger.highest_entry_id = -1
         while cache.has_capacity(len(frames)):
             buffer = bytearray(frames)
             for n in range(RUN):  # new entry ids each time, as from a real writer

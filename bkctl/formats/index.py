@@ -23,6 +23,7 @@ from google.protobuf.message import DecodeError
 from bkctl.errors import CorruptDataError
 from bkctl.formats.pb import storage_pb2
 
+NO_LEFTOVERS = range(0)
 ENTRY_KEY_BYTES = 16
 LEDGER_KEY_BYTES = 8
 ID_MAX = 2**63 - 1
@@ -55,6 +56,7 @@ class LedgerData:
         explicit_lac: The client's LAC packet: ledger id, last add confirmed and digest.
         limbo: Whether the bookie may have lost entries or a fence of the ledger.
         identity: See `ledger_identity`. Upstream and earlier releases ignore it, and may drop it.
+        leftovers: The ids of the entries that may belong to an earlier ledger with this id; likewise.
     """
 
     fenced: bool
@@ -62,6 +64,7 @@ class LedgerData:
     explicit_lac: bytes | None = None
     limbo: bool | None = None
     identity: bytes | None = None
+    leftovers: range = NO_LEFTOVERS
 
 
 def pack_ledger_data(data: LedgerData) -> bytes:
@@ -72,6 +75,9 @@ def pack_ledger_data(data: LedgerData) -> bytes:
         message.limbo = data.limbo
     if data.identity is not None:
         message.bkctlIdentity = data.identity
+    if data.leftovers:
+        message.bkctlFirstLeftover = data.leftovers.start
+        message.bkctlLastLeftover = data.leftovers.stop - 1
     return message.SerializeToString(deterministic=True)
 
 
@@ -83,12 +89,16 @@ def unpack_ledger_data(value: bytes) -> LedgerData:
         raise CorruptDataError(f"ledgers index: a value is not a LedgerData message: {exc}") from exc
     if not message.IsInitialized():
         raise CorruptDataError("ledgers index: a LedgerData lacks a required field")
+    leftovers = NO_LEFTOVERS
+    if message.HasField("bkctlLastLeftover"):
+        leftovers = range(message.bkctlFirstLeftover, message.bkctlLastLeftover + 1)
     return LedgerData(
         message.fenced,
         message.masterKey,
         message.explicitLac if message.HasField("explicitLac") else None,
         message.limbo if message.HasField("limbo") else None,
         message.bkctlIdentity or None,
+        leftovers,
     )
 
 

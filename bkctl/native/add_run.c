@@ -11,6 +11,7 @@ enum {
     V2_KEY_AT = 8, /* after the length and the packet header */
     V2_FRAME_BYTES_MIN = V2_KEY_AT + KEY_BYTES + ENTRY_HEADER_BYTES, /* the minimum in any version */
     V2_RESPONSE_BYTES = 28, /* length 4 | packet header 4 | result code 4 | ledger id 8 | entry id 8 */
+    V2_RECOVERY_ADD = 2, /* in the last byte of the packet header */
     V3_RESPONSE_BYTES_MAX = 56,
     V3_FIRST_BYTE = 0x0A,
     LARGE_ENTRY_BYTES = 8 << 10,
@@ -204,7 +205,7 @@ static int admit(const Run *run, const Add *add, LedgerRun *current)
     if (!is_ledger(run->names, found))
         return -1;
     current->ledger = (LedgerState *)Py_NewRef(found);
-    return ready_for(current->ledger, (const char *)add->key, KEY_BYTES);
+    return current->ledger->watched ? 0 : ready_for(current->ledger, (const char *)add->key, KEY_BYTES);
 }
 
 /* Release the current ledger. */
@@ -256,7 +257,7 @@ static Py_ssize_t process_frames(const Run *run, const unsigned char *in, Py_ssi
     Add add = {0};
     Py_ssize_t count = 0;
     size_t frame_bytes;
-    int status = 1;
+    int status = 1, is_recovery = run->header && run->header[3] & V2_RECOVERY_ADD;
     LargeCopies deferred;
     deferred.count = 0;
     deferred.size_bytes = 0;
@@ -272,6 +273,12 @@ static Py_ssize_t process_frames(const Run *run, const unsigned char *in, Py_ssi
                 status = admit(run, &add, &current);
             if (status <= 0)
                 break;
+        }
+        if (entry_id > current.ledger->highest_entry_id)
+            current.ledger->highest_entry_id = entry_id;
+        else if (!is_recovery)
+            break; /* it may replace an entry */
+        if (!current.add.entry) {
             current.add = add;
             current.entry_id = entry_id;
             current.lac = lac;

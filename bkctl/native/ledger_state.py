@@ -11,18 +11,29 @@ from bkctl.native import loop
 
 @loop
 class LedgerState:
-    """The flags that decide whether an add takes the fast path, and the LAC that adds advance.
+    """The flags that decide whether an add takes the fast path, and the ids that adds advance.
 
     `storage.ledger_descriptor` documents the attributes.
     """
 
-    __slots__ = ("fenced", "key_journaled", "limbo", "master_key", "max_lac", "writer_checked")
+    __slots__ = (
+        "fenced",
+        "highest_entry_id",
+        "key_journaled",
+        "limbo",
+        "master_key",
+        "max_lac",
+        "watched",
+        "writer_checked",
+    )
 
     fenced: bool
+    highest_entry_id: int
     key_journaled: bool
     limbo: bool | None
     master_key: bytes
     max_lac: int | None
+    watched: bool
     writer_checked: bool
 
     def ready_for(self, master_key: bytes) -> bool:

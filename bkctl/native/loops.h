@@ -81,7 +81,8 @@ typedef struct {
 typedef struct {
     PyObject ob_base;
     PyObject *limbo, *master_key, *max_lac;
-    char fenced, key_journaled, writer_checked;
+    long long highest_entry_id;
+    char fenced, key_journaled, watched, writer_checked;
 } LedgerState;
 
 /* Return whether the ledger accepts adds with this key without further checks, or -1 on error. */

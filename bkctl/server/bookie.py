@@ -13,6 +13,7 @@ Invariants:
   because a client uses one connection for the ledgers of all directories.
 - A ledger's first normal add after startup waits for the metadata store (see `fence_check`). So does every
   add to a fenced ledger, because some of its entries must still be stored.
+- A normal add never replaces an entry of its ledger with another payload (see `overwrite_check`).
 """
 
 from collections.abc import Callable, Sequence
@@ -22,6 +23,7 @@ from hmac import compare_digest
 from typing import Protocol
 
 from bkctl.errors import (
+    BookKeeperError,
     DataUnknownError,
     IncorrectParameterError,
     LedgerFencedError,
@@ -32,11 +34,12 @@ from bkctl.errors import (
 )
 from bkctl.formats import journal as journal_format
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
-from bkctl.formats.ledger_identity import updated_identity
+from bkctl.formats.ledger_identity import is_same, updated_identity
 from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
-from bkctl.formats.result_code import ResultCode
+from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
 from bkctl.server.lac_waiters import LacWaiters
+from bkctl.server.overwrite_check import HeldAdd, Lookup, OverwriteCheck
 from bkctl.server.recent_deletions import RecentDeletions
 from bkctl.server.statistics import BookieStatistics
 from bkctl.server.unknown_ledgers import UnknownLedgerLimiter
@@ -44,7 +47,7 @@ from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import LedgerId
-from bkctl.wire.add_run import end_of_same, first_add, rejected_responses, take_add_run
+from bkctl.wire.add_run import end_of_same, first_add, rejected_responses, split_first_add, take_add_run
 
 _NO_CAPACITY = "no capacity"  # pause reason
 _DIRECT_PEERS_MAX = 4  # sending to this many directly is cheaper than waking the event loop
@@ -95,6 +98,7 @@ class Bookie:
         was_handed_off: Returns whether a ledger's replica was deleted here because other bookies hold it.
         on_new_ledger: Is called before a request creates a ledger, and returns its provisional identity.
         on_offline_ledger: Is called when an add or a fence is rejected because its directory is offline.
+        overwrite_lookup: Reads the disks and the store for the adds that may replace an entry.
         journal_version: The journal format. One before 6 holds no explicit LACs, and one before 5 no
             identities. The next checkpoint then stores them.
         fence_check: None if first adds are not checked against the metadata store.
@@ -110,6 +114,7 @@ class Bookie:
         was_handed_off: Callable[[int], bool],
         on_new_ledger: Callable[[int], bytes | None],
         on_offline_ledger: Callable[[int], None],
+        overwrite_lookup: Lookup,
         journal_version: int = journal_format.VERSION_DEFAULT,
         fence_check: FenceCheck | None = None,
     ) -> None:
@@ -117,10 +122,16 @@ class Bookie:
         self.statistics = BookieStatistics()
         self._now_ns = self.statistics.now_ns
         self.fence_check = fence_check
+        self.overwrites = OverwriteCheck[Peer](
+            overwrite_lookup,
+            held_bytes_max=queued_bytes_max,
+            when_capacity_available=self.when_capacity_available,
+            on_released=self._resume_if_drained,
+        )
         self.lac_waiters = LacWaiters()
         self.recent_deletions = RecentDeletions(self._now_ns)
         self.received_adds = 0  # by `process_adds`
-        self._single_adds = 0  # by `add_entry`
+        self._single_adds = 0  # by `_accept`
         self._stalled_adds = 0  # of both, by `reject_stalled`
         self.holds_appends = False
         self.read_only = False
@@ -178,7 +189,9 @@ class Bookie:
             if reason := self._why_unknown(ledger_id):
                 raise WriteError(reason)
             identity = self._on_new_ledger(ledger_id)
-            return self.storage.directory_for(ledger_id).create_ledger(ledger_id, master_key, identity)
+            descriptor = self.storage.directory_for(ledger_id).create_ledger(ledger_id, master_key, identity)
+            descriptor.directory.set_initial_entry_id(descriptor, -1)
+            return descriptor
         if not compare_digest(descriptor.master_key, master_key):
             if any(descriptor.master_key):
                 raise UnauthorizedAccessError(f"wrong master key for ledger {ledger_id}")
@@ -231,7 +244,9 @@ class Bookie:
         descriptor.writer_checked = rejection is None
         if verdict.identity is not None:
             identity = updated_identity(descriptor.identity, verdict.identity)
-            if identity != descriptor.identity:
+            if descriptor.highest_entry_id >= 0 and not is_same(descriptor.identity, identity):
+                directory.in_question.add(ledger_id)  # the verdict may come from a store that has gone back
+            elif identity != descriptor.identity:
                 directory.set_identity(descriptor, identity)
                 descriptor.key_journaled = False  # so that the identity is durable with this entry
         return descriptor
@@ -241,6 +256,8 @@ class Bookie:
         if (descriptor := self.storage.ledger(ledger_id)) is not None and descriptor.fenced:
             self.recent_deletions.add(ledger_id, descriptor.master_key)
         self.storage.directory_for(ledger_id).delete_ledger(ledger_id)
+        if descriptor is not None:
+            self.overwrites.forget_ledger(descriptor)
         self.lac_waiters.wake(ledger_id)
 
     # -- adds ------------------------------------------------------------------------------------
@@ -266,6 +283,12 @@ class Bookie:
         descriptor = self._ledger_for_add(
             ledger_id, master_key, entry_id, recovery=recovery, high_priority=flags & HIGH_PRIORITY != 0
         )
+        may_replace = entry_id <= descriptor.highest_entry_id and not recovery
+        if may_replace or (
+            descriptor.watched and (recovery or self.overwrites.is_watching(peer, descriptor))
+        ):
+            entry, response, stop = split_first_add(buffer, position, end)
+            return stop if self._add(peer, descriptor, entry, response, recovery=recovery) else position
         if not (descriptor.writer_checked or recovery):  # the ledger accepts only some entries
             assert self.fence_check is not None
             belongs_here = self.fence_check.check(LedgerId(ledger_id)).belongs_here
@@ -326,36 +349,108 @@ class Bookie:
         Raises:
             BookKeeperError: The entry is rejected.
         """
-        ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
+        ledger_id, entry_id, _lac, _length = ENTRY_HEADER.unpack_from(entry)
         if entry_id < 0:
             raise IncorrectParameterError(f"negative entry id {entry_id}")
         descriptor = self._ledger_for_add(
             ledger_id, master_key, entry_id, recovery=recovery, high_priority=high_priority
         )
+        # No force request follows a recovery add, or an entry that arrives after its writer has finished.
+        deferred = deferred_sync and not recovery and descriptor.writer_checked
+        return self._add(peer, descriptor, entry, response, recovery=recovery, deferred=deferred)
+
+    def _add(
+        self,
+        peer: Peer,
+        descriptor: LedgerDescriptor,
+        entry: bytes,
+        response: bytes,
+        *,
+        recovery: bool,
+        deferred: bool = False,
+    ) -> bool:
+        """Store or hold an entry that its ledger accepts. Return False if the peer was paused instead."""
         record_bytes = _SIZE_BYTES + len(entry)
         if not descriptor.directory.has_capacity(record_bytes):
             self._wait_for_capacity(peer, descriptor, record_bytes)
             return False
+        token = peer, response, self._now_ns() - self.statistics.coalescing_wait_ns, 1
+        entry_id = ENTRY_HEADER.unpack_from(entry)[1]
+        if recovery:
+            self.statistics.recovery_adds += 1
+            self.statistics.recovery_bytes += record_bytes
+        elif self.overwrites.must_hold(peer, descriptor, entry_id, entry):
+            return self._hold(descriptor, entry_id, entry, token, deferred)
+        self._accept(descriptor, entry, token, deferred)
+        return True
+
+    def _hold(
+        self, descriptor: LedgerDescriptor, entry_id: int, entry: bytes, token: AddResponses, deferred: bool
+    ) -> bool:
+        """Pass an add to the overwrite check. Return False if the peer was paused instead."""
+        peer = token[0]
+        if not self.overwrites.has_capacity(peer, descriptor):
+            if descriptor.directory.rejects_when_full:
+                raise WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(descriptor.ledger_id))
+            self._paused[peer] = None
+            peer.pause(_NO_CAPACITY)
+            return False
+        belongs_here = not descriptor.writer_checked
+        store = partial(self._store_held, descriptor, entry, token, deferred, belongs_here=belongs_here)
+        self.overwrites.hold(peer, descriptor, HeldAdd(entry_id, entry, store, partial(self._reject, token)))
+        return True
+
+    def _store_held(
+        self,
+        descriptor: LedgerDescriptor,
+        entry: bytes,
+        token: AddResponses,
+        deferred: bool,
+        *,
+        belongs_here: bool,
+    ) -> bool:
+        """Store a held add, or reject it because of a later event. Return False if there is no capacity."""
+        directory, ledger_id = descriptor.directory, descriptor.ledger_id
+        if descriptor.fenced and not belongs_here:
+            self._reject(token, LedgerFencedError(f"ledger {ledger_id} is fenced"))
+        elif descriptor.limbo and not belongs_here:
+            self._reject(token, WriteError(f"entries of ledger {ledger_id} may have been lost here"))
+        elif not (directory.accepts_adds or directory.accepts_recovery_adds):
+            self._reject(token, WriteOnReadOnlyBookieError("this bookie is read-only"))
+        elif directory.has_capacity(_SIZE_BYTES + len(entry)):
+            self._accept(descriptor, entry, token, deferred)
+        elif directory.rejects_when_full:
+            self._reject(token, WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(ledger_id)))
+        else:
+            self._request_checkpoint()
+            return False
+        return True
+
+    def _reject(self, token: AddResponses, error: BookKeeperError) -> None:
+        peer, response, _received_ns, _count = token
+        self.statistics.adds.count_failure(error)
+        peer.send(rejected_responses(response, code_of_error(error)))
+
+    def _accept(
+        self, descriptor: LedgerDescriptor, entry: bytes, token: AddResponses, deferred: bool
+    ) -> None:
+        self._single_adds += 1
+        self.statistics.adds.size_bytes += _SIZE_BYTES + len(entry)
+        self._put(descriptor, entry, token, deferred)
+        self._apply_backpressure(token[0], descriptor)
+
+    def _put(self, descriptor: LedgerDescriptor, entry: bytes, token: Token, deferred: bool = False) -> None:
+        """Write one entry to the write cache, which must have capacity, and to the journal."""
+        ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
         cache = descriptor.directory.active
         start = cache.used
         stored = cache.put(ledger_id, entry_id, entry)
         assert stored, "the capacity was checked"
+        descriptor.highest_entry_id = max(descriptor.highest_entry_id, entry_id)
+        if descriptor.watched:
+            self.overwrites.note_stored(descriptor, entry_id)
         self.raise_lac(descriptor, lac)
-        self._single_adds += 1
-        self.statistics.adds.size_bytes += cache.used - start
-        if recovery:
-            self.statistics.recovery_adds += 1
-            self.statistics.recovery_bytes += cache.used - start
-        self._journal(
-            descriptor,
-            (cache.view[start : cache.used],),
-            (peer, response, self._now_ns() - self.statistics.coalescing_wait_ns, 1),
-            # No force request follows a recovery add, or an entry that arrives after its writer has finished.
-            deferred=deferred_sync and not recovery and descriptor.writer_checked,
-            start=start,
-        )
-        self._apply_backpressure(peer, descriptor)
-        return True
+        self._journal(descriptor, (cache.view[start : cache.used],), token, deferred=deferred, start=start)
 
     def store_replica(
         self, ledger_id: int, master_key: bytes, entry: bytes, then: Callable[[], None]
@@ -365,7 +460,7 @@ class Bookie:
         Returns False if there is no capacity; see `when_capacity_available`. Raises BookKeeperError if the
         entry is rejected.
         """
-        _ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
+        _ledger_id, entry_id, _lac, _length = ENTRY_HEADER.unpack_from(entry)
         descriptor = self._ledger_for_add(ledger_id, master_key, entry_id, recovery=True, high_priority=True)
         queued_bytes = self._journal_of(ledger_id).queued_bytes
         record_bytes = _SIZE_BYTES + len(entry)
@@ -373,13 +468,8 @@ class Bookie:
             _check_record_size(record_bytes)
             self._request_checkpoint()
             return False
-        cache = descriptor.directory.active
-        start = cache.used
-        stored = cache.put(ledger_id, entry_id, entry)
-        assert stored, "the capacity was checked"
-        self.raise_lac(descriptor, lac)
-        self._journal(descriptor, (cache.view[start : cache.used],), then, start=start)
-        if cache.half_full:
+        self._put(descriptor, entry, then)
+        if descriptor.directory.active.half_full:
             self._request_checkpoint()
         return True
 
@@ -508,10 +598,12 @@ class Bookie:
                 token()
         for peer, responses in by_peer.items():
             peer.send(responses[0] if len(responses) == 1 else b"".join(responses))
-        if (
-            (self._paused or self._capacity_waiters)
-            and all(j.queued_bytes * 2 <= self._queued_bytes_max for j in self._journals)
-            and all(directory.can_resume_adds for directory in self.storage.directories)
+        if self._paused or self._capacity_waiters:
+            self._resume_if_drained()
+
+    def _resume_if_drained(self) -> None:
+        if all(j.queued_bytes * 2 <= self._queued_bytes_max for j in self._journals) and all(
+            directory.can_resume_adds for directory in self.storage.directories
         ):
             self.resume_writers()
 

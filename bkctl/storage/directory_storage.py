@@ -23,6 +23,7 @@ import errno
 import threading
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass
 from itertools import pairwise, repeat, takewhile, zip_longest
 from pathlib import Path
@@ -196,6 +197,14 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         super().delete_ledger(ledger_id)
         self.active.discard_ledger(ledger_id)
 
+    def set_initial_entry_id(self, descriptor: LedgerDescriptor, entry_id: int) -> None:
+        """Record a result of `load_last_entry_id`, so that adds in order need no lookup (event loop)."""
+        descriptor.initial_entry_id = entry_id
+        descriptor.highest_entry_id = max(entry_id, self.cached_last_entry(descriptor.ledger_id))
+        if leftovers := descriptor.leftovers:
+            end = min(leftovers.stop, descriptor.highest_entry_id + 1)
+            self._set_leftovers(descriptor, range(leftovers.start, end))
+
     @property
     def flags(self) -> int:
         """Return the storage flags (any thread). Upstream reads the first directory's. Raises OSError."""
@@ -364,6 +373,26 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             if not isinstance(result, bytes | NotLoadedError):
                 results[i] = self._load_again(*wanted[i], result)
         return results
+
+    def load_replaceable(
+        self, ledger_id: int, entry_ids: Sequence[int], bytes_max: int
+    ) -> dict[int, bytes | None]:
+        """Read the uncached entries that adds would replace, by entry id (any thread).
+
+        The result has the first entry, and others up to about `bytes_max`. None means that an entry is absent
+        or destroyed. Raises OSError or CorruptDataError if the index fails, or if a later read might succeed.
+        """
+        keys = [fmt.entry_key(ledger_id, entry_id) for entry_id in entry_ids]
+        locations = dict(zip(entry_ids, self.locations(keys), strict=True))
+        found: dict[int, bytes | None] = {each: None for each in locations if locations[each] is None}
+        indexed = [(ledger_id, entry_id) for entry_id in locations if entry_id not in found]
+        for wanted in filter(None, (indexed[:1], indexed[1:])):  # the size limit must not exclude the first
+            for (_, entry_id), result in zip(wanted, self.load_entries(wanted, bytes_max), strict=True):
+                if isinstance(result, OSError) and result.errno not in (errno.EIO, errno.ENOENT):
+                    raise copy(result)  # a copy avoids a reference cycle through this frame
+                if not isinstance(result, NotLoadedError):
+                    found[entry_id] = result if isinstance(result, bytes) else None
+        return found
 
     def _load_again(self, ledger_id: int, entry_id: int, error: Exception | None) -> bytes | Exception | None:
         """Return the final result for an entry that was not loaded, and report it if it is unreadable."""

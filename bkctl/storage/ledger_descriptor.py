@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from bkctl.storage.index import LedgersIndex
 
 _STATES_MAX = 1000
+_ENTRY_ID_MAX = (1 << 63) - 1
 
 Directory = TypeVar("Directory")  # DirectoryStorage, whose module imports this one
 
@@ -26,9 +27,22 @@ class Descriptor(LedgerState, Generic[Directory]):
         key_journaled: Whether the master key is in the journal or the index.
         max_lac: The highest LAC received; None until it is loaded, and -1 if there is none.
         last_entry_id: The last entry id from the index; None until it is loaded, and -1 if there is none.
+        initial_entry_id: No entry above both this and `flushed_entry_id` is indexed; None until it is known.
+        highest_entry_id: No entry above this is stored. Without `initial_entry_id`, it is the largest id.
+        leftovers: The ids of the entries that may belong to an earlier ledger with this id.
+        watched: Whether `server.overwrite_check` must see who adds to the ledger.
     """
 
-    __slots__ = ("directory", "explicit_lac", "flushed_entry_id", "identity", "last_entry_id", "ledger_id")
+    __slots__ = (
+        "directory",
+        "explicit_lac",
+        "flushed_entry_id",
+        "identity",
+        "initial_entry_id",
+        "last_entry_id",
+        "ledger_id",
+        "leftovers",
+    )
 
     def __init__(self, directory: Directory, ledger_id: int, data: fmt.LedgerData) -> None:
         self.directory = directory
@@ -43,10 +57,20 @@ class Descriptor(LedgerState, Generic[Directory]):
         self.last_entry_id: int | None = None  # may be stale; see DirectoryStorage.cached_last_entry
         self.flushed_entry_id = -1  # the highest entry id flushed since startup
         self.writer_checked = False  # if True, all normal adds are accepted; see server.fence_check
+        self.initial_entry_id: int | None = None
+        self.highest_entry_id = _ENTRY_ID_MAX
+        self.leftovers = data.leftovers
+        self.watched = False
+
+    def may_be_indexed(self, entry_id: int) -> bool:
+        """Return whether the disk may have an entry that the write caches do not have."""
+        return self.initial_entry_id is None or entry_id <= max(self.initial_entry_id, self.flushed_entry_id)
 
     @property
     def data(self) -> fmt.LedgerData:
-        return fmt.LedgerData(self.fenced, self.master_key, self.explicit_lac, self.limbo, self.identity)
+        return fmt.LedgerData(
+            self.fenced, self.master_key, self.explicit_lac, self.limbo, self.identity, self.leftovers
+        )
 
 
 class SharedStates:

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from bkctl.errors import IllegalOperationError
 from bkctl.formats import index as fmt
-from bkctl.formats.ledger_identity import is_from_metadata
+from bkctl.formats.ledger_identity import MIXED, is_from_metadata, is_same
 from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.storage.index import LedgersIndex
 from bkctl.storage.ledger_descriptor import Descriptor, Directory, SharedStates, load_ledgers
@@ -37,8 +37,8 @@ class LedgerStates(Generic[Directory]):
 
     Attributes:
         deletions: The number of durable deletions.
-        in_question: The ledgers whose flushed entries may not fit their identity. The storage thread adds
-            them, and `server.ledger_identifier` removes them.
+        in_question: The ledgers whose entries may not fit their identity. Flushes and first adds put them
+            there, and `server.ledger_identifier` removes them.
     """
 
     def __init__(self, index: LedgersIndex) -> None:
@@ -48,7 +48,7 @@ class LedgerStates(Generic[Directory]):
         self.tombstones = Tombstones(index.tombstones())
         self.retained: dict[
             int, Descriptor[Directory]
-        ] = {}  # stored, but not in `ledgers`; see server.store_guard
+        ] = {}  # stored, but not in `ledgers`; see server.rollback.retained
         self.deletions = 0
         self.in_question: set[int] = set()
         self._ledger_ids = LedgerIds(self.ledgers)
@@ -87,9 +87,29 @@ class LedgerStates(Generic[Directory]):
             raise IllegalOperationError(f"ledger {descriptor.ledger_id} has a different master key")
 
     def set_identity(self, descriptor: Descriptor[Directory], identity: bytes) -> None:
-        """Record which ledger the entries with this id belong to (event loop)."""
-        if descriptor.identity != identity:
+        """Record which ledger the entries with this id belong to (event loop).
+
+        If that is another ledger than before, the stored entries become leftovers. The caller must therefore
+        have verified that the metadata store is current.
+        """
+        before = descriptor.identity
+        if before != identity:
+            if is_from_metadata(before) and identity != MIXED and not is_same(before, identity):
+                descriptor.leftovers = range(descriptor.highest_entry_id + 1)
             descriptor.identity = identity
+            self._note_change(descriptor)
+
+    def shrink_leftovers(self, descriptor: Descriptor[Directory], entry_id: int, lac: int) -> None:
+        """Record that the new ledger's writer has added an entry, and sent all up to `lac` (event loop)."""
+        leftovers = descriptor.leftovers
+        first = max(leftovers.start, lac + 1)
+        if first == entry_id:
+            first += 1
+        self._set_leftovers(descriptor, range(first, leftovers.stop))
+
+    def _set_leftovers(self, descriptor: Descriptor[Directory], leftovers: range) -> None:
+        if descriptor.leftovers != leftovers:
+            descriptor.leftovers = leftovers
             self._note_change(descriptor)
 
     def set_fenced(self, descriptor: Descriptor[Directory]) -> None:

@@ -18,7 +18,7 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.entry import HEADER
 from bkctl.formats.frame import LENGTH_BYTES, V3_FIRST_BYTE
 from bkctl.formats.index import entry_key
-from bkctl.formats.request_v2 import MASTER_KEY_BYTES
+from bkctl.formats.request_v2 import MASTER_KEY_BYTES, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode
 from bkctl.native import loop
 from bkctl.native.extension import NEIGHBOURS
@@ -118,8 +118,9 @@ def take_add_run(
     - has a different packet header, or is not a plain v3 add although the first one is;
     - is incomplete, is shorter than an entry header, or has a negative entry id;
     - does not fit into the arena;
-    - belongs to a ledger that is not in `ledgers`, is not ready for the master key, or uses a different
-      journal (ledger id modulo `journals`).
+    - belongs to a ledger that is not in `ledgers`, is not ready for the master key, is `watched`, or uses a
+      different journal (ledger id modulo `journals`);
+    - is a normal add, and may replace an entry because it does not raise the ledger's `highest_entry_id`.
 
     The caller handles that frame. If it is the first one, the run is empty. `last_entry` is updated with the
     highest entry id of each ledger.
@@ -131,11 +132,10 @@ def take_add_run(
     first_frame = first_add(buffer, position)
     if first_frame is None:
         return position, used, 0, b"", []
-    _, _, first_key, first_id, _ = first_frame
-    decode = _v3_adds if buffer[position + LENGTH_BYTES] == V3_FIRST_BYTE else _v2_adds
+    _, flags, first_key, first_id, _ = first_frame
     view, responses = memoryview(buffer), []
     raised: dict[int, _L] = {}
-    for master_key, ledger_id, entry_id, lac, entry_start, entry_end, response in decode(
+    for master_key, ledger_id, entry_id, lac, entry_start, entry_end, response in _adds(
         buffer, position, end
     ):
         record_end = used + _SIZE.size + entry_end - entry_start
@@ -145,9 +145,13 @@ def take_add_run(
             ledger = first
         else:
             other = ledgers[ledger_id // NEIGHBOURS % len(ledgers)].get(ledger_id)
-            if other is None or not other.ready_for(master_key):
+            if other is None or other.watched or not other.ready_for(master_key):
                 break
             ledger = other
+        if entry_id > ledger.highest_entry_id:
+            ledger.highest_entry_id = entry_id
+        elif not flags & RECOVERY_ADD:
+            break
         _SIZE.pack_into(arena, used, entry_end - entry_start)
         arena[used + _SIZE.size : record_end] = view[entry_start:entry_end]
         index[entry_key(ledger_id, entry_id)] = used
@@ -159,6 +163,17 @@ def take_add_run(
         responses.append(response)
         position, used = entry_end, record_end
     return position, used, len(responses), b"".join(responses), list(raised.values())
+
+
+def split_first_add(buffer: bytearray, position: int, end: int) -> tuple[bytes, bytes, int]:
+    """Return the entry, the successful response and the end of a frame that is valid for `first_add`."""
+    *_, entry_start, entry_end, response = next(_adds(buffer, position, end))
+    return bytes(buffer[entry_start:entry_end]), response, entry_end
+
+
+def _adds(buffer: bytearray, position: int, end: int) -> Iterator[_Add]:
+    decode = _v3_adds if buffer[position + LENGTH_BYTES] == V3_FIRST_BYTE else _v2_adds
+    return decode(buffer, position, end)
 
 
 def _v2_adds(buffer: bytearray, position: int, end: int) -> Iterator[_Add]:

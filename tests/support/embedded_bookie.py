@@ -12,6 +12,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.config.bookie import BookieSettings, load_bookie_settings
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
+from bkctl.formats.bookie_identity import BookieIdentity, encode_request
 from bkctl.formats.directory_label import LABEL_NAME, PublishedLabels, encode_published
 from bkctl.formats.entry import master_key
 from bkctl.formats.frame import pack_frame
@@ -22,6 +23,7 @@ from bkctl.server.environment import Environment
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.fs import Fs, OsFs
+from tests.support.inline_lookup import InlineLookup
 
 KEY = master_key(b"")
 OTHER_KEY = master_key(b"other")
@@ -30,6 +32,7 @@ WITHOUT_HISTORY = {
     "was_handed_off": lambda _ledger_id: False,
     "on_new_ledger": lambda _ledger_id: None,
     "on_offline_ledger": lambda _ledger_id: None,
+    "overwrite_lookup": InlineLookup(),
 }
 """The callbacks of a `Bookie` that has neither a store history nor a directory that can go offline."""
 
@@ -130,6 +133,11 @@ class Wire:
         async with asyncio.timeout(timeout_s):
             (length,) = struct.unpack(">i", await self._reader.readexactly(4))
             return await self._reader.readexactly(length)
+
+    async def identify(self) -> None:
+        """Verify the bookie's identity, as bkctl's client does and the Java client does not."""
+        self.send(encode_request(BookieIdentity("bookie-1")))
+        await self.frame()
 
     async def closed_by_peer(self) -> bool:
         try:

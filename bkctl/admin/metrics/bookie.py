@@ -78,6 +78,7 @@ class BookieMetrics:
         out.gauge("bookkeeper_server_READ_ENTRY_BLOCKED", server.reads.blocked_peers)
         out.gauge("bookkeeper_server_READ_ENTRY_IN_PROGRESS", server.listener.waiting_reads)
         out.counter("bkctl_add_errors", statistics.adds.errors)
+        out.counter("bkctl_conflicting_adds", server.bookie.overwrites.conflicts)
         out.counter("bkctl_read_errors", statistics.reads.errors)
         out.gauge("bkctl_add_coalescing_active", statistics.coalescing)
         out.counter("bkctl_coalesced_adds", statistics.coalesced_adds)

@@ -24,13 +24,13 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x62kctl/formats/pb/storage.proto\x12\x10\x62kctl.formats.pb\"{\n\nLedgerData\x12\x0e\n\x06\x65xists\x18\x01 \x02(\x08\x12\x0e\n\x06\x66\x65nced\x18\x02 \x02(\x08\x12\x11\n\tmasterKey\x18\x03 \x02(\x0c\x12\x13\n\x0b\x65xplicitLac\x18\x04 \x01(\x0c\x12\r\n\x05limbo\x18\x05 \x01(\x08\x12\x16\n\rbkctlIdentity\x18\xe8\x07 \x01(\x0c')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x62kctl/formats/pb/storage.proto\x12\x10\x62kctl.formats.pb\"\xb4\x01\n\nLedgerData\x12\x0e\n\x06\x65xists\x18\x01 \x02(\x08\x12\x0e\n\x06\x66\x65nced\x18\x02 \x02(\x08\x12\x11\n\tmasterKey\x18\x03 \x02(\x0c\x12\x13\n\x0b\x65xplicitLac\x18\x04 \x01(\x0c\x12\r\n\x05limbo\x18\x05 \x01(\x08\x12\x16\n\rbkctlIdentity\x18\xe8\x07 \x01(\x0c\x12\x1b\n\x12\x62kctlFirstLeftover\x18\xe9\x07 \x01(\x03\x12\x1a\n\x11\x62kctlLastLeftover\x18\xea\x07 \x01(\x03')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'bkctl.formats.pb.storage_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_LEDGERDATA']._serialized_start=52
-  _globals['_LEDGERDATA']._serialized_end=175
+  _globals['_LEDGERDATA']._serialized_start=53
+  _globals['_LEDGERDATA']._serialized_end=233
 # @@protoc_insertion_point(module_scope)

@@ -371,8 +371,8 @@ class Machine:
 
     async def release_retained(self) -> None:
         """Give up the deleted ledgers that an old disk has brought back, as `gc release` does."""
-        if count := len(self.server.guard.releasable):
-            await self.server.guard.release(count)
+        if count := len(self.server.retained.releasable):
+            await self.server.deletions.release(count)
 
     async def collect(self) -> None:
         """Flush, and force a garbage collection."""

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, patch
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats.directory_label import PublishedLabels
+from bkctl.formats.ledger_identity import ANY_NODE
 from bkctl.metadata.generations import Generations
 from bkctl.server.bookie import Bookie
 from bkctl.server.directories import join, reused_ids, startup, verdict
@@ -15,6 +16,7 @@ from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.retention import JournalRetention
 from bkctl.server.directories.reused_ids import StoreClock
 from bkctl.server.integrity.preboot_check import LossAction, PreBootCheck
+from bkctl.server.overwrite_check import OverwriteCheck
 from bkctl.server.scrub.directory import DirectoryScrubber
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.gc.compaction import Compactor
@@ -50,11 +52,11 @@ def _ignore_published_labels():
 
 
 def _ignore_identities():
-    return patch.object(reused_ids, "is_same", lambda *_: None)
+    return patch.object(reused_ids, "is_stored_ledger", lambda _, metadata, cutoff: cutoff.admits(metadata))
 
 
 def _trust_the_writers_clock():
-    return edited(StoreClock, "created_after", ("created_ms > self.restored_ms or ", ""))
+    return edited(StoreClock, "cutoff", ("self.restored_ms", "ANY_NODE.node_ms"))
 
 
 def _compact_without_pauses():
@@ -190,7 +192,7 @@ MUTANTS = [
     Mutant(
         "D17",
         "a disk that returns serves a deleted ledger whose id was reused",
-        together(_ignore_identities, lambda: patch.object(StoreClock, "created_after", lambda *_: False)),
+        together(_ignore_identities, lambda: patch.object(StoreClock, "cutoff", lambda *_: ANY_NODE)),
         "reused ids",
         400,
     ),
@@ -242,6 +244,27 @@ MUTANTS = [
         _ignore_identities,
         "undone deletions",
         400,
+    ),
+    Mutant(
+        "D25",
+        "a normal add replaces a stored entry with another payload",
+        lambda: patch.object(OverwriteCheck, "must_hold", lambda *_: False),
+        "second writers",
+        100,
+    ),
+    Mutant(
+        "D26",
+        "after a restart, an add is not compared with the entries on disk",
+        lambda: edited(OverwriteCheck, "_on_last_entry_id", ("writer.ledger, result", "writer.ledger, -1")),
+        "second writers",
+        400,
+    ),
+    Mutant(
+        "D27",
+        "after a conflict, the second writer's later entries extend the ledger",
+        lambda: patch.object(OverwriteCheck, "is_watching", lambda *_: False),
+        "second writers",
+        100,
     ),
 ]
 

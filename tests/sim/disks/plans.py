@@ -307,6 +307,11 @@ class _Generator:
         old = [*self._clock(), self.write(), "close A", *self.some(0.5, "flush all")]
         return [*old, *fault, "probe", "read R"]
 
+    def second_writers(self) -> list[str]:
+        stored = [self.write(), *self.some(0.5, "flush all", "add A 2"), *self.some(0.4, "close A")]
+        moved = self.one([], ["flush all"], self.restart(), self._outage("A.0"), self._progress())
+        return [*stored, *moved, "overwrite A", "add A 1", *self.some(0.3, *self.restart()), "probe"]
+
     def torn_pages(self) -> list[str]:
         self.quorums = self.one(self.quorums, self.quorums, "1/1/1")
         size, bookie = f"entry_size {self.one(1500, 5000, 9000, 13000)}", self.one("A.0", "all")
@@ -378,6 +383,7 @@ PROFILES: dict[str, Callable[[_Generator], list[str]]] = {
         _Generator.torn_pages,
         _Generator.restored_stores,
         _Generator.undone_deletions,
+        _Generator.second_writers,
     )
 }
 _NEED_SEVERAL_DIRECTORIES = (

@@ -1,15 +1,18 @@
 """Steps that take the metadata back in time: `undo`, a restored store and a reused ledger id."""
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.transport.pool import BookiePool
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.metadata import undo
+from bkctl.types import BookieId
 from tests.sim.disks.oracle import Ledger
 from tests.sim.disks.simulation import Simulation
 from tests.sim.operator.processes import URI, Process, Snapshot, Store
@@ -71,6 +74,41 @@ class StoreSimulation(Simulation):
                     self._write(new_name, quorums, digest, old.sent, ledger_id=old.ledger_id),
                 )
                 self.world.covered["ledger id reused"] += 1
+
+    def do_overwrite(self, name: str) -> None:
+        """Send other payloads for intact replicas, as a writer does that got its id from an older store."""
+        self._settle()
+        for ledger in self._existing(name):
+            for machine in self._serving():
+                bookie_id = machine.bookie_id
+                intact = (
+                    set(ledger.owed_by(bookie_id))
+                    - ledger.hit[bookie_id]
+                    - self.faults.faulty(machine, ledger)
+                )
+                if intact and not self.faults.may_have_destroyed(machine, ledger):
+                    entry_id = self.rng.choice(sorted(intact))
+                    self._finish(self._application, self._overwrite(bookie_id, ledger, entry_id))
+
+    async def _overwrite(self, bookie_id: BookieId, ledger: Ledger, first: int) -> None:
+        """Add entries from `first` to beyond the ledger's end, on a connection of their own."""
+        forged, entry_ids = b"!" * ledger.payload_bytes, range(first, ledger.sent + 1)
+        frames, _ = ledger.digester.pack_adds(
+            ledger.ledger_id, first, first - 1, first * len(forged), [forged] * len(entry_ids)
+        )
+        pool = BookiePool(self._client.metadata.addresses.locate)
+        try:
+            channel = pool.channel(bookie_id)
+            channel.send_adds(ledger.ledger_id, frames)
+            await asyncio.sleep(1)
+            for found in await channel.read_entries(ledger.ledger_id, entry_ids):
+                self.oracle.require(
+                    not (isinstance(found, bytes) and found.endswith(forged)),
+                    f"I27: {bookie_id} serves a second writer's entry in ledger {ledger.ledger_id}",
+                )
+            self.world.covered["second writer rejected"] += 1
+        finally:
+            await pool.close()
 
     def do_save_store(self, how: str) -> None:
         """Save the metadata as a `snapshot` of the store, or as a `backup`."""

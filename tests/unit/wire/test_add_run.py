@@ -4,6 +4,7 @@ import random
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,6 +14,7 @@ import bkctl.storage.write_cache  # noqa: F401  (registers the Python RecordInde
 from bkctl import native
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.pb import wire_pb2 as pb
+from bkctl.formats.request_v2 import RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode
 from bkctl.native.ledger_state import LedgerState
 from bkctl.runtime.sharded_dict import ShardedDict
@@ -21,6 +23,7 @@ from tests.support.sweeps import sweep
 
 KEY = bytes(range(20))
 HEADER = 0x02010000
+RECOVERY = HEADER | RECOVERY_ADD
 
 
 def frame(
@@ -41,6 +44,7 @@ class Ledger(LedgerState):
     def __init__(self, ledger_id: int, max_lac: int | None = None, *, ready: bool = True) -> None:
         self.ledger_id, self.max_lac, self.master_key = ledger_id, max_lac, KEY
         self.writer_checked, self.key_journaled, self.fenced, self.limbo = ready, True, False, None
+        self.highest_entry_id, self.watched = -1, False
 
 
 @dataclass
@@ -115,9 +119,9 @@ def test_a_run_becomes_contiguous_records_of_size_and_entry(loops: Any) -> None:
 OTHERS = [
     pytest.param(frame(8, 3, 0, b"y" * 50), id="an unknown ledger"),
     pytest.param(frame(9, 3, 0, b"y" * 50), id="a ledger that is not ready"),
-    pytest.param(frame(7, 3, 0, b"y" * 50, key=bytes(20)), id="another master key"),
-    pytest.param(frame(7, 3, 0, b"y" * 50, header=0x02010002), id="another flag"),
-    pytest.param(frame(7, 3, 0, b"y" * 50)[:-1], id="an incomplete frame"),
+    pytest.param(frame(7, 999, 0, b"y" * 50, key=bytes(20)), id="another master key"),
+    pytest.param(frame(7, 999, 0, b"y" * 50, header=0x02010002), id="another flag"),
+    pytest.param(frame(7, 999, 0, b"y" * 50)[:-1], id="an incomplete frame"),
     pytest.param(struct.pack(">II", 55, HEADER) + KEY + bytes(32), id="shorter than an entry"),
 ]
 NEGATIVE = pytest.param(frame(7, -3, 0, b"y" * 50), id="a negative entry id")
@@ -231,10 +235,21 @@ def test_a_run_stops_where_the_arena_is_full(loops: Any, room_for: int) -> None:
     assert len(run.answers) == 28 * room_for
 
 
-def test_an_entry_that_comes_twice_in_a_run_is_the_second_one(loops: Any) -> None:
-    frames = equal_frames(40, 50)
-    again = frame(7, 310, 0, b"later" * 10)
+@pytest.mark.parametrize("ids", [(7, 5), (7, 4), (8, 3), (8, 0), (9, 0)])
+def test_a_run_stops_before_an_add_that_may_replace_an_entry(loops: Any, ids: tuple[int, int]) -> None:
+    stored, watched = Ledger(8), Ledger(9)
+    stored.highest_entry_id, watched.watched = 3, True
+    run = take(loops, frame(7, 5, 1, b"") + frame(*ids, 2, b""), stored, watched)
+    assert (run.count, run.last_entry) == (1, {7: 5})
+    found = [(each.highest_entry_id, each.max_lac) for each in run.ledgers.values()]
+    assert found == [(5, 1), (3, None), (-1, None)]
+
+
+def test_an_entry_that_a_recovery_adds_twice_in_a_run_is_the_second_one(loops: Any) -> None:
+    frames = [frame(7, 300 + n, 0, b"first", header=RECOVERY) for n in range(40)]
+    again = frame(7, 310, 0, b"later" * 10, header=RECOVERY)
     run = take(loops, b"".join([*frames, again]))
+    assert run.ledgers[7].highest_entry_id == 339
     at = run.index[struct.pack(">qq", 7, 310)]
     assert run.arena[at : run.used] == record(again)
 
@@ -325,13 +340,14 @@ def test_a_run_of_version_3_stops_before(loops: Any, other: bytes) -> None:
 
 def odd_frames(draw: random.Random, make: Callable[..., bytes]) -> bytes:
     """Adds of some ledgers, alike for a while or not, with damage here and there."""
-    adds = bytearray()
+    adds, entry_id = bytearray(), 99
     while len(adds) < 40_000 and draw.random() < 0.9:
         size, same = draw.choice((0, 1, 50, 300)), draw.random() < 0.5
         for _ in range(draw.choice((1, 2, 5, 40, 70))):
             ledger_id = 7 if same else draw.choice((7, 8, 9, 12, -1, 1 << 62))
             payload = draw.randbytes(size if draw.random() < 0.95 else draw.randrange(60))
-            adds += make(ledger_id, draw.randrange(99), draw.randrange(-1, 99), payload)
+            entry_id += draw.randrange(1, 4) if draw.random() < 0.98 else -draw.randrange(4)
+            adds += make(ledger_id, entry_id, draw.randrange(-1, 99), payload)
     first = make(7, draw.randrange(99), 0, b"")
     for _ in range(draw.choice((0, 0, 0, 1, 3)) if adds else 0):
         adds[draw.randrange(len(adds))] = draw.choice((0, 1, 0x7F, 0x80, 0xFF))
@@ -344,7 +360,8 @@ def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
         pytest.skip("bkctl/native is not compiled")
     for number in range(25):
         draw = random.Random(f"{seed} {number}")
-        data, journals = odd_frames(draw, v3_frame if number % 3 else frame), draw.choice((1, 1, 5))
+        make = draw.choice((frame, partial(frame, header=RECOVERY), v3_frame, v3_frame))
+        data, journals = odd_frames(draw, make), draw.choice((1, 1, 5))
         arena_bytes, used = draw.choice((60, 5_000, 1 << 17)), draw.randrange(60)
         found = []
         for loops in (SimpleNamespace(**native.python_implementations), native.compiled):
@@ -354,6 +371,7 @@ def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
                 9: Ledger(9, ready=number % 2 == 0),
                 12: Ledger(12),
             }
+            ledgers[8].highest_entry_id, ledgers[12].watched = 5 * number, number % 5 == 0
             arena, index, last_entry = bytearray(arena_bytes), loops.RecordIndex(), {8: 44}
             *taken, raised = loops.take_add_run(
                 bytearray(data),
@@ -367,7 +385,9 @@ def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
                 index,
                 last_entry,
             )
-            lacs = {ledger_id: ledger.max_lac for ledger_id, ledger in ledgers.items()}
+            lacs = {
+                ledger_id: (ledger.max_lac, ledger.highest_entry_id) for ledger_id, ledger in ledgers.items()
+            }
             known = {ledger.ledger_id for ledger in raised}
             found.append((taken, known, lacs, last_entry, as_dict(index, arena), arena))
         assert found[0] == found[1], (seed, number)

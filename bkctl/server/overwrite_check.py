@@ -1,0 +1,344 @@
+"""Keeps a normal add from replacing a stored entry with another payload.
+
+An add carries only a ledger's id and key, so a second writer with the same id looks like the first. A
+metadata store that has gone back in time creates such writers.
+
+An add above the ledger's highest entry id replaces nothing, and stays on the fast path. Any other is compared
+with the stored entry, and is held if that needs a disk. If the two differ, they *conflict*, and only then
+does the add wait for the metadata store:
+
+| A current store shows that | Result of the add |
+|---|---|
+| the stored entry is left over from a deleted ledger with this id | accepted |
+| the two differ only in LAC and MAC, or the stored one fails the ledger's digest | accepted |
+| neither is the case | EFENCED |
+
+EFENCED ends a writer, whereas after EIO it would continue on other bookies. A connection's adds to a ledger
+keep their order, and all those after a rejected conflict are conflicts too, because they would extend another
+writer's ledger. Other connections are not affected.
+
+Source: none. Upstream stores whatever arrives last.
+"""
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Generic, Protocol, TypeVar
+
+from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
+from bkctl.formats.entry import Digester, read_header
+from bkctl.formats.entry_versions import is_version_of
+from bkctl.formats.index import ENTRY_KEY_BYTES
+from bkctl.formats.ledger_identity import identity_of, is_from_metadata, is_same, updated_identity
+from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
+from bkctl.types import LedgerId, LedgerMetadata, MetadataState
+
+log = logging.getLogger(__name__)
+
+_ADD_OVERHEAD_BYTES = 1024  # memory charged per held add
+_WRITER_BYTES_MAX = 4 << 20  # also bounds the adds that one iteration of the event loop releases
+_LOAD_COUNT_MAX = 256
+_LOAD_BYTES_MAX = 1 << 20
+
+
+class _Peer(Protocol):
+    closed: bool
+
+
+_P = TypeVar("_P", bound=_Peer)
+_Result = TypeVar("_Result")
+
+
+@dataclass(frozen=True, slots=True)
+class CurrentLedger:
+    """What a store that is not older than the bookie's data has under a ledger's id.
+
+    Attributes:
+        metadata: None if there is no such ledger, or no such store.
+        restored: Whether the ledger may be older than a restore, so that it has no rightful writer.
+    """
+
+    metadata: LedgerMetadata | None = None
+    restored: bool = False
+
+
+class Lookup(Protocol):
+    """The I/O of the check. Each method calls `then` once, on the event loop."""
+
+    def read_disk(
+        self,
+        directory: DirectoryStorage,
+        load: Callable[[], _Result],
+        then: Callable[[_Result | WriteError], None],
+    ) -> None: ...
+
+    def read_store(self, ledger_id: LedgerId, then: Callable[[CurrentLedger], None]) -> None: ...
+
+
+@dataclass(slots=True)
+class HeldAdd:
+    """A normal add that has passed all other checks.
+
+    Attributes:
+        store: Completes the add. Returns False if there is no capacity.
+        reject: Fails the add.
+        current: The store's response to a request that was sent after the add had arrived.
+    """
+
+    entry_id: int
+    entry: bytes
+    store: Callable[[], bool]
+    reject: Callable[[BookKeeperError], None]
+    current: CurrentLedger | None = None
+
+
+@dataclass(slots=True)
+class _Writer(Generic[_P]):
+    """One connection's adds to one ledger. It exists while adds are held, and after a conflict."""
+
+    peer: _P
+    ledger: LedgerDescriptor
+    adds: deque[HeldAdd] = field(default_factory=deque)
+    size_bytes: int = 0
+    loading: set[int] = field(default_factory=set)  # the entries being read, except those stored meanwhile
+    has_conflicted: bool = False
+    is_rejected: bool = False
+    reuses_id: bool = False
+
+
+class OverwriteCheck(Generic[_P]):
+    """Holds the adds that may replace an entry, and decides about them on the event loop.
+
+    Args:
+        when_capacity_available: Calls its argument once a write cache may have capacity again.
+        on_released: Is called after held adds have completed.
+
+    Attributes:
+        conflicts: The number of adds that were rejected because of a conflict.
+    """
+
+    def __init__(
+        self,
+        lookup: Lookup,
+        *,
+        held_bytes_max: int,
+        when_capacity_available: Callable[[Callable[[], None]], None],
+        on_released: Callable[[], None],
+    ) -> None:
+        self.conflicts = 0
+        self.held_bytes = 0
+        self._lookup = lookup
+        self._held_bytes_max = held_bytes_max
+        self._when_capacity_available = when_capacity_available
+        self._on_released = on_released
+        self._writers: dict[LedgerDescriptor, dict[_P, _Writer[_P]]] = {}
+
+    def is_watching(self, peer: _P, ledger: LedgerDescriptor) -> bool:
+        """Return whether all of the peer's normal adds to this ledger must be held."""
+        return peer in self._writers.get(ledger, ())
+
+    def must_hold(self, peer: _P, ledger: LedgerDescriptor, entry_id: int, entry: bytes) -> bool:
+        """Return whether memory alone does not show that this normal add may be stored now."""
+        if ledger.watched and self.is_watching(peer, ledger):
+            return True
+        if entry_id > ledger.highest_entry_id:
+            return False
+        stored = ledger.directory.cached_entry(ledger.ledger_id, entry_id)
+        return ledger.may_be_indexed(entry_id) if stored is None else not is_version_of(stored, entry)
+
+    def has_capacity(self, peer: _P, ledger: LedgerDescriptor) -> bool:
+        """Return whether another add may be held. Conflicts may wait long, so they get half of the memory."""
+        writer = self._writers.get(ledger, {}).get(peer)
+        if writer is None or not writer.adds:
+            return self.held_bytes < self._held_bytes_max
+        bytes_max = self._held_bytes_max // 2 if writer.has_conflicted else self._held_bytes_max
+        return self.held_bytes < bytes_max and writer.size_bytes < _WRITER_BYTES_MAX
+
+    def hold(self, peer: _P, ledger: LedgerDescriptor, add: HeldAdd) -> None:
+        """Complete the add after the peer's earlier ones, even if the peer disconnects."""
+        writers = self._writers.setdefault(ledger, {})
+        if peer not in writers:
+            writers[peer] = _Writer(peer, ledger)
+            ledger.watched = True
+        writer = writers[peer]
+        writer.adds.append(add)
+        self._charge(writer, len(add.entry) + _ADD_OVERHEAD_BYTES)
+        if len(writer.adds) == 1:
+            self._process(writer, {})
+
+    def note_stored(self, ledger: LedgerDescriptor, entry_id: int) -> None:
+        """Invalidate the disk reads of an entry that has just been stored in a watched ledger."""
+        for writer in self._writers[ledger].values():
+            writer.loading.discard(entry_id)
+
+    def forget_peer(self, peer: _P) -> None:
+        """Forget the conflicts of a peer that has disconnected."""
+        for writer in [writers[peer] for writers in self._writers.values() if peer in writers]:
+            self._remove_if_finished(writer)
+
+    def forget_ledger(self, ledger: LedgerDescriptor) -> None:
+        """Forget the conflicts of a ledger that was deleted."""
+        for writer in list(self._writers.get(ledger, {}).values()):
+            self._remove_if_finished(writer)
+
+    def _charge(self, writer: _Writer[_P], size_bytes: int) -> None:
+        writer.size_bytes += size_bytes
+        self.held_bytes += size_bytes
+
+    def _remove_first(self, writer: _Writer[_P]) -> None:
+        """Remove an add after it has completed, because its response can lead to a call of `hold`."""
+        self._charge(writer, -len(writer.adds.popleft().entry) - _ADD_OVERHEAD_BYTES)
+
+    def _remove_if_finished(self, writer: _Writer[_P]) -> None:
+        ledger = writer.ledger
+        has_verdict = writer.is_rejected or (writer.reuses_id and bool(ledger.leftovers))
+        if writer.adds or (has_verdict and not writer.peer.closed and _is_in_service(ledger)):
+            return
+        writers = self._writers.get(ledger, {})
+        if writers.get(writer.peer) is writer:
+            del writers[writer.peer]
+            if not writers:
+                del self._writers[ledger]
+                ledger.watched = False
+
+    # -- decisions ---------------------------------------------------------------------------------
+
+    def _process(self, writer: _Writer[_P], loaded: dict[int, bytes | None]) -> None:
+        """Complete adds until one has to wait. `loaded` has the entries that were just read from disk."""
+        ledger = writer.ledger
+        if not _is_in_service(ledger):
+            self._reject_all(writer, WriteError(f"ledger {ledger.ledger_id} is no longer served here"))
+        elif ledger.initial_entry_id is None:
+            load = partial(ledger.directory.load_last_entry_id, ledger.ledger_id)
+            self._lookup.read_disk(ledger.directory, load, partial(self._on_last_entry_id, writer))
+            return
+        while writer.adds:
+            if not self._complete_first(writer, loaded):
+                return
+        self._remove_if_finished(writer)
+
+    def _complete_first(self, writer: _Writer[_P], loaded: dict[int, bytes | None]) -> bool:
+        """Store or reject the oldest add, or else start what it needs and return False."""
+        ledger, add = writer.ledger, writer.adds[0]
+        replaces_leftover = writer.reuses_id and add.entry_id in ledger.leftovers
+        conflicts = writer.is_rejected
+        if not (conflicts or replaces_leftover) and add.entry_id <= ledger.highest_entry_id:
+            stored = ledger.directory.cached_entry(ledger.ledger_id, add.entry_id)
+            if stored is None and ledger.may_be_indexed(add.entry_id):
+                if add.entry_id not in loaded:
+                    self._load_entries(writer)
+                    return False
+                stored = loaded[add.entry_id]
+            conflicts = stored is not None and not is_version_of(stored, add.entry, _digester(ledger, add))
+        if conflicts and add.current is None:
+            self._read_store(writer)
+            return False
+        if conflicts:
+            self._reject_conflict(writer)
+        elif add.store():
+            self._remove_first(writer)
+            if writer.reuses_id and ledger.leftovers:
+                ledger.directory.shrink_leftovers(ledger, add.entry_id, read_header(add.entry).lac)
+        else:
+            self._when_capacity_available(partial(self._resume, writer, {}))
+            return False
+        return True
+
+    def _reject_conflict(self, writer: _Writer[_P]) -> None:
+        ledger, add = writer.ledger, writer.adds[0]
+        if not writer.is_rejected:
+            log.error(
+                "rejected a second writer of ledger %d, which tried to replace entry %d; check whether the"
+                " metadata store has gone back in time, or a client reuses ledger ids",
+                ledger.ledger_id,
+                add.entry_id,
+            )
+        writer.is_rejected, writer.reuses_id = True, False
+        assert add.current is not None
+        if add.current.metadata is None or add.current.metadata.state is not MetadataState.OPEN:
+            ledger.writer_checked = False  # so that the fence check stops this writer on a new connection
+        self.conflicts += 1
+        add.reject(LedgerFencedError(f"ledger {ledger.ledger_id} has the entries of another writer"))
+        self._remove_first(writer)
+
+    def _reject_all(self, writer: _Writer[_P], error: WriteError) -> None:
+        while writer.adds:
+            writer.adds[0].reject(error)
+            self._remove_first(writer)
+
+    # -- lookups -----------------------------------------------------------------------------------
+
+    def _resume(self, writer: _Writer[_P], loaded: dict[int, bytes | None]) -> None:
+        count = len(writer.adds)
+        self._process(writer, loaded)
+        if len(writer.adds) < count:
+            self._on_released()
+
+    def _fail(self, writer: _Writer[_P], error: WriteError) -> None:
+        self._reject_all(writer, error)
+        self._remove_if_finished(writer)
+        self._on_released()
+
+    def _on_last_entry_id(self, writer: _Writer[_P], result: int | WriteError) -> None:
+        if isinstance(result, WriteError):
+            self._fail(writer, result)
+            return
+        if writer.ledger.initial_entry_id is None and _is_in_service(writer.ledger):
+            writer.ledger.directory.set_initial_entry_id(writer.ledger, result)
+        self._resume(writer, {})
+
+    def _load_entries(self, writer: _Writer[_P]) -> None:
+        ledger, directory = writer.ledger, writer.ledger.directory
+        entry_ids = [
+            add.entry_id
+            for add in islice(writer.adds, _LOAD_COUNT_MAX)
+            if ledger.may_be_indexed(add.entry_id) and not directory.is_unflushed(add.entry[:ENTRY_KEY_BYTES])
+        ]
+        writer.loading = set(entry_ids)
+        load = partial(directory.load_replaceable, ledger.ledger_id, entry_ids, _LOAD_BYTES_MAX)
+        self._lookup.read_disk(directory, load, partial(self._on_entries, writer))
+
+    def _on_entries(self, writer: _Writer[_P], result: dict[int, bytes | None] | WriteError) -> None:
+        if isinstance(result, WriteError):
+            self._fail(writer, result)
+        else:
+            self._resume(writer, {entry_id: result[entry_id] for entry_id in writer.loading & result.keys()})
+
+    def _read_store(self, writer: _Writer[_P]) -> None:
+        ledger_id = LedgerId(writer.ledger.ledger_id)
+        if not writer.has_conflicted:
+            writer.has_conflicted = True
+            log.warning(
+                "an add differs from the stored entry %d of ledger %d, and waits for the metadata store",
+                writer.adds[0].entry_id,
+                ledger_id,
+            )
+        self._lookup.read_store(ledger_id, partial(self._on_current_ledger, writer, len(writer.adds)))
+
+    def _on_current_ledger(self, writer: _Writer[_P], count: int, current: CurrentLedger) -> None:
+        ledger = writer.ledger
+        for add in islice(writer.adds, count):
+            add.current = current
+        if current.metadata is not None and not current.restored and _is_in_service(ledger):
+            identity = updated_identity(ledger.identity, identity_of(current.metadata))
+            if is_from_metadata(ledger.identity) and identity != ledger.identity:
+                ledger.directory.set_identity(ledger, identity)
+                ledger.key_journaled = False  # so that the identity is durable with the next entry
+            if writer.adds[0].entry_id in ledger.leftovers:
+                writer.is_rejected, writer.reuses_id = False, True
+        self._resume(writer, {})
+
+
+def _is_in_service(ledger: LedgerDescriptor) -> bool:
+    return not ledger.directory.offline and ledger.directory.ledgers.get(ledger.ledger_id) is ledger
+
+
+def _digester(ledger: LedgerDescriptor, add: HeldAdd) -> Digester | None:
+    """Return the digester of the stored entries, if the store has shown it."""
+    metadata = None if add.current is None else add.current.metadata
+    if metadata is None or metadata.password is None:
+        return None
+    return None if is_same(ledger.identity, identity_of(metadata)) is False else Digester.of(metadata)

@@ -1,0 +1,332 @@
+"""A normal add never replaces a stored entry with another payload (I27), and all other adds still work."""
+
+import asyncio
+import errno
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import product
+from unittest.mock import patch
+
+import pytest
+
+from bkctl.admin.metrics.bookie import BookieMetrics
+from bkctl.errors import MetadataUnreachableError
+from bkctl.formats import request_v2 as v2
+from bkctl.formats import request_v3 as v3
+from bkctl.formats.entry import Digester, read_header
+from bkctl.formats.pb import wire_pb2 as pb
+from bkctl.formats.result_code import ResultCode
+from bkctl.server.overwrite_lookup import OverwriteLookup
+from bkctl.storage.entry_log import EntryLogReader
+from bkctl.storage.index import LocationsIndex
+from bkctl.types import DigestType
+from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, fence, read
+from tests.support.reference_cycles import cyclic_garbage
+from tests.support.sweeps import sweep
+from tests.unit.server.gc_world import ME, described, world
+
+pytestmark = pytest.mark.simulated
+
+OK, FENCED = "EOK", "EFENCED"
+CHECKED = {"bkctl.checkFirstAdds": "true", **OWN_DISK}
+PLACES = (
+    "active cache",
+    "flushing cache",
+    "entry log",
+    "journal as entry log",
+    "restart",
+    "replay",
+    "read cache",
+)
+PROTOCOLS = ("v2", "plain v3", "deferred v3")
+STORED = "old0 old1 old3 old4"  # entry 2 is in another stripe, or has not arrived yet
+
+
+def entries(words, ledger_id=7, digest=DigestType.CRC32C):
+    """Pack words such as `old3`, which is entry 3. `old3*` has the same payload, but another LAC."""
+    packed = []
+    for word in words.split():
+        name = word.rstrip("*")
+        entry_id = int(name[3:])
+        lac = entry_id - 1 if name == word else -1
+        payloads = [name.encode().ljust(40, b".")]
+        packed += Digester(digest, b"").pack_entries(ledger_id, entry_id, lac, 40 * entry_id, payloads)[0]
+    return packed
+
+
+async def add_all(wire, bodies, protocol="v2", flags=0):
+    """Send the adds together, and return their results in the order of the entry ids."""
+    if protocol == "v2":
+        wire.send(b"".join(v2.AddRequest(flags, KEY, body).encode() for body in bodies))
+        names = {code.rc: code.name for code in ResultCode}
+        responses = [v2.decode_response(await wire.frame()) for _ in bodies]
+        results = [(each.entry_id, names[each.rc]) for each in responses]
+    else:
+        more = {"writeFlags": v3.DEFERRED_SYNC} if protocol == "deferred v3" else {}
+        frame = partial(wire.v3_frame, pb.ADD_ENTRY, masterKey=KEY, **more)
+        pairs = zip(map(read_header, bodies), bodies, strict=True)
+        wire.send(b"".join(frame(ledgerId=ids[0], entryId=ids[1], body=body) for ids, body in pairs))
+        responses = [v3.decode_response(await wire.frame()) for _ in bodies]
+        results = [(each.addResponse.entryId, pb.StatusCode.Name(each.status)) for each in responses]
+    return [name for _, name in sorted(results)]
+
+
+async def content(w, ledger_id=7, digest=DigestType.CRC32C):
+    wire, digester = await Wire.to(w.server), Digester(digest, b"")
+    found = [await wire.ask(read(ledger_id, entry_id)) for entry_id in range(8)]
+    payloads = [digester.open_entry(each.entry, ledger_id, each.entry_id) for each in found if each.rc == 0]
+    return " ".join(payload.rstrip(b".").decode() for payload in payloads)
+
+
+async def create(w, ledger_id=7, digest=DigestType.CRC32C, token=1):
+    if await w.store.ledgers.exists(ledger_id):
+        await w.store.ledgers.delete(ledger_id)
+    await w.store.ledgers.create(replace(described([ME]), digest_type=digest), ledger_id, creator_token=token)
+
+
+async def write_old(w, ledger_id=7, digest=DigestType.CRC32C):
+    await create(w, ledger_id, digest)
+    assert await add_all(w.wire, entries(STORED, ledger_id, digest)) == [OK] * 4
+
+
+async def move_entries(w, place):
+    if place == "flushing cache":
+        assert w.server.storage.directories[0].rotate()
+    elif place in ("restart", "replay"):
+        if place == "replay":
+            w.server.failed.set_result(OSError("killed"))
+        await w.stop()
+        await w.start(**CHECKED)
+    elif place != "active cache":
+        await w.server.flush()
+    if place == "read cache":
+        for ledger_id in w.held():
+            await w.wire.ask(read(ledger_id, 0))
+
+
+def spy(name):
+    return patch.object(OverwriteLookup, name, autospec=True, side_effect=getattr(OverwriteLookup, name))
+
+
+@contextmanager
+def slow_disk():
+    """Read at once, but deliver the results only at the end of the block."""
+    results = []
+    with patch.object(OverwriteLookup, "read_disk", lambda _, __, load, then: results.append((then, load()))):
+        yield
+    for then, result in results:
+        then(result)
+
+
+async def held(wire, bodies):
+    adding = asyncio.create_task(add_all(wire, bodies))
+    await asyncio.sleep(3)
+    assert not adding.done()
+    return adding
+
+
+@dataclass
+class Case:
+    """Adds to a ledger that has the entries `STORED`."""
+
+    adds: str
+    results: list[str]
+    content: str = STORED
+    reuses_id: bool = False
+
+
+CASES = {
+    "in order": Case("old5 old7", [OK] * 2, f"{STORED} old5 old7"),
+    "resend": Case("old3 old4 old5", [OK] * 3, f"{STORED} old5"),
+    "another LAC": Case("old3* old4*", [OK] * 2),
+    "out of order": Case("old7 old2 old5", [OK] * 3, "old0 old1 old2 old3 old4 old5 old7"),
+    "twice in a run": Case("old5 old5", [OK] * 2, f"{STORED} old5"),
+    "second writer": Case("new0 new1 new2 new3 new4 new5", [FENCED] * 6),
+    "last entry": Case("new4", [FENCED]),
+    "another LAC and payload": Case("new3*", [FENCED]),
+    "after a resend": Case("old0 new1 new5", [OK, FENCED, FENCED]),
+    "conflict in a run": Case("old5 new5 new6", [FENCED, OK, FENCED], f"{STORED} old5"),
+    "conflict in a gap": Case("old2 new2", [FENCED, OK], "old0 old1 old2 old3 old4"),
+    "reuse": Case("new0 new1 new2 new3 new4 new5", [OK] * 6, "new0 new1 new2 new3 new4 new5", True),
+    "reuse out of order": Case("new4* new2* new0 new1*", [OK] * 4, "new0 new1 new2 old3 new4", True),
+    "reuse with an equal entry": Case("old0 new1", [OK] * 2, "old0 new1 old3 old4", True),
+    "conflict after a reuse": Case("new0 new1 bad1", [OK, FENCED, OK], "new0 new1 old3 old4", True),
+}
+
+
+@sweep(("place", "protocol", "digest"), product(PLACES, PROTOCOLS, DigestType), every=7)
+async def test_every_kind_of_add_wherever_the_entry_is(tmp_path, place, protocol, digest):
+    piece_bytes = "1" if place == "journal as entry log" else "0"
+    async with world(tmp_path, **CHECKED | {"bkctl.journalPieceBytesMin": piece_bytes}) as w:
+        for ledger_id in range(len(CASES)):
+            await write_old(w, ledger_id, digest)
+        await move_entries(w, place)
+        wire = await Wire.to(w.server)
+        for ledger_id, (name, case) in enumerate(CASES.items()):
+            if case.reuses_id:
+                await create(w, ledger_id, digest, token=2)
+            with spy("read_store") as store, spy("read_disk") as disk:
+                assert await add_all(wire, entries(case.adds, ledger_id, digest), protocol) == case.results, (
+                    name
+                )
+            assert await content(w, ledger_id, digest) == case.content, name
+            differs = "new" in case.adds or ("*" in case.adds and digest is DigestType.MAC)
+            assert store.called == differs, name
+            if name == "in order":
+                assert disk.call_count == (place in ("restart", "replay"))
+        rejected = sum(case.results.count(FENCED) for case in CASES.values())
+        assert f"bkctl_conflicting_adds {rejected}\n" in BookieMetrics(w.server.view).text()
+        await wire.close()
+        await asyncio.sleep(1)
+        assert not any(w.server.storage.ledger(each).watched for each in w.held())
+        assert (w.server.bookie.overwrites.held_bytes, w.server.bookie.adds_in_progress) == (0, 0)
+        await move_entries(w, "replay")
+        for ledger_id, (name, case) in enumerate(CASES.items()):
+            assert await content(w, ledger_id, digest) == case.content, name
+
+
+@pytest.mark.parametrize("place", ["active cache", "restart"])
+@pytest.mark.parametrize("noticed", [True, False])
+async def test_a_writer_from_an_older_store_replaces_nothing(tmp_path, place, noticed):
+    async with world(tmp_path, **CHECKED) as w:
+        older = w.snapshot()
+        await write_old(w)
+        await w.rewrite(7, described([ME], last=4))
+        await asyncio.sleep(1)
+        await move_entries(w, place)
+        current = w.snapshot()
+        w.go_back(older)
+        await create(w, token=2)
+        if noticed:
+            assert await add_all(w.wire, entries("new0 new1")) == [FENCED] * 2
+            await w.stop()
+            w.go_back(current)
+            await w.start(**CHECKED)
+        else:
+            with patch.object(w.server.guard, "advance", side_effect=MetadataUnreachableError("refused")):
+                adding = await held(w.wire, entries("new0 new1"))
+                w.go_back(current)
+            assert await adding == [FENCED] * 2
+        for words in ("new0", "new5"):
+            assert await add_all(await Wire.to(w.server), entries(words)) == [FENCED]
+        assert await content(w) == STORED
+
+
+async def test_a_conflict_affects_neither_the_first_writer_nor_other_ledgers(tmp_path, caplog):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await write_old(w, 8)
+        second = await Wire.to(w.server)
+        with patch.object(w.server.guard, "advance", side_effect=MetadataUnreachableError("paused")):
+            second.send(v2.AddRequest(0, KEY, *entries("new0")).encode())
+            assert await add_all(second, entries("old5", 8)) == [OK]
+            assert await add_all(w.wire, entries("old4 old5")) == [OK] * 2
+        assert v2.decode_response(await second.frame()).rc == ResultCode.EFENCED.rc
+        assert await add_all(second, entries("old6", 8) + entries("new7")) == [OK, FENCED]
+        assert await add_all(w.wire, entries("old6")) == [OK]
+        assert await content(w) == f"{STORED} old5 old6"
+        assert caplog.text.count("rejected a second writer of ledger 7") == 1
+        await create(w, token=2)
+        assert await add_all(second, entries("new0 new7")) == [OK] * 2
+
+
+@pytest.mark.parametrize("before", ["active cache", "entry log"])
+@pytest.mark.parametrize("place", ["entry log", "restart", "replay"])
+@pytest.mark.parametrize("first", ["old0", "new0"])
+async def test_the_reuse_of_an_id_continues_after_a_flush_or_a_restart(tmp_path, before, place, first):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await move_entries(w, before)
+        await create(w, token=2)
+        assert await add_all(w.wire, entries(first)) == [OK]
+        await move_entries(w, place)
+        await asyncio.sleep(5)  # the bookie identifies the new ledger
+        assert await add_all(w.wire, entries("new1 new3 new5")) == [OK] * 3
+        for words in ("old1", "old5"):
+            assert await add_all(await Wire.to(w.server), entries(words)) == [FENCED]
+        assert await content(w) == f"{first} new1 new3 old4 new5"
+
+
+@pytest.mark.parametrize("event", ["deletion", "undo", "restore"])
+async def test_only_a_new_ledger_makes_entries_replaceable(tmp_path, event):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await asyncio.sleep(1)
+        await w.store.ledgers.delete(7)
+        if event != "deletion":
+            await create(w, token=1 if event == "undo" else 2)
+        with patch.object(w.server.guard, "predates_a_restore", return_value=event == "restore"):
+            assert await add_all(w.wire, entries("new0")) == [FENCED]
+        assert await add_all(w.wire, entries("old3* old5"), flags=v2.RECOVERY_ADD) == [OK] * 2
+
+
+@sweep(
+    ("digest", "offset"),
+    product((DigestType.CRC32C, DigestType.CRC32, DigestType.MAC), (-4, -1, 7, 15, 23, 31, 33, 60)),
+    every=3,
+)
+async def test_a_resend_replaces_a_corrupt_replica(tmp_path, digest, offset):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w, digest=digest)
+        await w.stop()
+        (body,), (log,) = entries("old3", digest=digest), tmp_path.glob("ledgers/current/*.log")
+        data = bytearray(log.read_bytes())
+        data[data.index(body) + offset] ^= 0x08
+        log.write_bytes(data)
+        await w.start(**CHECKED, **{"bkctl.scrubEnabled": "false"})
+        with spy("read_store") as store:
+            assert await add_all(w.wire, [body]) == [OK]
+        assert digest is DigestType.MAC or not store.called
+        assert await content(w, digest=digest) == STORED
+
+
+@pytest.mark.parametrize(
+    "call", [(LocationsIndex, "last_entry_id"), (LocationsIndex, "get"), (EntryLogReader, "read_windows")]
+)
+async def test_a_failed_lookup_replaces_nothing_and_ends_no_writer(tmp_path, call):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await move_entries(w, "restart")
+        with patch.object(*call, side_effect=OSError(errno.EMFILE, "too many files")):
+            assert await add_all(w.wire, entries("new0 new5")) == ["EIO"] * 2
+        assert await add_all(w.wire, entries("old4")) == [OK]
+        assert await content(w) == STORED
+
+
+@pytest.mark.parametrize("event", ["add", "recovery add", "fence", "limbo", "deletion", "full cache"])
+async def test_a_held_add_respects_what_happens_during_its_disk_read(tmp_path, event):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await w.server.flush()
+        ledger, read_disk = w.server.storage.ledger(7), OverwriteLookup.read_disk
+        with slow_disk():
+            adding = await held(await Wire.to(w.server), entries("new2"))
+            if event == "fence":
+                await w.wire.ask(fence(7))
+            elif event == "limbo":
+                ledger.directory.set_limbo(ledger)
+            elif event == "deletion":
+                w.server.bookie.delete_ledger(7)
+            elif event == "full cache":
+                ledger.directory.active.used = ledger.directory.active.capacity
+            else:
+                flags = v2.RECOVERY_ADD if event == "recovery add" else 0
+                with patch.object(OverwriteLookup, "read_disk", read_disk):
+                    assert await add_all(w.wire, entries("old2"), flags=flags) == [OK]
+                await w.server.flush()
+        assert await adding == [{"limbo": "EIO", "deletion": "EIO", "full cache": OK}.get(event, FENCED)]
+
+
+async def test_held_adds_are_bounded_and_leave_no_cycles(tmp_path):
+    bodies = entries(" ".join(f"old{entry_id}" for entry_id in range(2000)))
+    async with world(tmp_path, **{"bkctl.queuedAddBytesMax": str(1 << 20)}) as w:
+        await add_all(w.wire, bodies[:1500])
+        await w.server.flush()
+        with cyclic_garbage() as garbage:
+            with slow_disk():
+                adding = await held(w.wire, bodies)
+                assert 1 << 20 <= w.server.bookie.overwrites.held_bytes < (1 << 20) + 2000
+            assert await adding == [OK] * 2000
+        assert not garbage.keys() & {"HeldAdd", "_Writer"}
+        assert not w.server.storage.ledger(7).watched
