@@ -70,11 +70,11 @@ class CheckpointSchedule:
                 await self.take()
             except (OSError, CorruptDataError) as error:
                 self._note_failure(error)
-                await self._mode.publish()
+                self._mode.publish_soon()
                 await asyncio.sleep(_RETRY_S)
             else:
                 self._mode.policy.set_reason(_SUBJECT, None)
-                await self._mode.publish()
+                self._mode.publish_soon()
 
     async def take(self) -> None:
         """Take a checkpoint, which durably writes all journaled data to the entry logs and indexes.

@@ -3,6 +3,7 @@
 If the metadata store is unavailable when the mode changes, each later `update` retries until it succeeds.
 """
 
+import asyncio
 import logging
 from collections.abc import Collection
 
@@ -23,7 +24,8 @@ class StatePublisher:
 
     def __init__(self, registration: RegistrationManager) -> None:
         self._registration = registration
-        self._readonly = False  # the mode in the metadata store
+        self._readonly: bool | None = False  # the mode in the metadata store, or None if it is unknown
+        self._lock = asyncio.Lock()
         self._unregistered = False
         self.reasons: frozenset[str] = frozenset()  # without details; see `reason_prefixes`
 
@@ -49,8 +51,11 @@ class StatePublisher:
             self.reasons = reason_prefixes(reasons)
             words = f"read-only: {'; '.join(sorted(reasons))}" if reasons else "writable"
             log.warning("the bookie is now %s", words)
-        readonly = bool(reasons)
-        if readonly != self._readonly and not self._unregistered:
+        async with self._lock:
+            readonly = bool(self.reasons)
+            if readonly == self._readonly or self._unregistered:
+                return
+            self._readonly = None  # a change that fails may still take effect later
             try:
                 await (self._registration.to_readonly() if readonly else self._registration.to_writable())
                 self._readonly = readonly
