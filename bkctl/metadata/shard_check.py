@@ -1,8 +1,8 @@
-"""Determines whether a missing key can be trusted in a store whose shards can go back in time alone.
+"""Determines whether a missing node can be trusted, or whether the store or one of its shards is older.
 
-The evidence is the bookies' witnesses (`formats.shard_witnesses`), and the rejections that bookies have
-recorded. A shard that has lost only what was written after the last generation is not detected. Nor is
-one that lacks exactly the last generation and its node, because an interrupted increment looks the same.
+With every driver, the evidence is the rejections that bookies have recorded. A sharded store also has their
+witnesses (`formats.shard_witnesses`). These miss a shard that has lost only what was written after the last
+generation, or exactly that generation and its node, because an interrupted increment looks the same.
 """
 
 import asyncio
@@ -13,19 +13,14 @@ from bkctl.metadata.api import MetadataTree, Sharding
 from bkctl.metadata.generations import Generations, timeline_path
 from bkctl.types import BookieId
 
-OLDER_SHARD = (
-    "a shard of the metadata store has lost its data or gone back in time, so ledgers, cookies and"
-    " under-replication markers may be missing"
-)
-
 _RECHECK_S = 10.0
 
 
 class ShardCheck:
-    """Checks the shards of one session. Coroutines may raise MetadataStoreError or CorruptDataError.
+    """Checks the store of one session. Coroutines may raise MetadataStoreError or CorruptDataError.
 
     Reading all witnesses is expensive. A shard cannot go back without interrupting the session, so shards
-    that were found current cost only a `sync` until then. A store that is not sharded costs nothing.
+    that were found current cost only a `sync` until then. A store that is not sharded costs one read.
     """
 
     def __init__(self, tree: MetadataTree, root: str) -> None:
@@ -45,19 +40,26 @@ class ShardCheck:
         older = [] if self._tree.sharding is None else await self._with_older_shards(polling)
         return sorted({*older, *await self._generations.refusing_bookies()})
 
-    async def has_older(self, *, polling: bool = False) -> bool:
-        """Return whether the store is sharded, and any shard is known to be older."""
-        return self._tree.sharding is not None and bool(await self.newer_bookies(polling=polling))
+    async def problem(self, *, polling: bool = False) -> str:
+        """Return why nodes may be missing, or "" unless the store is known to be older."""
+        newer = await self.newer_bookies(polling=polling)
+        if not newer:
+            return ""
+        if self._tree.sharding is None:
+            cause = f"the metadata store is older than the data of {newer[0]}"
+        else:
+            cause = "a shard of the metadata store has lost its data or gone back in time"
+        return f"{cause}, so ledgers, cookies and under-replication markers may be missing"
 
     async def require_current(self, consequence: str, *, polling: bool = False) -> None:
-        """Raise RefusedError if a shard is older. Call this after the reads that a decision rests on.
+        """Raise RefusedError if the store is older. Call this after the reads that a decision rests on.
 
         `consequence` begins the message, and states what cannot be done.
         """
-        if await self.has_older(polling=polling):
+        if problem := await self.problem(polling=polling):
             raise RefusedError(
-                f"{consequence}: {OLDER_SHARD}; bring back the shard's current data and start the"
-                " bookies, or run 'bkctl gc accept-store'"
+                f"{consequence}: {problem}; bring back the current metadata and start the bookies, or run"
+                " 'bkctl gc accept-store'"
             )
 
     async def has_witnesses(self) -> bool:

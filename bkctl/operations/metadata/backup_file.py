@@ -30,7 +30,6 @@ from bkctl.formats.metadata_backup import (
 from bkctl.formats.service_uri import ServiceUri
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.drivers.validation import check_write
-from bkctl.metadata.shard_check import OLDER_SHARD
 from bkctl.operations.files import FilePath, path_or_stream, sync_directory
 from bkctl.operations.metadata.backup import BackupSource, SegmentCheck, read_live_backup
 from bkctl.operations.metadata.nodes import classify_node, stream_home_of
@@ -168,8 +167,8 @@ async def write_backup(
                 if writer.nodes % _PROGRESS_NODES == 1:
                     update(writer.nodes, f"{writer.nodes:,} saved")
             update(writer.nodes, f"{writer.nodes:,} saved")
-        if source.shards is not None and await source.shards.has_older():
-            notify(progress, f"warning: {OLDER_SHARD} from this backup; keep the earlier backups")
+        if source.shards is not None and (older := await source.shards.problem()):
+            notify(progress, f"warning: {older} from this backup; keep the earlier backups")
         size = writer.finish()
     except BaseException:
         writer.abandon()

@@ -86,13 +86,13 @@ async def rotate_backups(
 
 
 async def _current_nodes(source: BackupSource) -> AsyncIterator[StoredNode]:
-    """Yield the nodes, and then fail if a shard is older, so that the file never gets its name."""
+    """Yield the nodes, and then fail if the store is older, so that the file never gets its name."""
     async for node in source.nodes():
         yield node
-    await _require_current_shards(source)
+    await _require_current_store(source)
 
 
-async def _require_current_shards(source: BackupSource) -> None:
+async def _require_current_store(source: BackupSource) -> None:
     if source.shards is not None:
         await source.shards.require_current(
             "no backup is written or deleted ('bkctl metadata backup FILE' still saves what is left)"
@@ -113,7 +113,7 @@ async def find_expired(
 ) -> tuple[Path, ...]:
     """Return the backups to delete once `new` is written, oldest first."""
     _check_arguments(directory, keep)
-    await _require_current_shards(new)
+    await _require_current_store(new)
     return await _expired(_as_newest(new, directory), directory, keep, progress)
 
 

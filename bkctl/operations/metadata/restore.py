@@ -254,10 +254,13 @@ async def restore_all(
     head, counter = backup.head, contents.ids.path.rpartition("/")[2]
     first = high_order_bits(counter) << 32 if counter.startswith(HOB_PREFIX) else 0
     end = estimate_issued_ids(first + (contents.ids.children_made or 0), head.taken, time.time())
+    generations = Generations(tree, uri.root, head.manager)
     with report_step(progress, "ledger ids", 100) as update:
-        await Generations(tree, uri.root, head.manager).skip_ledger_ids(end, update)
+        await generations.skip_ledger_ids(end, update)
     with report_step(progress, "nodes", None) as update:
         await _write_nodes(tree, uri, backup, contents, lambda done: update(done, f"{done:,}"))
+    if await generations.refusing_bookies():  # one that never starts again would block operations for good
+        await generations.accept_older_store()
 
 
 async def _write_nodes(

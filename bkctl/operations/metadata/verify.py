@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from bkctl.errors import CorruptDataError, MetadataSerializationError
 from bkctl.formats.ledger_path import is_ledger_child
 from bkctl.inspection.facts import validate_metadata
-from bkctl.metadata.shard_check import OLDER_SHARD
 from bkctl.operations.metadata.backup import BackupSource, SegmentCheck
 from bkctl.operations.metadata.nodes import NodeSubject, classify_node, parse_node
 from bkctl.operations.progress import ProgressCallback, report_step
@@ -59,8 +58,8 @@ class MetadataVerifier:
                 subject = classify_node(head.root, head.manager, node.path)
                 if problem := segments.problem(subject, node) or self._problem(subject, node.data):
                     yield NodeProblem(node.path, subject, problem)
-        if self._source.shards is not None and await self._source.shards.has_older():
-            yield NodeProblem(head.root, NodeSubject("other", head.root), OLDER_SHARD)
+        if self._source.shards is not None and (older := await self._source.shards.problem()):
+            yield NodeProblem(head.root, NodeSubject("other", head.root), older)
 
     async def verify(self, progress: ProgressCallback | None) -> MetadataVerification:
         """Check all nodes and return the result."""

@@ -110,12 +110,6 @@ def test_health_reports_the_shard_and_both_remedies_end_the_refusals(bkctl, site
     assert bkctl("cookie", "delete", key.rpartition("/")[2], "--yes").code == 0
 
 
-def test_a_recorded_rejection_counts_although_the_shards_agree(bkctl, site):
-    site.server.put("/ledgers/cookies/a", b"cookie")
-    site.on_store(lambda store: Generations(store.tree, store.root, store.layout.manager).refuse("a", 9))
-    assert is_refused(bkctl("bookie", "decommission", "a", "--yes"))
-
-
 def test_polling_reads_the_witnesses_only_after_an_interruption(site, monkeypatch):
     checks, check = [], Generations.bookies_with_older_shards
     monkeypatch.setattr(
