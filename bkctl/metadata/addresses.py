@@ -22,6 +22,7 @@ from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.metadata.api import EventKind, MetadataTree, SessionState, WatchEvent
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
+from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel
 from bkctl.types import Address, BookieId
 
@@ -66,7 +67,7 @@ class BookieAddresses:
         if known is None:
             return await RetryPolicy(self._tree, None).call(partial(self._look_up, bookie_id))
         try:
-            async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+            async with running_time.timeout(LOOKUP_TIMEOUT_S):
                 return await self._look_up(bookie_id)
         except (TimeoutError, *STORE_UNAVAILABLE):
             return known

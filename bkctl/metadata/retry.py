@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from bkctl.errors import BkctlError, MetadataLostError, MetadataUnreachableError
 from bkctl.metadata.api import MetadataTree, SessionState
+from bkctl.runtime import running_time
 
 STORE_UNAVAILABLE = (MetadataUnreachableError, MetadataLostError)
 """The errors of a request without a response. A write may have taken effect nevertheless."""
@@ -46,11 +47,13 @@ class RetryPolicy:
         loop = asyncio.get_running_loop()
         while True:
             sent_s = loop.time()
+            # With a limit of 0, only the driver's own timeout applies.
+            limit = running_time.timeout_at(self._deadline_s if self._limit_ms else None)
             try:
-                # With a limit of 0, only the driver's own timeout applies.
-                async with asyncio.timeout_at(self._deadline_s if self._limit_ms else None) as limit:
+                async with limit:
                     result = await operation()
             except STORE_UNAVAILABLE as error:
+                self._exclude_stalls(limit)
                 await self.wait(error)
             except TimeoutError:
                 if not limit.expired():
@@ -59,9 +62,11 @@ class RetryPolicy:
                     f"the metadata store did not respond within {self._limit_ms:g} ms"
                 ) from None
             except BkctlError:  # any other error is a response from the store
+                self._exclude_stalls(limit)
                 self._tree.outage.record_response(sent_s)
                 raise
             else:
+                self._exclude_stalls(limit)
                 self._tree.outage.record_response(sent_s)
                 return result
 
@@ -77,7 +82,7 @@ class RetryPolicy:
         if self._deadline_s is not None and self._deadline_s <= asyncio.get_running_loop().time():
             raise error
         try:
-            async with asyncio.timeout_at(self._deadline_s):
+            async with running_time.timeout_at(self._deadline_s) as limit:
                 if self._tree.session_state is SessionState.CONNECTED:
                     self._tree.outage.begin(str(error))
                     await asyncio.sleep(self._pause_s)
@@ -85,3 +90,9 @@ class RetryPolicy:
                 await self._tree.connected()
         except TimeoutError:
             raise error from None
+        self._exclude_stalls(limit)
+
+    def _exclude_stalls(self, limit: running_time.Timeout) -> None:
+        """Postpone the deadline by the stalls of this process that `limit` has observed."""
+        if self._deadline_s is not None:
+            self._deadline_s = max(self._deadline_s, limit.when() or 0)

@@ -28,7 +28,7 @@ from bkctl.formats.oxia import Shard, ShardMap
 from bkctl.metadata.drivers.oxia_channel import OxiaChannel
 from bkctl.metadata.drivers.oxia_errors import Failure, NotInitializedError, error_of
 from bkctl.metadata.drivers.oxia_write_stream import Write, WriteStream
-from bkctl.runtime import connection_errors
+from bkctl.runtime import connection_errors, running_time
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.threads import in_thread
 from bkctl.security.oxia_access import OxiaAccess, TlsKeys
@@ -90,7 +90,7 @@ class OxiaCalls:
         pause_s, reason = RETRY_S, ""
         started_s, timeout_s = asyncio.get_running_loop().time(), self._timeout_s
         try:
-            async with asyncio.timeout(timeout_s) as limit:
+            async with running_time.timeout(timeout_s) as limit:
                 while True:
                     try:
                         return await attempt()

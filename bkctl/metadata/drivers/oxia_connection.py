@@ -24,6 +24,7 @@ from bkctl.metadata.drivers.oxia_errors import (
     no_namespace,
     with_tls_advice,
 )
+from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel
 from bkctl.security.oxia_access import OxiaAccess
 from bkctl.security.secrets import warn_once
@@ -141,7 +142,7 @@ class OxiaConnection(OxiaCalls):
         while not self._is_closed:
             try:
                 async with (
-                    asyncio.timeout(None if updates else self._timeout_s) as first_response,
+                    running_time.timeout(None if updates else self._timeout_s) as first_response,
                     aclosing(updates or self._subscribe(address)) as updates,
                 ):
                     async for shards in updates:
@@ -218,7 +219,7 @@ class OxiaConnection(OxiaCalls):
 
     async def _commits(self, shard: Shard, timeout_s: float) -> bool:
         try:
-            async with asyncio.timeout(timeout_s):
+            async with running_time.timeout(timeout_s):
                 await self.probe(shard)
         except (BkctlError, TimeoutError):
             return False

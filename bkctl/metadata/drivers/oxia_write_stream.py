@@ -20,6 +20,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import oxia
 from bkctl.formats.message import Message, decode, encode
 from bkctl.metadata.drivers.oxia_errors import Failure
+from bkctl.runtime import running_time
 
 _REQUEST_BYTES_MAX = 128 << 10  # a larger write has a request of its own
 _LAST_RESPONSE_S = 1.0
@@ -77,9 +78,9 @@ class WriteStream:
         else:
             self.close(because)
 
-    def _start_timer(self) -> asyncio.TimerHandle:
+    def _start_timer(self) -> running_time.Timer:
         because = f"the leader did not respond within {self._timeout_s:g} s"
-        return asyncio.get_running_loop().call_later(self._timeout_s, self.close, because)
+        return running_time.Timer(self._timeout_s, lambda: self.close(because))
 
     async def _requests(self) -> AsyncIterator[bytes]:
         yield self._request_start

@@ -24,6 +24,7 @@ from bkctl.metadata.drivers.zookeeper_connection import Peer
 from bkctl.metadata.drivers.zookeeper_errors import NO_RESPONSE, NOT_EXECUTED, translate_error
 from bkctl.metadata.drivers.zookeeper_multi_read import NODES_MIN, MultiRead, next_count, supports_multi_read
 from bkctl.metadata.drivers.zookeeper_session import ZooKeeperSession, session_number
+from bkctl.runtime import running_time
 
 _RETRY_S, _RETRY_S_MAX = 0.02, 0.5
 _VERSION_WAIT_S = 0.2  # if a server takes longer to report its version, single reads start meanwhile
@@ -102,7 +103,7 @@ class ZooKeeperTree(ZooKeeperSession):
         for path in paths:
             check_path(path)
         try:
-            async with asyncio.timeout(self._session_timeout_ms / 1000):
+            async with running_time.timeout(self._session_timeout_ms / 1000):
                 nodes = await self._get_in_bulk(paths) if len(paths) >= NODES_MIN else []
                 if rest := paths[len(nodes) :]:
                     with suppress(zk.KazooException):
@@ -279,7 +280,7 @@ class ZooKeeperTree(ZooKeeperSession):
         """Return the result of `request`, and retry it with backoff after the errors in `retryable`."""
         pause_s = _RETRY_S
         try:
-            async with asyncio.timeout(self._session_timeout_ms / 1000):
+            async with running_time.timeout(self._session_timeout_ms / 1000):
                 while True:
                     try:
                         return await request()

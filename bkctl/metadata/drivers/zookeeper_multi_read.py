@@ -7,7 +7,6 @@ Source: upstream ZooKeeper's MultiOperationRecord, MultiResponse, FinalRequestPr
 UnimplementedRequestProcessor; FourLetterCommands, which enables `srvr` regardless of the whitelist.
 """
 
-import asyncio
 import logging
 import re
 import struct
@@ -16,7 +15,7 @@ from collections.abc import Sequence
 from bkctl.errors import BkctlError
 from bkctl.metadata.api import Node, Stat
 from bkctl.metadata.drivers.zookeeper_connection import Peer
-from bkctl.runtime import resolver
+from bkctl.runtime import resolver, running_time
 from bkctl.security.zookeeper_access import ZooKeeperAccess
 
 NODES_MIN = 16  # in the first request; fewer nodes are not worth a request for the server's version
@@ -39,7 +38,7 @@ log = logging.getLogger(__name__)
 async def supports_multi_read(peer: Peer, access: ZooKeeperAccess, timeout_s: float) -> bool:
     """Ask a server for its version. Return False if it is too old, or if it does not report one."""
     try:
-        async with asyncio.timeout(timeout_s):
+        async with running_time.timeout(timeout_s):
             context = None if access.context is None else access.context()
             reader, writer = await resolver.open_stream(
                 peer.address, peer.port, ssl=context, server_hostname=None if context is None else peer.name

@@ -29,6 +29,7 @@ from bkctl.errors import BadInputError, MetadataAccessError, MetadataLostError, 
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.drivers.session import SessionTree
 from bkctl.metadata.drivers.zookeeper_connection import LoopHandler, Servers
+from bkctl.runtime import running_time
 from bkctl.runtime.threads import try_start
 from bkctl.security.zookeeper_access import OPEN, ZooKeeperAccess
 
@@ -131,7 +132,7 @@ class ZooKeeperSession(SessionTree):
             client.handler.on_all_unusable = self._settled.set  # stop waiting if no server can succeed
             try:
                 client.start_async()
-                async with asyncio.timeout(self._session_timeout_ms / 1000):
+                async with running_time.timeout(self._session_timeout_ms / 1000):
                     await self._settled.wait()
                     client.handler.on_all_unusable = lambda: None
                     if client.handler.all_unusable:
@@ -156,7 +157,7 @@ class ZooKeeperSession(SessionTree):
         client.add_listener(lambda _state: client.handler.completion_queue.put(connected.set))
         try:
             client.start_async()
-            async with asyncio.timeout(self._session_timeout_ms / 1000):
+            async with running_time.timeout(self._session_timeout_ms / 1000):
                 await connected.wait()
                 synced = asyncio.Event()
                 client.handler.on_next_result = lambda _: synced.set()
