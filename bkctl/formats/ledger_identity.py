@@ -15,6 +15,7 @@ Integers are big-endian, and 0 means that a value is missing. A list of identiti
 
 import zlib
 from collections.abc import Mapping
+from dataclasses import dataclass
 from struct import Struct
 
 from bkctl.errors import CorruptDataError
@@ -32,6 +33,36 @@ _IDENTITY = Struct(">3qI")
 _LISTED = Struct(f">q{_IDENTITY.size}s")
 _LIST_MAGIC = b"BKN1"
 _MUTABLE_PREFIX = "bkctl."  # of the custom metadata that bkctl changes after the creation
+_NEVER_MS = (1 << 63) - 1
+
+
+@dataclass(frozen=True, slots=True)
+class Cutoff:
+    """The latest times at which the ledger of some stored entries can have been created.
+
+    Attributes:
+        node_ms: A node that existed at this time of the store belongs to the stored ledger.
+        restored_ms: So does one that existed when a full restore ended, because that recreates every node.
+        writer_ms: A restored node does not if its writer has stored a later time. A client's clock can thus
+            prevent a bookie from serving an entry, but never cause it.
+    """
+
+    node_ms: int
+    restored_ms: int = -1
+    writer_ms: int = _NEVER_MS
+
+    def admits(self, metadata: LedgerMetadata) -> bool:
+        """Return whether the ledger is old enough."""
+        created_ms = metadata.created_ms or 0
+        is_restored = created_ms <= self.restored_ms and (metadata.ctime_ms or 0) <= self.writer_ms
+        return created_ms <= self.node_ms or is_restored
+
+
+ANY_NODE = Cutoff(_NEVER_MS)
+"""The ledger is the stored one unless its identity disproves that."""
+
+NO_NODE = Cutoff(-1)
+"""The ledger is the stored one only if its identity proves that."""
 
 
 def identity_of(metadata: LedgerMetadata) -> bytes:
@@ -59,6 +90,16 @@ def _checksum_of_constants(metadata: LedgerMetadata) -> int:
         if not key.startswith(_MUTABLE_PREFIX):
             parts += key.encode(errors="replace"), value
     return zlib.crc32(b"\0".join(parts))
+
+
+def is_stored_ledger(recorded: bytes | None, metadata: LedgerMetadata, cutoff: Cutoff) -> bool:
+    """Return whether entries with the `recorded` identity belong to the ledger that has this metadata.
+
+    The identity decides if it can, and otherwise the ledger's age. A younger node counts as another ledger,
+    although it may come from an undo, because retaining the entries destroys nothing.
+    """
+    same = is_same(recorded, identity_of(metadata))
+    return cutoff.admits(metadata) if same is None else same
 
 
 def is_same(recorded: bytes | None, current: bytes) -> bool | None:

@@ -249,6 +249,10 @@ class Generations:
         stat = await self._tree.exists(f"{self._timeline}/restored")
         return 0 if stat is None else stat.mtime_ms or stat.ctime_ms
 
+    async def cookie_created_ms(self, bookie_id: BookieId) -> int:
+        """Return when the store created the bookie's cookie, which a restore does after the ledgers."""
+        return (await self._tree.get(f"{self._root}/cookies/{bookie_id}")).stat.ctime_ms
+
     async def refusing_bookies(self) -> list[BookieId]:
         """Return the bookies that do not start because the store is older than their data."""
         return sorted(map(BookieId, await self._children(f"{self._timeline}/refused")))

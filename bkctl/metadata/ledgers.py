@@ -127,11 +127,15 @@ class LedgerManager:
         """Return whether the ledger exists, even if its metadata is corrupt."""
         return await self._tree.exists(self._path(ledger_id)) is not None
 
-    def is_in(self, ledger_id: LedgerId, shards: Iterable[range]) -> bool:
-        """Return whether one of these shards of a sharded store holds the ledger's key."""
+    def key_hash(self, ledger_id: LedgerId) -> int:
+        """Return the hash that determines the ledger's shard in a sharded store."""
         from bkctl.formats.oxia import key_hash
 
-        hashed = key_hash(self._path(ledger_id))
+        return key_hash(self._path(ledger_id))
+
+    def is_in(self, ledger_id: LedgerId, shards: Iterable[range]) -> bool:
+        """Return whether one of these shards of a sharded store holds the ledger's key."""
+        hashed = self.key_hash(ledger_id)
         return any(hashed in shard for shard in shards)
 
     def can_exist(self, ledger_id: int) -> bool:

@@ -22,22 +22,56 @@ from bkctl.server.gc.ledgers import GarbageLedgerFinder, GcRateLimits
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.ledger_identifier import LedgerIdentifier
-from bkctl.server.phases import BookieContext
+from bkctl.server.metadata_lookup import MetadataLookup
+from bkctl.server.overwrite_lookup import OverwriteLookup
+from bkctl.server.phases import BookieContext, OpenDisks
 from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
 from bkctl.server.requests.auth_setup import AuthSetup, Credentials
 from bkctl.server.requests.listener import Listener
 from bkctl.server.requests.reads import ReadProcessor
 from bkctl.server.requests.v2 import RequestProcessor
 from bkctl.server.requests.v3 import RequestProcessorV3
+from bkctl.server.rollback.deletions import Deletions
+from bkctl.server.rollback.reconciler import Reconciler
+from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.scrub.service import Scrubber
 from bkctl.server.store_guard import StoreGuard
+from bkctl.server.tasks import Spawn
 from bkctl.storage.checkpoint import Checkpointer, VolumeLabels
 from bkctl.storage.index import LOCATIONS_NAME
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage
 
 Flush = Callable[[], Awaitable[None]]
+
+
+def new_guard(
+    settings: BookieSettings, disks: OpenDisks, retained: RetainedLedgers, flush: Flush
+) -> StoreGuard:
+    checked, labels = disks.checked_store, disks.labels
+    reconciler = Reconciler(
+        checked, disks.storage, retained, checks_first_adds=settings.check_first_adds, flush=flush
+    )
+    return StoreGuard(checked, reconciler, commit_labels=labels.commit, on_raised=labels.request_update)
+
+
+def new_deletions(
+    settings: BookieSettings,
+    disks: OpenDisks,
+    guard: StoreGuard,
+    retained: RetainedLedgers,
+    delete_ledger: Callable[[int], None],
+) -> Deletions:
+    return Deletions(
+        disks.checked_store,
+        disks.storage,
+        guard,
+        retained,
+        deletes_on_oxia=settings.oxia_delete_ledgers,
+        delete_ledger=delete_ledger,
+        commit_labels=disks.labels.commit,
+    )
 
 
 def new_bookie(
@@ -49,6 +83,7 @@ def new_bookie(
     fence_lookup: FenceLookup,
     markers: ReplicaMarkers,
     checkpoint_wanted: asyncio.Event,
+    spawn: Spawn,
 ) -> Bookie:
     def note_new_ledger(ledger_id: int) -> bytes:
         guard.note_new_ledger(ledger_id)
@@ -68,13 +103,14 @@ def new_bookie(
         on_offline_ledger=markers.watch,
         journal_version=settings.journal_format,
         fence_check=fence_check,
+        overwrite_lookup=OverwriteLookup(guard, spawn),
     )
 
 
-def new_read_processor(context: BookieContext, bookie: Bookie) -> ReadProcessor:
+def new_read_processor(context: BookieContext, bookie: Bookie, lookup: MetadataLookup) -> ReadProcessor:
     settings, denials = context.settings, None
     if settings.check_first_adds:
-        denials = DenialCheck(context.store, context.bookie_id, context.tasks.spawn)
+        denials = DenialCheck(lookup, context.bookie_id)
     return ReadProcessor(bookie, settings.read_share_min, denials, settings.directory_timeout_s)
 
 
@@ -98,7 +134,7 @@ def new_listener(
 def new_collector(
     context: BookieContext,
     bookie: Bookie,
-    guard: StoreGuard,
+    deletions: Deletions,
     checkpointer: Checkpointer,
     labels: VolumeLabels,
     peers: ListingPeers | None,
@@ -110,7 +146,7 @@ def new_collector(
     return GarbageCollector(
         settings,
         bookie,
-        GarbageLedgerFinder(guard, bookie.storage, rate, peers, bookie.pending_deletion),
+        GarbageLedgerFinder(deletions, bookie.storage, rate, peers, bookie.pending_deletion),
         checkpointer,
         context.environment.fs,
         open_metadata=context.environment.open_log_metadata,

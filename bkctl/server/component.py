@@ -20,9 +20,10 @@ from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.mode import BookieMode
 from bkctl.server.requests.listener import Listener
 from bkctl.server.requests.reads import ReadProcessor
+from bkctl.server.rollback.deletions import Deletions
+from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.scrub.service import Scrubber
 from bkctl.server.statistics import BookieStatistics
-from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import Address, BookieId
@@ -36,15 +37,16 @@ class RunningBookie(Protocol):
     bookie_id: BookieId
     bookie: Bookie
     collector: GarbageCollector
+    deletions: Deletions
     directories: DirectorySet
     directory_manager: DirectoryManager
-    guard: StoreGuard
     index_compaction: IndexCompaction
     integrity: IntegrityCheck | None
     journals: Sequence[Journal]
     listener: Listener
     mode: BookieMode
     reads: ReadProcessor
+    retained: RetainedLedgers
     scrubber: Scrubber | None
     statistics: BookieStatistics
     storage: LedgerStorage

@@ -3,7 +3,7 @@
 Startup: bind the port, determine the identity, check the labels, lock the usable directories, validate
 cookies, open the admin component and the storage, check for a metadata rollback, record lost data and replay
 the journals (see `phases`). Then construct the `BookieServer`, start the journals, take a checkpoint, raise
-the generations, accept connections, and register.
+the generations, find the open ledgers, accept connections, and register.
 
 Shutdown: unregister, close the port, raise the store's generation, take a final checkpoint, update the
 labels, stop the garbage collector, journals, storage and admin component, and remove the DIRTY files.
@@ -33,6 +33,7 @@ from bkctl.formats.service_info import (
 )
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime import running_time
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server import assembly
 from bkctl.server.bookie import Token
@@ -51,7 +52,9 @@ from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.identity import bookie_address, bookie_id_of
 from bkctl.server.integrity.unclean_shutdown import clear_dirty
 from bkctl.server.journal_callbacks import JournalCallbacks
+from bkctl.server.known_fences import KnownFences
 from bkctl.server.ledger_identifier import LedgerIdentifier
+from bkctl.server.metadata_lookup import MetadataLookup
 from bkctl.server.mode import BookieMode
 from bkctl.server.phases import (
     BookieContext,
@@ -64,11 +67,12 @@ from bkctl.server.phases import (
 from bkctl.server.read_only import ReadOnlyPolicy, journal_key
 from bkctl.server.replay import ReplayCallback, ReplayLog
 from bkctl.server.requests.auth_setup import Credentials
+from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.scrub.service import Scrubber
+from bkctl.server.startup_scan import StartupScan
 from bkctl.server.state_publisher import StatePublisher
-from bkctl.server.store_guard import StoreGuard
 from bkctl.server.tasks import BookieTasks
-from bkctl.storage.checkpoint import Checkpointer, wait_for_disks
+from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.journal.writer import Journal
 from bkctl.types import Address, BookieId
@@ -186,18 +190,15 @@ class BookieServer:
         self.storage, self.directories, self.labels = storage, directories, labels
 
         self.journals: Sequence[Journal] = [self._new_journal(*each) for each in enumerate(replayed.settings)]
-        self.guard = StoreGuard(
-            disks.checked_store,
-            storage,
-            checks_first_adds=settings.check_first_adds,
-            deletes_on_oxia=settings.oxia_delete_ledgers,
-            flush=self.flush,
-            delete_ledger=lambda ledger_id: self.bookie.delete_ledger(ledger_id),
-            commit_labels=labels.commit,
-            on_raised=labels.request_update,
+        self.retained = RetainedLedgers(disks.checked_store, storage, self.flush)
+        self.guard = assembly.new_guard(settings, disks, self.retained, self.flush)
+        self.deletions = assembly.new_deletions(
+            settings, disks, self.guard, self.retained, lambda ledger_id: self.bookie.delete_ledger(ledger_id)
         )
         self.identifier = LedgerIdentifier(storage, self.guard, settings.gc_metadata_reads_per_s)
-        self.fence_lookup = FenceLookup(store, context.bookie_id, storage, tasks.spawn)
+        self.known_fences = KnownFences(context.bookie_id, storage)
+        self._startup_scan = StartupScan(store, self.known_fences, settings.gc_metadata_reads_per_s)
+        lookup = MetadataLookup(store, tasks.spawn)
         markers = ReplicaMarkers(store, context.bookie_id, lambda: directories.record)
         checkpoint_wanted = asyncio.Event()
         self.bookie = assembly.new_bookie(
@@ -206,12 +207,13 @@ class BookieServer:
             self.journals,
             self.guard,
             self.identifier,
-            self.fence_lookup,
+            FenceLookup(lookup, context.bookie_id, self.known_fences),
             markers,
             checkpoint_wanted,
+            tasks.spawn,
         )
         self.statistics = self.bookie.statistics
-        self.reads = assembly.new_read_processor(context, self.bookie)
+        self.reads = assembly.new_read_processor(context, self.bookie, lookup)
         self.listener = assembly.new_listener(view, self.bookie, self.reads, credentials)
 
         registration = RegistrationManager(store.tree, store.root, on_failure=tasks.fail)
@@ -239,7 +241,7 @@ class BookieServer:
         )
 
         self.collector = assembly.new_collector(
-            context, self.bookie, self.guard, self.checkpointer, labels, peers
+            context, self.bookie, self.deletions, self.checkpointer, labels, peers
         )
         self.index_compaction = assembly.new_index_compaction(settings, storage)
         self.integrity = assembly.new_integrity_check(context, self.bookie, peers, self.flush)
@@ -260,7 +262,7 @@ class BookieServer:
             directories,
             cookie=disks.validation.cookie,
             isolation=self.isolation,
-            guard=self.guard,
+            deletions=self.deletions,
             labels=labels,
             markers=markers,
             integrity=self.integrity,
@@ -338,9 +340,12 @@ class BookieServer:
         await self._checkpoints.take_first()
         await context.store.migration.wait_until_writable(f"bookie {context.bookie_id}")  # a replay is slow
         await self.guard.resume()
-        await disks.stale_ledgers.retain_reused(self.guard)
+        await disks.stale_ledgers.retain_reused(self.guard, self.retained)
         await self.labels.update(self.guard)
         await self.disk_checks.mark_dirty()
+        if self.settings.check_first_adds:
+            context.tasks.spawn(self._startup_scan.run())
+            await self._startup_scan.wait_for_newest()
         if self.scrubber is not None:  # before the first read, which must not deny an unrepaired entry
             await self._start_scrubber(self.scrubber)
         await self.listener.open(await port.hand_over())
@@ -388,8 +393,6 @@ class BookieServer:
             spawn(self.index_compaction.run())
         if self._peers is not None:
             exits.push_async_callback(self._peers.close)
-        if settings.check_first_adds:
-            spawn(self.fence_lookup.list_old_ledgers())
         spawn(self._checkpoints.run())
         spawn(self.disk_checks.run())
         spawn(self.watchdog.run())
@@ -405,7 +408,7 @@ class BookieServer:
         self.view.serving, self.view.stopping = False, True
         timeout_s, shutdown = stop_timeout_s(self.settings), asyncio.ensure_future(self._stop())
         try:
-            await wait_for_disks([shutdown], timeout_s)
+            await running_time.wait([shutdown], timeout_s)
         finally:
             timed_out = shutdown.cancel()
         if timed_out:

@@ -37,8 +37,8 @@ from bkctl.server.integrity.preboot_check import PreBootCheck
 from bkctl.server.integrity.unclean_shutdown import is_dirty
 from bkctl.server.replay import ReplayCallback, replay_journal
 from bkctl.server.replay_digests import check_digest
+from bkctl.server.rollback.store_check import CheckedStore, check_store
 from bkctl.server.storage_settings import journal_settings, storage_settings
-from bkctl.server.store_guard import CheckedStore, check_store
 from bkctl.server.tasks import BookieTasks
 from bkctl.storage.journal.files import read_last_marks
 from bkctl.storage.journal.settings import JournalSettings

@@ -32,12 +32,12 @@ from bkctl.errors import BkctlError, NoNodeError
 from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLabels, describe_positions
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.generations import Generations
+from bkctl.runtime import running_time
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.probe import paths_of, positions_of
 from bkctl.server.directories.startup import StartPlan
 from bkctl.server.store_guard import StoreGuard
-from bkctl.storage.checkpoint import wait_for_disks
 from bkctl.storage.directory_label import UnexpectedLabelError, create_label, replace_label
 from bkctl.storage.fs import NO_SPACE
 from bkctl.types import BookieId
@@ -209,7 +209,7 @@ class LabelWriter:
 
     async def close(self) -> None:
         """Give the writes of an interrupted update a moment to finish."""
-        await wait_for_disks([each.write for each in self._members.values() if each.write], _CLOSE_WAIT_S)
+        await running_time.wait([each.write for each in self._members.values() if each.write], _CLOSE_WAIT_S)
 
     async def _publish_to_own_store(self, guard: StoreGuard) -> None:
         try:
@@ -267,7 +267,7 @@ class LabelWriter:
         }:
             if waited_s >= self._settings.directory_timeout_s:
                 raise TimeoutError(f"{next(iter(pending))} does not respond")
-            await wait_for_disks(pending.values(), _POLL_S)
+            await running_time.wait(pending.values(), _POLL_S)
             waited_s += _POLL_S
 
     def _write(self, member: _Member, label: DirectoryLabel) -> OSError | None:

@@ -24,7 +24,7 @@ from bkctl.server.directories.startup import check_position, without_offline
 from bkctl.server.identity import check_separate_disks, current_directories
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.integrity.unclean_shutdown import mark_dirty
-from bkctl.server.store_guard import StoreGuard
+from bkctl.server.rollback.deletions import Deletions
 from bkctl.server.tasks import Spawn
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import write_file
@@ -48,7 +48,7 @@ class DirectoryManager:
         *,
         cookie: Cookie,
         isolation: FailureIsolation,
-        guard: StoreGuard,
+        deletions: Deletions,
         labels: LabelWriter,
         markers: ReplicaMarkers,
         integrity: IntegrityCheck | None,
@@ -60,7 +60,8 @@ class DirectoryManager:
         self._directories = directories
         self._cookie = cookie
         self._isolation = isolation
-        self._guard = guard
+        self._deletions = deletions
+        self._guard = deletions.guard
         self._labels = labels
         self._markers = markers
         self._integrity = integrity
@@ -80,7 +81,7 @@ class DirectoryManager:
         directories.hooks.recorded.append(self._catch_up)
         self._restart_tasks()
         if directories.has_several:
-            self._spawn(directories.retention.run(self._guard))
+            self._spawn(directories.retention.run(self._deletions))
         if self._settings.integrity_checking and self._settings.accept_empty:
             for slot in [slot for slot in directories.slots if not slot.in_service]:
                 try:
@@ -242,7 +243,11 @@ class DirectoryManager:
         await run_in(thread, self._complete_files, slot, directory, on_cancel=Cancel.ABANDON)
         for prepare in directories.hooks.joining:
             await prepare(directory)
-        await self._guard.adopt_directory(directory, slot.number, gone, unknown)
+        await self._guard.begin_incarnation()
+        await self._deletions.record_lost(gone)
+        # Unknown ledgers are not garbage, because the store may have gone back in the meantime.
+        await self._deletions.retained.reset_directory(directory, slot.number, unknown)
+        await self._labels.commit()
 
     def _complete_files(self, slot: DirectorySlot, directory: DirectoryStorage) -> None:
         fs, journals = self._fs, len(self._settings.journal_directories)

@@ -1,10 +1,7 @@
 """Recognizes the ledgers of a returning disk whose ids now belong to other ledgers.
 
-The ledger's identity decides (`formats.ledger_identity`). It cannot if the disk has none for the ledger, or
-if the node is new and its metadata has neither a creator token nor a creation time. The store's clock then
-decides: a node that existed when the disk left service, or that a restore of the whole store has created,
-belongs to the stored ledger. Any other counts as a reuse, although it may come from an undo, because
-retaining the entries destroys nothing. No client's clock can make a bookie serve an entry.
+`formats.ledger_identity.is_stored_ledger` decides that. This module provides its arguments: the identity that
+each disk has recorded, and as the cutoff, the time at which that disk left service.
 """
 
 import logging
@@ -17,12 +14,13 @@ from pathlib import Path
 from bkctl.errors import BookieStartError
 from bkctl.formats.directory_label import Role
 from bkctl.formats.journal import JournalRecord, RecordKind
-from bkctl.formats.ledger_identity import MIXED, identity_of, is_from_metadata, is_same
+from bkctl.formats.ledger_identity import ANY_NODE, MIXED, NO_NODE, Cutoff, is_from_metadata, is_stored_ledger
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.retention import RetainedLedger
 from bkctl.server.directories.startup import StartPlan
 from bkctl.server.gc.replica_check import held_entries
 from bkctl.server.integrity.preboot_check import read_all_ledgers
+from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
@@ -64,17 +62,16 @@ class StoreClock:
         """Read the store's clock by raising the generation. Raises as `StoreGuard.advance`."""
         before_ms = now_ms()
         await guard.advance()
-        return cls(guard.raised_ms + 1 - before_ms, await guard.cookie_created_ms())
+        ahead_ms = guard.raised_ms + 1 - before_ms
+        return cls(ahead_ms, await guard.generations.cookie_created_ms(guard.bookie_id))
 
-    def created_after(self, metadata: LedgerMetadata, bookie_ms: int) -> bool:
-        """Return whether the ledger may be younger than a time on the bookie's clock.
+    def cutoff(self, bookie_ms: int, in_service_ms: int = 0) -> Cutoff:
+        """Return the cutoff for a disk that left service at this time of the bookie's clock.
 
-        A restore gives every ledger a new node. Only then does the writer's time count, and only against it.
+        `in_service_ms` is a lower bound on the store's clock, which holds even if the bookie's has jumped.
         """
-        store_ms, created_ms = bookie_ms + self.ahead_ms, metadata.created_ms or 0
-        if created_ms <= store_ms:
-            return False
-        return created_ms > self.restored_ms or (metadata.ctime_ms or 0) > min(bookie_ms, store_ms)
+        store_ms = bookie_ms + self.ahead_ms
+        return Cutoff(max(store_ms, in_service_ms), self.restored_ms, min(bookie_ms, store_ms))
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,10 +115,10 @@ class JoiningLedgers:
         if descriptor is None:
             return False
         if not (outage.keep_data and self.is_obsolete(ledger_id, metadata, outage.offline_ms)):
-            same = is_same(descriptor.identity, identity_of(metadata))
             # As at a restart, only the identity or a restore of the store ends a retention.
             stays = ledger_id in self._retained and self._clock.restored_ms < (metadata.created_ms or 0)
-            if same or not (stays or self._is_reused(descriptor.identity, metadata, outage.offline_ms)):
+            cutoff = NO_NODE if stays else self._cutoff(outage.offline_ms)
+            if is_stored_ledger(descriptor.identity, metadata, cutoff):
                 return False
             # An interrupted attempt leaves the states of new ledgers, without entries.
             load = self._directory.load_last_entry_id
@@ -141,15 +138,11 @@ class JoiningLedgers:
         is_own = self._outage.keep_data and offline_ms == self._outage.offline_ms
         if identity is None and is_own and descriptor is not None:
             identity = descriptor.identity
-        return self._is_reused(identity, metadata, offline_ms)
+        return not is_stored_ledger(identity, metadata, self._cutoff(offline_ms))
 
-    def _is_reused(self, identity: bytes | None, metadata: LedgerMetadata, offline_ms: int) -> bool:
-        if (same := is_same(identity, identity_of(metadata))) is not None:
-            return not same
+    def _cutoff(self, offline_ms: int) -> Cutoff:
         outage = self._outage
-        if offline_ms >= outage.offline_ms and 0 < (metadata.created_ms or 0) <= outage.in_service_ms:
-            return False  # even if the bookie's clock has jumped since
-        return self._clock.created_after(metadata, offline_ms)
+        return self._clock.cutoff(offline_ms, outage.in_service_ms if offline_ms >= outage.offline_ms else 0)
 
 
 class StaleLedgers:
@@ -176,7 +169,7 @@ class StaleLedgers:
                 if record.kind is RecordKind.IDENTITY:
                     self._replayed[record.ledger_id] = record.value or None
 
-    async def retain_reused(self, guard: StoreGuard) -> None:
+    async def retain_reused(self, guard: StoreGuard, retained: RetainedLedgers) -> None:
         """Retain them. Call it after the replay, and before the labels are updated. Raises as `guard`."""
         if not self._labelled_ms:
             return
@@ -188,14 +181,14 @@ class StaleLedgers:
             # A snapshot is slightly younger than its label. Most ids below the counter were generated.
             delay_ms = _LABEL_DELAY_MS if ledger_id < next_id else 0
             for since_ms, identity in self._stale_sources(ledger_id, descriptor.identity):
-                if (same := is_same(identity, identity_of(metadata))) is None:
-                    same = not (since_ms and clock.created_after(metadata, since_ms + delay_ms))
+                cutoff = clock.cutoff(since_ms + delay_ms) if since_ms else ANY_NODE
+                same = is_stored_ledger(identity, metadata, cutoff)
                 if not same and (await held_entries(self._storage, ledger_id)).size:
                     log.warning(_REUSED, ledger_id)
                     reused.append(ledger_id)
                     break
         if reused:
-            await guard.retain_mixed(ascending_ids(reused))
+            await retained.add_mixed(ascending_ids(reused))
         self._indexed.clear()
         self._replayed.clear()
 

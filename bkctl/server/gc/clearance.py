@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 from bkctl.errors import MetadataSerializationError, NoSuchLedgerOnMetadataServerError
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.gc.replica_check import ReplicaCheck
-from bkctl.server.store_guard import StoreGuard
+from bkctl.server.rollback.deletions import Deletions
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.pools import Cancel, run_in
@@ -66,9 +66,11 @@ class ClearanceCheck:
     """
 
     def __init__(
-        self, guard: StoreGuard, storage: LedgerStorage, replicas: ReplicaCheck | None, reads: RateLimiter
+        self, deletions: Deletions, storage: LedgerStorage, replicas: ReplicaCheck | None, reads: RateLimiter
     ) -> None:
-        self._guard = guard
+        self._deletions = deletions
+        self._guard = deletions.guard
+        self._retained = deletions.retained
         self._storage = storage
         self._replicas = replicas
         self._reads = reads
@@ -79,8 +81,8 @@ class ClearanceCheck:
     async def examine(self, ledger_id: LedgerId, *, exists: bool) -> None:
         """Examine one ledger. `exists` is whether the metadata store has it."""
         history = self._guard.history
-        self._guard.unindexed.discard(ledger_id)
-        if history.retained.searchsorted(ledger_id) < history.retained.searchsorted(ledger_id, "right"):
+        self._retained.forget_unindexed([ledger_id])
+        if ledger_id in self._retained:
             obstacle = "it is retained"
         else:
             obstacle = await self._if_present(ledger_id) if exists else self._if_absent(ledger_id)
@@ -96,7 +98,7 @@ class ClearanceCheck:
         if self._unrecorded:
             storage = self._storage
             local = await run_in(storage.shared_pool, storage.ledger_ids, on_cancel=Cancel.ABANDON)
-            await self._guard.record_deleted(np.array(self._unrecorded, np.int64), local)
+            await self._deletions.record_deleted(np.array(self._unrecorded, np.int64), local)
         return np.array(self._cleared, np.int64)
 
     def _if_absent(self, ledger_id: LedgerId) -> str:
@@ -106,9 +108,9 @@ class ClearanceCheck:
         if history.deleted(ledger_id):
             return ""
         if history.record and history.record.restore_ids and not history.was_handed_off(ledger_id):
-            self._guard.unindexed.add(ledger_id)
+            self._retained.note_unindexed(ledger_id)
             return "the metadata store may have lost it in a restore, so only 'bkctl gc release' deletes it"
-        return "" if self._guard.may_delete else "bkctl.oxiaDeleteLedgers is false"
+        return "" if self._deletions.may_delete else "bkctl.oxiaDeleteLedgers is false"
 
     async def _if_present(self, ledger_id: LedgerId) -> str:
         guard = self._guard

@@ -139,7 +139,7 @@ class GcStatus:
     damaged: dict[Path, str]
     logs: list[ClosedLogs]
     error: str | None
-    retained_ledgers: int = 0  # see server.store_guard
+    retained_ledgers: int = 0  # see server.rollback.retained
     skipped: str | None = None
     kept_logs: tuple[str, ...] = ()  # a warning for each directory; see storage.gc.unindexed
 

@@ -40,7 +40,7 @@ from bkctl.metadata.flat_store import create_missing_parents
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.gc.clearance import ClearanceCheck
 from bkctl.server.gc.replica_check import ListingPeers, ReplicaCheck, held_entries
-from bkctl.server.store_guard import StoreGuard
+from bkctl.server.rollback.deletions import Deletions
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import LedgerId, LedgerMetadata, Versioned
@@ -102,7 +102,7 @@ class GarbageLedgerFinder:
 
     def __init__(
         self,
-        guard: StoreGuard,
+        deletions: Deletions,
         storage: LedgerStorage,
         rate: GcRateLimits,
         peers: ListingPeers | None,
@@ -111,9 +111,10 @@ class GarbageLedgerFinder:
         """Without `peers`, over-replicated ledgers are never reported. `pending_deletion` is the bookie's
         set.
         """
-        self._guard = guard
-        self._store = guard.store
-        self._bookie_id = guard.bookie_id
+        self._deletions = deletions
+        self._guard = deletions.guard
+        self._store = self._guard.store
+        self._bookie_id = self._guard.bookie_id
         self._storage = storage
         self._peers = peers
         self._pending_deletion = pending_deletion
@@ -150,7 +151,7 @@ class GarbageLedgerFinder:
         garbage = plan.finish()
         if not garbage.size:
             return
-        await self._guard.record_deleted(garbage, local)
+        await self._deletions.record_deleted(garbage, local)
         for group in self._groups(garbage):
             self._condemn(group)
             # A lagging server may miss a ledger that was just restored.
@@ -162,7 +163,7 @@ class GarbageLedgerFinder:
                     )
             await self._guard.verify()
             yield group
-        await self._guard.forget_handed_off(garbage)
+        await self._deletions.forget_handed_off(garbage)
 
     async def clear(self, ledger_ids: NDArray[np.int64]) -> tuple[NDArray[np.int64], str]:
         """Return the ledgers whose unindexed records are garbage, and why others are not; see `clearance`."""
@@ -170,7 +171,7 @@ class GarbageLedgerFinder:
             return ledger_ids[:0], "the metadata store could not be verified"
         peers, bytes_per_s = self._peers, self._rate.replica_bytes_per_s
         replicas = None if peers is None else ReplicaCheck(self._storage, peers, bytes_per_s)
-        check = ClearanceCheck(self._guard, self._storage, replicas, self._reads)
+        check = ClearanceCheck(self._deletions, self._storage, replicas, self._reads)
         await self._guard.verify()
         for group in self._groups(ledger_ids):
             for ledger_id, exists in zip(group, await asyncio.gather(*map(self._exists, group)), strict=True):
@@ -194,7 +195,7 @@ class GarbageLedgerFinder:
             if (await held_entries(self._storage, ledger_id)).searchsorted(count) == count:
                 returned.append(ledger_id)
         if returned:
-            await self._guard.forget_handed_off(np.array(returned, np.int64))
+            await self._deletions.forget_handed_off(np.array(returned, np.int64))
 
     async def over_replicated(self, local: NDArray[np.int64]) -> AsyncGenerator[LedgerId, None]:
         """Yield the closed ledgers of `local` that other bookies have been verified to hold instead.
@@ -202,7 +203,7 @@ class GarbageLedgerFinder:
         Delete each one that is still pending deletion, before asking for the next one: until then it is
         locked for replication. A ledger that another process has locked is skipped.
         """
-        if self._peers is None or not self._guard.may_delete:
+        if self._peers is None or not self._deletions.may_delete:
             return
         await self._guard.verify()
         check = ReplicaCheck(self._storage, self._peers, self._rate.replica_bytes_per_s)
@@ -241,7 +242,7 @@ class GarbageLedgerFinder:
                 elif await self._is_unchanged(ledger_id, found):
                     verified[ledger_id] = found
             if verified:
-                await self._guard.record_handed_off([*verified])
+                await self._deletions.record_handed_off([*verified])
             for ledger_id, found in verified.items():
                 if await self._is_unchanged(ledger_id, found):
                     yield ledger_id

@@ -20,6 +20,10 @@ from bkctl.operations.metadata import steps
 from bkctl.quorum.failed_bookies import FailedBookies
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.server.gc.replica_check import ReplicaCheck
+from bkctl.server.known_fences import KnownFences
+from bkctl.server.rollback import verdict
+from bkctl.server.rollback.reconciler import Reconciler
+from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.store_history import StoreHistory
 from tests.sim.mutant import Mutant, edited, together
@@ -70,7 +74,7 @@ MUTANTS = [
         "a bookie believes a store that has gone back in time",
         together(
             lambda: patch.object(StoredGeneration, "is_behind", lambda *_: False),
-            lambda: patch.object(StoreGuard, "_retain_unconfirmed", AsyncMock()),
+            lambda: patch.object(Reconciler, "retain_unconfirmed", AsyncMock()),
         ),
         "older store",
         200,
@@ -98,7 +102,7 @@ MUTANTS = [
         "an accepted older store reuses ledger ids, and bookies serve the earlier ledgers' entries",
         together(
             lambda: patch.object(Generations, "skip_ledger_ids", AsyncMock()),
-            lambda: patch.object(StoreGuard, "_retain", AsyncMock()),
+            lambda: patch.multiple(RetainedLedgers, reset=AsyncMock(), add=AsyncMock()),
         ),
         "older store",
         200,
@@ -240,21 +244,21 @@ MUTANTS = [
     Mutant(
         "O26",
         "a shard without any witness is trusted",
-        lambda: patch.object(StoreGuard, "_retain_unproven", AsyncMock()),
+        lambda: patch.object(Reconciler, "retain_unproven", AsyncMock()),
         "splits during a stop",
         400,
     ),
     Mutant(
         "O27",
         "a shard that goes back to just before a new ledger is trusted, because the id counter is current",
-        lambda: edited(StoreGuard, "_retain_unconfirmed", ("recent if is_sharded else sorted", "sorted")),
+        lambda: edited(verdict, "suspects", ("if recent.is_sharded", "if False")),
         "shards just behind",
         200,
     ),
     Mutant(
         "O28",
         "the incarnation in one shard shows whether the ledgers of all shards are older than a lost disk",
-        lambda: edited(StoreGuard, "_loss_test", ("if witnesses := await", "if witnesses := {} and await")),
+        lambda: edited(verdict, "_predates_a_loss", ("if not store.witnesses", "if True")),
         "shards before a new disk",
         400,
     ),
@@ -263,6 +267,20 @@ MUTANTS = [
         "a ledger's identity is lost in a crash before its first flush",
         lambda: patch.object(journal, "VERSION_IDENTITY", journal.VERSION_DEFAULT + 1),
         "young ledgers return",
+        100,
+    ),
+    Mutant(
+        "O40",
+        "after a restart, the first add of every existing ledger needs the store",
+        lambda: patch.object(KnownFences, "note_metadata", lambda *_: None),
+        "outage after restarts",
+        20,
+    ),
+    Mutant(
+        "O41",
+        "without the store, a bookie trusts its fences although it may have lost some",
+        lambda: patch.object(KnownFences, "suffice_for", lambda *_: True),
+        "outage after lost fences",
         100,
     ),
 ]

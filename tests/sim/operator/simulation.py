@@ -39,7 +39,7 @@ from bkctl.operations.metadata import restore, undo
 from bkctl.operations.metadata.backup_file import open_backup
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.placement.balance import BalancePlan, ReplicaMove
-from bkctl.server import store_guard
+from bkctl.server.rollback import store_check
 from bkctl.types import BookieId, EntryId
 from tests.sim.operator.bookie import SimBookie
 from tests.sim.operator.oracle import NAME_KEY, Ledger, Oracle
@@ -404,7 +404,7 @@ class Simulation:
                 retained = bookie.server.guard.history.retained.tolist()
                 if retained:
                     self.oracle.released(retained)
-                    self._call(bookie.process, bookie.server.guard.release(len(retained)))
+                    self._call(bookie.process, bookie.server.deletions.release(len(retained)))
 
     def _stop_clients(self, but: list[Process] | None = None) -> None:
         kept = [*(but or ()), *(bookie.process for bookie in self.bookies)]
@@ -563,7 +563,7 @@ def simulated_surroundings(world: World, session: type[Session] = Session) -> It
             ),
             patch.object(os, "urandom", world.stream("urandom").randbytes),
             patch.object(copying, "_IDS_MIN", _IDS_SKIPPED_MIN),
-            patch.object(store_guard, "_ID_MARGIN", _IDS_SKIPPED_MIN),
+            patch.object(store_check, "_ID_MARGIN", _IDS_SKIPPED_MIN),
             patch.multiple(memory, MemoryTree=session, check_path=_check_path),
             patch.object(cookie, "decode", _decode_cookie),
             # Each bookie is a host, and lookups would shift every recorded seed.

@@ -20,7 +20,9 @@ from bkctl.metadata.api import SessionState
 from bkctl.metadata.generations import mark_restored, timeline_path
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.server import store_guard
-from bkctl.server.store_guard import OlderStoreError, StoreGuard
+from bkctl.server.rollback import history_writer
+from bkctl.server.rollback.store_check import OlderStoreError
+from bkctl.server.store_guard import StoreGuard
 from bkctl.types import BookieId, LedgerId
 from tests.support.embedded_bookie import KEY
 from tests.support.polling import eventually_async
@@ -176,7 +178,7 @@ async def test_a_stop_records_a_generation_that_still_waits_for_a_thread(
 ) -> None:
     async with world(tmp_path) as w:
         older, guard = w.snapshot(), w.server.guard
-        run_in, waiting = store_guard.run_in, asyncio.Event()
+        run_in, waiting = history_writer.run_in, asyncio.Event()
 
         async def first_save_waits(pool: Any, call: Any, *arguments: Any, **named: Any) -> Any:
             if call == guard.history.save_record and not waiting.is_set():
@@ -184,7 +186,7 @@ async def test_a_stop_records_a_generation_that_still_waits_for_a_thread(
                 await asyncio.Future()
             return await run_in(pool, call, *arguments, **named)
 
-        monkeypatch.setattr(store_guard, "run_in", first_save_waits)
+        monkeypatch.setattr(history_writer, "run_in", first_save_waits)
         await w.written(OPEN_HERE)
         await waiting.wait()
         await w.stop()
@@ -230,7 +232,7 @@ async def test_the_id_counter_reveals_ledgers_that_came_after_the_last_generatio
             w.go_back(older)
             reconnect(w)
         await w.server.guard.advance()
-        assert (await w.wire.ask(v2.ReadRequest(0, ledger_id, 0))).rc == ResultCode.EIO.rc
+        assert (await w.wire.ask(v2.ReadRequest(0, ledger_id, 0))).rc == ResultCode.ETOOMANYREQUESTS.rc
         await w.collect()
         assert (w.held(), w.retained()) == (set(), {ledger_id})
         assert await w.create(OPEN_HERE) not in (deleted, ledger_id)
@@ -311,8 +313,8 @@ async def test_ledgers_that_a_restored_store_lacks_are_retained_until_released(
                 assert (await w.wire.ask(v2.AddRequest(flags, KEY, body(unknown, 0)))).rc == ResultCode.EIO.rc
             await w.restart()
         with pytest.raises(RefusedError, match="retains 1 ledger, not 2"):
-            await w.server.guard.release(2)
-        await w.server.guard.release(1)
+            await w.server.deletions.release(2)
+        await w.server.deletions.release(1)
         await w.server.collector.run_now(force=True)
         assert w.server.collector.status().counters.reclaimed_bytes > 0
         await w.restart()
@@ -344,7 +346,7 @@ async def test_an_id_that_was_reused_while_the_bookie_was_down_is_not_mixed(tmp_
         await w.generations.accept_older_store()
         await w.start()
         assert (w.retained(), await w.read(ledger_id)) == ({ledger_id}, UNKNOWN)
-        await w.server.guard.release(1)
+        await w.server.deletions.release(1)
         assert [await w.read(ledger_id, fencing=each) for each in (False, True)] == ["ENOLEDGER", UNKNOWN]
 
 
@@ -487,7 +489,7 @@ async def test_a_restored_ledger_does_not_get_the_entries_of_a_later_one_with_it
         await restore(w, saved)
         await w.start()
         assert (w.retained(), await w.read(ledger_id)) == ({ledger_id}, UNKNOWN)
-        await w.server.guard.release(1)
+        await w.server.deletions.release(1)
         assert (await w.store.underreplication.read_marker(ledger_id)).replicas == (ME,)
 
 
@@ -510,7 +512,7 @@ async def test_a_retained_ledger_is_served_again_if_an_undo_brings_it_back(tmp_p
         await w.start()
         await w.store.ledgers.create(OPEN_HERE, ledger_id, creator_token=token)
         assert w.retained() == {ledger_id}
-        await (w.restart() if event == "restart" else w.server.guard.release(1))
+        await (w.restart() if event == "restart" else w.server.deletions.release(1))
         assert (w.retained(), await w.read(ledger_id, 2)) == (set(), "EOK")
         assert not w.server.guard.history.was_handed_off(ledger_id)
 
@@ -518,7 +520,7 @@ async def test_a_retained_ledger_is_served_again_if_an_undo_brings_it_back(tmp_p
 async def test_mixed_entries_stay_retained_although_the_index_had_the_current_identity(tmp_path):
     async with world(tmp_path) as w:
         await identified(w, ledger_id := await w.written(OPEN_HERE))
-        await w.server.guard.retain_mixed(np.array([ledger_id]))
+        await w.server.retained.add_mixed(np.array([ledger_id]))
         await w.restart()
         assert (w.retained(), await w.read(ledger_id)) == ({ledger_id}, UNKNOWN)
 

@@ -532,7 +532,7 @@ async def test_the_history_of_a_deletion_is_committed_before_the_ledger_is_delet
     async with site.bookie() as server:
         await add_entries(server, 7)
         before = label_of(site, "disk-0")
-        await server.guard.record_handed_off([7])
+        await server.deletions.record_handed_off([7])
         assert label_of(site, "disk-1").committed > before.generation
 
 

@@ -22,6 +22,7 @@ from tests.support.embedded_bookie import Wire, add, entry, fence, metadata_stor
 from tests.support.polling import eventually_async
 from tests.unit.server.directories.helpers import (
     EFENCED,
+    EIO,
     ME,
     OFFLINE,
     ONLINE,
@@ -138,7 +139,7 @@ async def test_fences_and_tombstones_survive_without_metadata(tmp_path: Path) ->
     async with site.bookie() as server:
         wire = await Wire.to(server)
         assert [(await wire.ask(add(ledger_id, 1))).rc for ledger_id in (3, 5, 7)] == [EFENCED, EFENCED, 0]
-        assert (await wire.ask(fence(3))).rc == UNKNOWN  # its metadata may come back
+        assert (await wire.ask(fence(3))).rc == EIO  # its metadata may come back
 
 
 async def test_the_writer_of_a_ledger_that_was_never_stored_continues(tmp_path: Path) -> None:
@@ -229,7 +230,7 @@ async def test_the_store_history_and_limbo_survive_the_first_directory(tmp_path:
         for ledger_id in (4, 5):
             await create_ledger(server, ledger_id, last=0)
             assert (await (await Wire.to(server)).ask(add(ledger_id, 0))).rc == 0
-        await server.guard.record_handed_off([5])
+        await server.deletions.record_handed_off([5])
         await server.directory_manager.take_offline(1, "test")
         await eventually_async(lambda: server.directories.statuses[1].released)
         site.replace_disk(1)

@@ -124,7 +124,7 @@ async def test_the_identity_decides_for_a_stale_disk(site, token, expected):
 async def test_a_first_add_records_the_identity_without_another_read(site, monkeypatch):
     monkeypatch.setattr(LedgerIdentifier, "run", AsyncMock())
     async with site.bookie(**{"bkctl.checkFirstAdds": "true"}) as server:
-        server.fence_lookup._own_fences_suffice = lambda _: False  # however slow the machine is
+        server.known_fences.suffice_for = lambda _: False  # however slow the machine is
         await create(server, CLOSED, 1)
         await store_entry(server)
         await identified(server)
@@ -135,7 +135,7 @@ async def test_an_identity_survives_a_crash_before_the_first_flush(site, monkeyp
     monkeypatch.setattr(LedgerIdentifier, "run", AsyncMock())
     settings = {"bkctl.checkFirstAdds": "true", "journalFormatVersionToWrite": journal_format}
     async with site.bookie(**settings) as server:
-        server.fence_lookup._own_fences_suffice = lambda _: False  # however slow the machine is
+        server.known_fences.suffice_for = lambda _: False  # however slow the machine is
         await create(server, CLOSED, 1)
         await store_entry(server)
         identity = identity_of((await server.store.ledgers.read(7)).value)

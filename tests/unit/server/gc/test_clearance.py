@@ -156,11 +156,11 @@ async def test_a_ledger_that_both_the_index_and_a_restored_store_lack_is_kept_un
         w.server.guard._record = replace(w.server.guard._record, restore_ids=(1,))
         await collect(w)
         assert on_disk(w, ledger_id)
-        assert w.server.guard.releasable.tolist() == [ledger_id]
-        await w.server.guard.release(1)
+        assert w.server.retained.releasable.tolist() == [ledger_id]
+        await w.server.deletions.release(1)
         await collect(w)
         assert not on_disk(w, ledger_id)
-        assert not w.server.guard.releasable.size
+        assert not w.server.retained.releasable.size
 
 
 @pytest.mark.parametrize("obstacle", ["is retained", "was restored", "cannot be verified"])
@@ -172,7 +172,7 @@ async def test_a_ledger_is_not_cleared_if_it_is_retained_restored_or_unverifiabl
         replicas = Mock(missing_replica=AsyncMock(return_value=""))
 
         async def cleared():
-            check = ClearanceCheck(guard, w.server.storage, replicas, AsyncMock())
+            check = ClearanceCheck(w.server.deletions, w.server.storage, replicas, AsyncMock())
             await check.examine(ledger_id, exists=True)
             return (await check.finish()).tolist(), check.obstacle
 

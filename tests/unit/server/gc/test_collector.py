@@ -259,7 +259,7 @@ async def test_a_ledger_that_came_back_stays_although_the_store_lags(tmp_path: P
     async with world(tmp_path) as w:
         await w.write(1, listed=False)
         tree, behind = w.server.store.tree, False
-        record, exists, sync = w.server.guard.record_deleted, tree.exists, tree.sync
+        record, exists, sync = w.server.deletions.record_deleted, tree.exists, tree.sync
 
         async def recorded(*arguments: Any) -> None:
             nonlocal behind
@@ -275,7 +275,7 @@ async def test_a_ledger_that_came_back_stays_although_the_store_lags(tmp_path: P
             await sync(path)
             behind = False
 
-        w.server.guard.record_deleted = recorded  # type: ignore[method-assign, assignment]
+        w.server.deletions.record_deleted = recorded  # type: ignore[method-assign, assignment]
         tree.exists, tree.sync = lagging, caught_up  # type: ignore[method-assign, assignment]
         await w.collector.run_now()
         assert w.held() == {1}

@@ -298,14 +298,14 @@ async def test_a_change_after_the_verification_began_keeps_the_ledger(
 ) -> None:
     async with world(tmp_path) as w:
         ledger_id = await w.written(ELSEWHERE, 15)
-        record = w.server.guard.record_handed_off
+        record = w.server.deletions.record_handed_off
 
         async def record_and_change(ledger_ids: Any) -> None:
             await record(ledger_ids)
             await change(w, ledger_id)
 
         if moment == "record":
-            w.server.guard.record_handed_off = record_and_change  # type: ignore[method-assign]
+            w.server.deletions.record_handed_off = record_and_change  # type: ignore[method-assign]
         else:
             w.others.during_read = lambda: change(w, ledger_id)
         await w.collect()
