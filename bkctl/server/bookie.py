@@ -131,7 +131,7 @@ class Bookie:
         self.lac_waiters = LacWaiters()
         self.recent_deletions = RecentDeletions(self._now_ns)
         self.received_adds = 0  # by `process_adds`
-        self._single_adds = 0  # by `_accept`
+        self._single_adds = 0  # by `add_entry`
         self._stalled_adds = 0  # of both, by `reject_stalled`
         self.holds_appends = False
         self.read_only = False
@@ -288,7 +288,16 @@ class Bookie:
             descriptor.watched and (recovery or self.overwrites.is_watching(peer, descriptor))
         ):
             entry, response, stop = split_first_add(buffer, position, end)
-            return stop if self._add(peer, descriptor, entry, response, recovery=recovery) else position
+            taken = self.add_entry(
+                peer,
+                master_key,
+                entry,
+                response,
+                recovery=recovery,
+                high_priority=flags & HIGH_PRIORITY != 0,
+                deferred_sync=False,
+            )
+            return stop if taken else position
         if not (descriptor.writer_checked or recovery):  # the ledger accepts only some entries
             assert self.fence_check is not None
             belongs_here = self.fence_check.check(LedgerId(ledger_id)).belongs_here
@@ -349,7 +358,7 @@ class Bookie:
         Raises:
             BookKeeperError: The entry is rejected.
         """
-        ledger_id, entry_id, _lac, _length = ENTRY_HEADER.unpack_from(entry)
+        ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
         if entry_id < 0:
             raise IncorrectParameterError(f"negative entry id {entry_id}")
         descriptor = self._ledger_for_add(
@@ -357,31 +366,20 @@ class Bookie:
         )
         # No force request follows a recovery add, or an entry that arrives after its writer has finished.
         deferred = deferred_sync and not recovery and descriptor.writer_checked
-        return self._add(peer, descriptor, entry, response, recovery=recovery, deferred=deferred)
-
-    def _add(
-        self,
-        peer: Peer,
-        descriptor: LedgerDescriptor,
-        entry: bytes,
-        response: bytes,
-        *,
-        recovery: bool,
-        deferred: bool = False,
-    ) -> bool:
-        """Store or hold an entry that its ledger accepts. Return False if the peer was paused instead."""
         record_bytes = _SIZE_BYTES + len(entry)
         if not descriptor.directory.has_capacity(record_bytes):
             self._wait_for_capacity(peer, descriptor, record_bytes)
             return False
         token = peer, response, self._now_ns() - self.statistics.coalescing_wait_ns, 1
-        entry_id = ENTRY_HEADER.unpack_from(entry)[1]
         if recovery:
             self.statistics.recovery_adds += 1
             self.statistics.recovery_bytes += record_bytes
         elif self.overwrites.must_hold(peer, descriptor, entry_id, entry):
             return self._hold(descriptor, entry_id, entry, token, deferred)
-        self._accept(descriptor, entry, token, deferred)
+        self._put(descriptor, entry_id, lac, entry, token, deferred)
+        self._single_adds += 1
+        self.statistics.adds.size_bytes += record_bytes
+        self._apply_backpressure(peer, descriptor)
         return True
 
     def _hold(
@@ -410,15 +408,19 @@ class Bookie:
         belongs_here: bool,
     ) -> bool:
         """Store a held add, or reject it because of a later event. Return False if there is no capacity."""
-        directory, ledger_id = descriptor.directory, descriptor.ledger_id
+        ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
+        directory, record_bytes = descriptor.directory, _SIZE_BYTES + len(entry)
         if descriptor.fenced and not belongs_here:
             self._reject(token, LedgerFencedError(f"ledger {ledger_id} is fenced"))
         elif descriptor.limbo and not belongs_here:
             self._reject(token, WriteError(f"entries of ledger {ledger_id} may have been lost here"))
         elif not (directory.accepts_adds or directory.accepts_recovery_adds):
             self._reject(token, WriteOnReadOnlyBookieError("this bookie is read-only"))
-        elif directory.has_capacity(_SIZE_BYTES + len(entry)):
-            self._accept(descriptor, entry, token, deferred)
+        elif directory.has_capacity(record_bytes):
+            self._put(descriptor, entry_id, lac, entry, token, deferred)
+            self._single_adds += 1
+            self.statistics.adds.size_bytes += record_bytes
+            self._apply_backpressure(token[0], descriptor)
         elif directory.rejects_when_full:
             self._reject(token, WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(ledger_id)))
         else:
@@ -431,22 +433,22 @@ class Bookie:
         self.statistics.adds.count_failure(error)
         peer.send(rejected_responses(response, code_of_error(error)))
 
-    def _accept(
-        self, descriptor: LedgerDescriptor, entry: bytes, token: AddResponses, deferred: bool
+    def _put(
+        self,
+        descriptor: LedgerDescriptor,
+        entry_id: int,
+        lac: int,
+        entry: bytes,
+        token: Token,
+        deferred: bool,
     ) -> None:
-        self._single_adds += 1
-        self.statistics.adds.size_bytes += _SIZE_BYTES + len(entry)
-        self._put(descriptor, entry, token, deferred)
-        self._apply_backpressure(token[0], descriptor)
-
-    def _put(self, descriptor: LedgerDescriptor, entry: bytes, token: Token, deferred: bool = False) -> None:
         """Write one entry to the write cache, which must have capacity, and to the journal."""
-        ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
         cache = descriptor.directory.active
         start = cache.used
-        stored = cache.put(ledger_id, entry_id, entry)
+        stored = cache.put(descriptor.ledger_id, entry_id, entry)
         assert stored, "the capacity was checked"
-        descriptor.highest_entry_id = max(descriptor.highest_entry_id, entry_id)
+        if entry_id > descriptor.highest_entry_id:
+            descriptor.highest_entry_id = entry_id
         if descriptor.watched:
             self.overwrites.note_stored(descriptor, entry_id)
         self.raise_lac(descriptor, lac)
@@ -460,7 +462,7 @@ class Bookie:
         Returns False if there is no capacity; see `when_capacity_available`. Raises BookKeeperError if the
         entry is rejected.
         """
-        _ledger_id, entry_id, _lac, _length = ENTRY_HEADER.unpack_from(entry)
+        _ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
         descriptor = self._ledger_for_add(ledger_id, master_key, entry_id, recovery=True, high_priority=True)
         queued_bytes = self._journal_of(ledger_id).queued_bytes
         record_bytes = _SIZE_BYTES + len(entry)
@@ -468,7 +470,7 @@ class Bookie:
             _check_record_size(record_bytes)
             self._request_checkpoint()
             return False
-        self._put(descriptor, entry, then)
+        self._put(descriptor, entry_id, lac, entry, then, deferred=False)
         if descriptor.directory.active.half_full:
             self._request_checkpoint()
         return True
