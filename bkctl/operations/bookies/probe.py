@@ -31,11 +31,12 @@ from bkctl.runtime import connection_errors
 from bkctl.types import Address, BookieId
 
 if TYPE_CHECKING:
+    import asyncio
+
     from bkctl.client.transport.channel import BookieChannel
     from bkctl.client.transport.handshake import Credentials
     from bkctl.client.transport.pool import BookiePool
     from bkctl.config.security import AccessSettings
-    from bkctl.runtime import running_time
 
 _UNUSED_LEDGER_ID = (1 << 63) - 1  # any response about it shows that the bookie is alive
 _DIRECTORIES_PROBED = 32  # consecutive ledger ids use different journal and ledger directories
@@ -109,16 +110,15 @@ class _NotReadyError(BkctlError):
 
 async def run_probe(probe: Probe, session: AbstractAsyncContextManager[MetadataStore | None]) -> ProbeResult:
     """Run the checks. `session` is entered within the deadline; a liveness check of an address needs none."""
+    import asyncio
     from importlib import import_module
-
-    from bkctl.runtime import running_time
 
     # Imports take seconds on a busy machine, and must not count as the bookie's time.
     for module in ("bkctl.client.transport.pool", "bkctl.metadata.store"):
         import_module(module)
     result = ProbeResult(probe.bookie_id, address=None if probe.address is None else str(probe.address))
     try:
-        async with running_time.timeout(probe.within_s) as deadline, session as store:
+        async with asyncio.timeout(probe.within_s) as deadline, session as store:
             await _run_checks(probe, result, store, deadline)
     except MetadataMigratingError:  # the store responds, and the refusal says nothing about the bookie
         raise
@@ -131,7 +131,7 @@ async def run_probe(probe: Probe, session: AbstractAsyncContextManager[MetadataS
 
 
 async def _run_checks(
-    probe: Probe, result: ProbeResult, store: MetadataStore | None, deadline: "running_time.Timeout"
+    probe: Probe, result: ProbeResult, store: MetadataStore | None, deadline: "asyncio.Timeout"
 ) -> None:
 
     timeout_ms = max(1, int(probe.within_s * 1000))
@@ -222,7 +222,7 @@ async def _check_ready(
     bookie_id: BookieId,
     probe: Probe,
     result: ProbeResult,
-    deadline: "running_time.Timeout",
+    deadline: "asyncio.Timeout",
 ) -> None:
     import asyncio
 

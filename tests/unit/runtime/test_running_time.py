@@ -11,6 +11,7 @@ from bkctl.client.transport.connection import BookieConnection
 from bkctl.client.transport.silence import SilenceTimer
 from bkctl.client.write.timeouts import AddTimeouts, QuorumTimeout
 from bkctl.errors import BkctlError
+from bkctl.metadata.retry import RetryPolicy
 from bkctl.monitoring.cache import ReadingCache
 from bkctl.runtime import running_time
 from bkctl.wire.client_connection import ClientConnectionV2
@@ -74,6 +75,7 @@ DEADLINES = {
     "futures": lambda: running_time.wait([never(), never()], LIMIT_S),
     "connect": lambda: request(LIMIT_MS, 100 * LIMIT_MS),
     "request": lambda: request(100 * LIMIT_MS, LIMIT_MS),
+    "metadata": lambda: RetryPolicy(Mock(), LIMIT_MS).call(never),
     "admin call": lambda: completes_within(never(), LIMIT_S),
     **{each.__name__: each for each in (silence, add, ack_quorum, monitoring, watchdog)},
 }
