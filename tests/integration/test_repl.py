@@ -105,8 +105,19 @@ def shell(request, tmp_path):
     environment = places | {"TERM": "tmux-256color", "SHELL": "/bin/sh", "BKCTL_PAGER": "wc -l; echo paged"}
     command = ["env", "-C", str(tmp_path), sys.executable, "-m", "bkctl", "-u", uri, "repl"]
     with bookies(uri, tmp_path, 1), Terminal(command, 160, 30, environment) as terminal:
-        terminal.shows(f"Cluster {uri}", "Try 'health'", " healthy ")
+        terminal.shows(f"Cluster {uri}", "Try 'health'")
+        terminal.until(
+            lambda text: is_at_prompt(text) and "checking" not in text, "the first check has ended"
+        )
         yield Shell(terminal, uri, tmp_path)
+
+
+def test_the_status_line_shows_the_health(shell):
+    def is_healthy():  # on a busy machine, a check may find a slow journal or time out
+        shell.run("health")
+        return " healthy " in shell.terminal.until(lambda text: "checking" not in text, "the check has ended")
+
+    eventually(is_healthy, "the status line shows that the cluster is healthy")
 
 
 def test_the_life_of_a_ledger_needs_no_id_and_leaves_the_shell_working(shell):

@@ -48,7 +48,8 @@ class Story:
         self._pods.publish(d=11)
         await self._do(self._pods.start, a=21, d=11)
         await self._try_recovery(striped)
-        health = await asyncio.to_thread(bkctl, "health", "-u", self._uri, "-o", "json")
+        # The budget lengthens the timeouts of the probes, because the machine may be busy.
+        health = await asyncio.to_thread(bkctl, "health", "--timeout", "150s", "-u", self._uri, "-o", "json")
         assert "BOOKIE_IDENTITY_MISMATCH" in health.stdout.decode(), json.loads(health.stdout)
         self._pods.publish(a=21)
         await self._settle("a", "d")

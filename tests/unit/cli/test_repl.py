@@ -395,3 +395,18 @@ def test_the_status_line_does_not_keep_a_state_that_a_command_has_put_in_doubt(u
     ):
         second.returncode = code
         assert background.health()[0] == state
+
+
+@pytest.mark.parametrize(
+    ("codes", "state"), [([0], "healthy"), ([11, 124, 0], "healthy"), ([10] * 4, "unhealthy")]
+)
+def test_an_idle_status_line_rechecks_a_problem_a_few_times(uri, monkeypatch, codes, state):
+    start, clock = Mock(side_effect=[Mock(returncode=code) for code in codes]), Mock(return_value=0)
+    monkeypatch.setattr(Background, "_start", start)
+    monkeypatch.setattr("bkctl.cli.commands.repl.background.time", Mock(monotonic=clock))
+    background = Background(new_session(metadata_uri=uri), lambda: None)
+    background.check_health()
+    for _ in range(10):
+        clock.return_value += 30
+        background.recheck_problem()
+    assert (start.call_count, background.health()[0]) == (len(codes), state)

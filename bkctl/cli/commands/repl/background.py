@@ -21,6 +21,8 @@ from bkctl.security.child_process import child_bkctl
 _VALUES_S = 10.0  # how long completions are reused if this shell has changed nothing
 _LOOKUP_S = 5.0
 _HEALTH_S = 30.0
+_RECHECK_S = 20.0  # longer than a check, so that its result is shown
+_RECHECKS_MAX = 3  # so that a forgotten shell does not keep loading an unhealthy cluster
 _UNKNOWN = "health unknown"
 _STATES: dict[int, str] = {
     ExitCode.DONE: "healthy",
@@ -47,6 +49,7 @@ class Background:
         self._on_health = on_health
         self._values: dict[str, tuple[int, float, list[Value]]] = {}
         self._check: _Check | None = None
+        self._rechecks = 0
 
     def values(self, kind: str) -> list[Value]:
         """Return the ids of a kind, such as `ledgers`. This may block for seconds."""
@@ -81,15 +84,28 @@ class Background:
         return _STATES.get(code, _UNKNOWN), f" {format_span(age_s // 60 * 60_000)} ago" if age_s >= 60 else ""
 
     def check_health(self) -> None:
-        """Replace the last check if it may be out of date. An idle shell causes no load on the cluster."""
+        """Replace the last check if it may be out of date."""
         check, changes = self._check, self._session.changes
         if check is not None and check.changes == changes and time.monotonic() - check.started_s < _HEALTH_S:
             return
+        self._rechecks = 0
+        self._start_check()
+
+    def recheck_problem(self) -> None:
+        """Repeat a check that did not find the cluster healthy, because the cause may have passed."""
+        check = self._check
+        if check is None or check.process.returncode in (None, ExitCode.DONE):
+            return
+        if self._rechecks < _RECHECKS_MAX and time.monotonic() - check.started_s >= _RECHECK_S:
+            self._rechecks += 1
+            self._start_check()
+
+    def _start_check(self) -> None:
         self.close()
         mode = "--read-migrated" if self._session.options.read_migrated else "--read-only"
         with suppress(OSError):
             process = self._start([mode, "health", "--timeout", "10s"], subprocess.DEVNULL)
-            self._check = _Check(process, changes, time.monotonic())
+            self._check = _Check(process, self._session.changes, time.monotonic())
             threading.Thread(target=self._await_health, args=(process,), daemon=True).start()
 
     def _await_health(self, process: "subprocess.Popen[bytes]") -> None:

@@ -66,7 +66,7 @@ def entered_texts(session: Session) -> Generator[str, None, None]:
         style=_STYLE,
         color_depth=ColorDepth.MONOCHROME if "NO_COLOR" in os.environ else None,
         output=create_output(always_prefer_tty=True),
-        refresh_interval=30,  # for the age of the health
+        refresh_interval=30,  # for the age of the health, and for rechecks
     )
     _greet(session.cluster.selection)
     try:
@@ -102,6 +102,7 @@ def _greet(context: Selection) -> None:
 def _status(session: Session, context: Context | None, background: Background) -> StyleAndTextTuples:
     if context is None:
         return [("", " no cluster is selected")]
+    background.recheck_problem()
     state, age = background.health()
     facts = (
         "read-only" if context.read_only else "",
