@@ -122,13 +122,13 @@ class BookieSettings(SecuritySettings):
     admin_enabled: bool = _setting("bkctl.adminEnabled", True)
     """Run the admin service, which `bkctl bookie show`, `gc`, `readonly` and similar commands use."""
     admin_host: str = _setting("bkctl.adminHost", "127.0.0.1")
-    """The address that the admin service listens on."""
+    """The address that the admin service listens on. 0.0.0.0 includes IPv6."""
     admin_port: int = _setting("bkctl.adminPort", 0, low=0, high=65535)
     """The port of the admin service. 0 picks a free port, which the bookie registers."""
     http_enabled: bool = _setting("httpServerEnabled", False)
     """Serve Apache BookKeeper's HTTP admin API, including metrics."""
     http_host: str = _setting("httpServerHost", "0.0.0.0")
-    """The address that the HTTP admin API listens on."""
+    """The address that the HTTP admin API listens on. 0.0.0.0 includes IPv6."""
     http_port: int = _setting("httpServerPort", 8080, low=0, high=65535)
     """The port of the HTTP admin API. 0 picks a free port."""
     http_names: tuple[str, ...] = _setting("bkctl.httpHosts", ())
@@ -138,7 +138,7 @@ class BookieSettings(SecuritySettings):
     prometheus_enabled: bool = _setting("prometheusStatsHttpEnable", True)
     """`false` disables the metrics endpoint, regardless of `statsProviderClass`."""
     prometheus_host: str = _setting("prometheusStatsHttpAddress", "0.0.0.0")
-    """The address that the metrics endpoint listens on."""
+    """The address that the metrics endpoint listens on. 0.0.0.0 includes IPv6."""
     prometheus_port: int = _setting("prometheusStatsHttpPort", 8000, low=0, high=65535)
     """The port of the metrics endpoint. 0 picks a free port."""
     prometheus_window_s: int = _setting("prometheusStatsLatencyRolloverSeconds", 60, low=1)
@@ -209,7 +209,7 @@ class BookieSettings(SecuritySettings):
     offline. If it cannot, the bookie is read-only until it has caught up. A shutdown is abandoned after this
     time plus 15 s.
     """
-    journal_timeout_s: int = _setting("bkctl.journalTimeoutSeconds", 15, low=3)
+    journal_timeout_s: int = _setting("bkctl.journalTimeoutSeconds", 30, low=3)
     """The seconds after which a journal that syncs none of its waiting records is stuck. The bookie is then
     read-only until the journal has caught up.
     """
@@ -270,7 +270,7 @@ class BookieSettings(SecuritySettings):
     gc_wait_ms: int = _setting("gcWaitTime", 600_000, low=1)
     """The interval in ms between garbage collections."""
     gc_metadata_reads_per_s: int = _setting("gcMetadataOpRateLimit", 1000, low=1)
-    """The maximum number of metadata reads per second by the garbage collector."""
+    """The maximum number of metadata reads per second by the garbage collector and by the startup scan."""
     gc_over_replicated_wait_ms: int = _setting("gcOverreplicatedLedgerWaitTime", 86_400_000)
     """The interval in ms between deletions of over-replicated ledgers, whose metadata no longer includes this
     bookie. 0 or less: never.

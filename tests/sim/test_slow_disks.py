@@ -120,13 +120,13 @@ def test_a_bookie_with_a_stuck_journal_leaves_the_writable_list_and_returns(clus
 
     cluster.journals[1].hung = True
     cluster.run(60, load=False)
-    cluster.run(14)
+    cluster.run(29)
     assert len(cluster.writable()) == 4
     assert list(cluster.reported("JOURNAL_SLOW")) == ["b1"]
     cluster.run(3)
     assert cluster.writable() == ["b0", "b2", "b3"]
     assert "is now read-only" in caplog.text
-    assert cluster.reported("JOURNAL_STUCK")["b1"].endswith("oldest unsynced record is 16 s old")
+    assert cluster.reported("JOURNAL_STUCK")["b1"].endswith("oldest unsynced record is 31 s old")
     cluster.journals[1].hung = False
     cluster.run(2)
     assert cluster.reported("JOURNAL_STUCK") == cluster.reported("DISK_SLOW") == {}
@@ -139,7 +139,7 @@ def test_the_mode_is_published_after_a_metadata_outage_while_the_disk_check_hang
             task.cancel()
     cluster.journals[1].hung = True
     with patch.object(RegistrationManager, "to_readonly", side_effect=MetadataUnreachableError("down")):
-        cluster.run(20)
+        cluster.run(35)
     assert len(cluster.writable()) == 4
     cluster.run(6)
     assert cluster.writable() == ["b0", "b2", "b3"]
