@@ -23,7 +23,8 @@ from tests.support.polling import eventually_async
 ME = BookieId("bookie-1")
 ONLINE, OFFLINE, RESTORING = ServiceState.ONLINE, ServiceState.OFFLINE, ServiceState.RESTORING
 EREADONLY, EFENCED = ResultCode.EREADONLY.rc, ResultCode.EFENCED.rc
-UNKNOWN = ResultCode.EIO.rc  # as protocol v2 reports it
+UNKNOWN = ResultCode.ETOOMANYREQUESTS.rc  # as protocol v2 reports it to a plain read of the Java client
+EIO = ResultCode.EIO.rc
 
 
 class FailingFs(OsFs):

@@ -19,6 +19,7 @@ from bkctl.types import LedgerId
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, metadata_store, read
 from tests.support.polling import eventually_async
 from tests.unit.server.directories.helpers import (
+    EIO,
     EREADONLY,
     ME,
     OFFLINE,
@@ -47,7 +48,7 @@ async def check_only_one_serves(server: BookieServer, lost: int, entry_id: int) 
     assert (await wire.ask(read(kept, 0))).entry == entry(kept, 0)
     assert [(await wire.ask(add(gone, entry_id, flags=flags))).rc for flags in (0, 6)] == [EREADONLY] * 2
     for request in (read(gone, 0), read(gone, 99), read(gone + 100, 0), fence(gone)):
-        assert (await wire.ask(request)).rc == UNKNOWN
+        assert (await wire.ask(request)).rc == (EIO if request.flags else UNKNOWN)
 
 
 @pytest.mark.fault("F50")
