@@ -55,8 +55,7 @@ class StartupScan:
                 await self._reads.acquire(len(batch))
             await self._read_with_retries(batch)
         self._has_read_newest.set()
-        if len(ledger_ids) > _NEWEST_LEDGERS:
-            log.info("checked which of %s are open", count_of(len(ledger_ids), "ledger"))
+        log.info("checked which of %s are open", count_of(len(ledger_ids), "ledger"))
 
     def _count_lost_session(self, state: SessionState) -> None:
         """Count the lost sessions, because the server of the next one may lag behind an earlier sync."""

@@ -6,7 +6,6 @@ authentication messages.
 Source: upstream AuthHandler.ServerSideHandler, BookieAuthZFactory.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -15,6 +14,7 @@ from typing import Protocol
 
 from bkctl.config.security import SecuritySettings
 from bkctl.errors import BadInputError, UnauthorizedAccessError
+from bkctl.runtime import running_time
 from bkctl.security.permissions import ALL_PERMISSIONS, ANONYMOUS, Identity, PermissionsFile
 from bkctl.security.roles import Subject, identity_of, require_role
 from bkctl.security.sasl import (
@@ -69,7 +69,7 @@ class AuthState:
         self.refused = False  # authentication has failed, and the connection gets no second attempt
         self.requests = 0  # received before authentication
         self.held = b""
-        self.deadline: asyncio.TimerHandle | None = None
+        self.deadline: running_time.Timer | None = None
 
     def begin_tls(self) -> None:
         """Reset the state when the client sends START_TLS."""

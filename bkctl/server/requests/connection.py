@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, cast
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats.frame import LENGTH, LENGTH_BYTES, V3_FIRST_BYTE
+from bkctl.runtime import running_time
 from bkctl.runtime.keepalive import enable_keepalive
 from bkctl.server.journal_callbacks import direct_sender
 from bkctl.server.requests.add_coalescer import AddCoalescer, CoalescingState
@@ -73,7 +74,7 @@ class Connection(asyncio.BufferedProtocol):
         self._handler: RequestHandler = auth_setup.auth_handler or requests
         self._limits = limits
         self._auth_setup = auth_setup
-        self._deadline: asyncio.TimerHandle | None = None  # set until the peer is authorized
+        self._deadline: running_time.Timer | None = None  # set until the peer is authorized
         self._frame_bytes_max = (
             limits.frame_bytes_max if auth_setup.auth_handler is None else _HANDSHAKE_BYTES_MAX
         )
@@ -321,7 +322,7 @@ class Connection(asyncio.BufferedProtocol):
         """Start a timer that closes the connection with the reason `otherwise`, unless it is authorized."""
         if self._deadline is not None:
             self._deadline.cancel()
-        self._deadline = asyncio.get_running_loop().call_later(_OUTSIDE_S_MAX, self.reject, otherwise)
+        self._deadline = running_time.Timer(_OUTSIDE_S_MAX, lambda: self.reject(otherwise))
 
     @property
     def unauthenticated(self) -> bool:

@@ -16,6 +16,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
+from bkctl.runtime import running_time
+
 MIB = 1 << 20
 
 REQUEST_HEADROOM_BYTES = MIB  # must be free before a peer's next read request is processed
@@ -78,6 +80,7 @@ class MemoryLimiter:
         self._much: deque[_MemoryRequest] = deque()
         self._wanted = asyncio.Event()
         self._admitting = False
+        self._clock = running_time.Clock(_CHECK_S)
 
     def receive_buffer_at(self, position: int) -> memoryview:
         """Return the part of the shared buffer to receive into, starting at `position`."""
@@ -171,7 +174,7 @@ class MemoryLimiter:
         for number, holder in enumerate(list(self._holders), 1):
             if number % _CHECKED_AT_ONCE == 0:
                 await asyncio.sleep(0)
-            stalled_s = holder.stalled_seconds(now_s(), _PROGRESS_BYTES_MIN if short else 1)
+            stalled_s = holder.stalled_seconds(self._clock.read(now_s()), _PROGRESS_BYTES_MIN if short else 1)
             if stalled_s > 0 and stalled_s >= holder.stall_timeout_s:
                 holder.disconnect_stalled(short=False)
             elif stalled_s >= _STALL_SHORT_S and holder.held_bytes >= _WORTH_BYTES:
