@@ -190,7 +190,7 @@ class StoreGuard:
             await self._advance()
 
     async def advance_durably(self) -> None:
-        """Like `advance`, but raise OSError if the disks cannot record the generation."""
+        """Raise the generation as `advance` does, but fail with OSError if the disks cannot record it."""
         async with self._lock:
             await self._advance()
             await self._save_record()

@@ -259,7 +259,7 @@ async def restore_all(
         await generations.skip_ledger_ids(end, update)
     with report_step(progress, "nodes", None) as update:
         await _write_nodes(tree, uri, backup, contents, lambda done: update(done, f"{done:,}"))
-    if await generations.refusing_bookies():  # one that never starts again would block operations for good
+    if await generations.refusing_bookies():  # one that never starts again would keep blocking operations
         await generations.accept_older_store()
 
 
