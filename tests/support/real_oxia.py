@@ -232,13 +232,20 @@ class RealOxia:
     def split(self, key: str, namespace: str = "default") -> None:
         """Split the shard of `key` in the middle, and wait until its halves have replaced it."""
         shard_id = self.shard_id_of(key, namespace)
-        command = [
-            EXECUTABLE, "admin", "--admin-address", self._public[COORDINATOR],
-            "shard", "split", "--namespace", namespace, "--shard", str(shard_id),
-        ]  # fmt: skip
+        self._admin("shard", "split", "--namespace", namespace, "--shard", str(shard_id))
+        eventually(lambda: shard_id not in self.leaders(namespace), "the split completes", _TIMEOUT_S)
+
+    def create_namespace(self, name: str, *, shards: int) -> None:
+        """Add a namespace to the running cluster, and wait until it serves."""
+        sizes = f"--initial-shards={shards}", f"--replication-factor={len(SERVERS)}"
+        self._admin("namespace", "create", name, *sizes)
+        self._namespaces = (*self._namespaces, name)
+        self._wait_until_serving()
+
+    def _admin(self, *words: str) -> None:
+        command = [EXECUTABLE, "admin", "--admin-address", self._public[COORDINATOR], *words]
         done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_S, check=False)
         assert done.returncode == 0, done.stderr
-        eventually(lambda: shard_id not in self.leaders(namespace), "the split completes", _TIMEOUT_S)
 
     def save_shard(self, shard_id: int, to: Path, namespace: str = "default") -> None:
         """Copy all replicas of a shard to a new directory, while the cluster is stopped."""
