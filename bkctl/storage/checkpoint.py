@@ -25,10 +25,10 @@ Source: upstream SyncThread, CheckpointSourceList.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol
 
 from bkctl.formats.small_files import LogMark
 from bkctl.runtime.tasks import cancel
@@ -48,14 +48,7 @@ _INITIAL_FILL_LIMIT = 0.25
 _CAPACITY_POLL_SECONDS = 0.01
 _CAPACITY_POLL_SECONDS_MAX = 0.05  # while the write caches are far from their fill limits
 _SLOW_SECONDS = 1.0  # after this, directories stop waiting for each other's flushes
-_STEP_SECONDS_MAX = 1.0  # a longer pause of the whole process does not count against a disk
-
-
-async def wait_for_disks(work: Collection[asyncio.Future[Any]], timeout_s: float) -> None:
-    """Wait until all `work` is done or the timeout expires. A stall of the process does not count."""
-    while timeout_s > 0 and not all(each.done() for each in work):
-        await asyncio.wait(work, timeout=_STEP_SECONDS_MAX)
-        timeout_s -= _STEP_SECONDS_MAX
+_STEP_SECONDS_MAX = 1.0  # the longest delay in noticing that a directory has gone offline
 
 
 class CheckpointedJournal(Protocol):
