@@ -22,9 +22,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from bkctl.errors import (
-    BkctlError,
-)
+from bkctl.errors import BkctlError
 from bkctl.formats.service_uri import Driver
 from bkctl.metadata.api import SessionState, Sharding
 from bkctl.metadata.generations import StoredGeneration

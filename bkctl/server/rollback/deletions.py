@@ -12,10 +12,7 @@ from contextlib import suppress
 
 import numpy as np
 
-from bkctl.errors import (
-    CorruptDataError,
-    RefusedError,
-)
+from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms

@@ -14,9 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import numpy as np
 
-from bkctl.errors import (
-    NoSuchLedgerOnMetadataServerError,
-)
+from bkctl.errors import NoSuchLedgerOnMetadataServerError
 from bkctl.formats.bookie_history import GenerationRecord
 from bkctl.formats.ledger_identity import ANY_NODE, NO_NODE, is_stored_ledger
 from bkctl.metadata.generations import StoredGeneration

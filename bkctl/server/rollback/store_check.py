@@ -5,12 +5,7 @@ from concurrent.futures import Executor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from bkctl.errors import (
-    BkctlError,
-    BookieExitCode,
-    BookieStartError,
-    MetadataLostError,
-)
+from bkctl.errors import BkctlError, BookieExitCode, BookieStartError, MetadataLostError
 from bkctl.formats.bookie_history import GenerationRecord, owner_of
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.generations import Generations, StoredGeneration

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from bkctl.cli.arguments import STDIN, LedgerArguments, parse_ledger_ids
+from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.commands.ledger.targets import describe_list
 from bkctl.cli.confirm import check_confirmation, confirm_destruction, confirm_option, note
 from bkctl.cli.context import client_to_change
@@ -20,6 +20,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.impact import assess_impact
+from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError
 from bkctl.operations.bookies.common import parse_bookie_ids
