@@ -17,7 +17,16 @@ from bkctl.errors import BookieStartError
 from bkctl.storage.index import LedgersIndex
 from tests.support.embedded_bookie import Wire, add, entry, metadata_store, read
 from tests.support.polling import eventually_async
-from tests.unit.server.directories.helpers import ME, OFFLINE, ONLINE, UNKNOWN, Site, create_ledger, states
+from tests.unit.server.directories.helpers import (
+    EIO,
+    ME,
+    OFFLINE,
+    ONLINE,
+    UNKNOWN,
+    Site,
+    create_ledger,
+    states,
+)
 from tests.unit.server.scrub.cluster import flip
 
 pytestmark = pytest.mark.fault("F57")
@@ -59,7 +68,7 @@ async def test_the_ledgers_of_a_corrupt_block_are_marked_and_moved(tmp_path, fou
             return {i for i in range(10) if await markers.read_marker(i)} == affected
 
         if found_by == "read":
-            assert (await (await Wire.to(server)).ask(read(*unreadable[0]))).rc == UNKNOWN
+            assert (await (await Wire.to(server)).ask(read(*unreadable[0]))).rc == EIO
             await eventually_async(all_marked)
         else:
             (log,) = site.disks[0].glob("current/*.log")
