@@ -99,6 +99,7 @@ nav:
       - internals/operations.md
       - internals/streams.md
       - internals/format-versions.md
+      - internals/result-codes.md
   - Project:
       - CONTRIBUTING.md
       - CHANGELOG.md

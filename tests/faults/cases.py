@@ -127,8 +127,10 @@ SECTIONS = {
     },
     "The metadata store fails": {
         "F12": (
-            "A writer cannot reach the metadata store",
-            "Adds continue. If the writer needs an ensemble change, they wait for the store.",
+            "A writer or its bookies cannot reach the metadata store",
+            "Adds continue, even if the writer has been idle since its bookies restarted. They wait for the"
+            " store if the writer needs an ensemble change, or if a bookie"
+            " [cannot rule out a missed fence](internals/metadata.md#requests-that-wait-for-the-store).",
         ),
         "F79": (
             "The store cannot record an ensemble change, but the remaining bookies are an ack quorum",
@@ -155,8 +157,8 @@ SECTIONS = {
         ),
         "F61": (
             "ZooKeeper is restored from a snapshot while processes are running",
-            "All processes reconnect. A bookie whose data is newer than the store exits. No client uses a"
-            " ledger id that it has used before.",
+            "All processes reconnect. A bookie whose data is newer than the store exits. Commands that would"
+            " act on the absence of a node then fail. No client uses a ledger id that it has used before.",
         ),
         "F84": (
             "An Oxia server dies, freezes or is cut off",
@@ -169,13 +171,14 @@ SECTIONS = {
         ),
         "F85": (
             "Oxia's coordinator restarts, a leader moves, or a shard splits",
-            "Requests wait. A write that Oxia rejects meanwhile is sent again, and is applied only once.",
+            "Requests wait. A write that Oxia rejects meanwhile is sent again, and is applied only once."
+            " **A split voids all guarantees on Oxia 0.17.1**, which then loses acknowledged writes:"
+            " [do not split shards](admin/oxia.md#do-not-split-shards).",
         ),
         "F80": (
             "A shard of Oxia loses its data, or goes back in time",
             "A bookie whose data is newer than the shard exits and deletes nothing. Commands that would"
-            " act on the absence of a key fail, and `health` reports the problem. A shard that merely"
-            " splits raises no alarm.",
+            " act on the absence of a key fail, and `health` reports the problem.",
         ),
     },
     "The power fails": {
