@@ -109,6 +109,7 @@ NEEDS: dict[str, list[Prerequisite]] = {
     "lowest-short": [*_COMPILER, _program("tmux")],
     "interop": _INTEROP,
     "upstream-tests": [*_INTEROP, _NAMESPACES],
+    "availability": _MAVEN,
     "pulsar": _PULSAR_5,
     "pulsar-migration": _PULSAR_5,
     "oxia-test": [

@@ -16,7 +16,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, Any
 
@@ -123,6 +123,19 @@ def resolve_test_suite() -> tuple[str, Path]:
     jars = _installed("upstream", _HERE.parent / "upstream" / "pom.xml") / "lib"
     [tests] = jars.glob("bookkeeper-server-*-tests.jar")
     return tests.stem.removeprefix("bookkeeper-server-").removesuffix("-tests"), jars
+
+
+def with_classes(release: Apache, name: str, sources: Sequence[Path]) -> Apache:
+    """Return `release` with further sources on its class path, and compile them if they are not cached."""
+    wanted = hashlib.sha256(b"".join([release.class_path.encode(), *map(Path.read_bytes, sources)]))
+    classes = _CACHE / f"{name}-{wanted.hexdigest()[:16]}"
+    with cache_lock():
+        if not classes.exists():
+            made = Path(f"{classes}.{os.getpid()}")
+            javac = (str(Path(release.jvm).with_name("javac")), "-J-XX:TieredStopAtLevel=1", "-proc:none")
+            _run(*javac, "-d", str(made), "-cp", release.class_path, *map(str, sources))
+            made.rename(classes)
+    return replace(release, class_path=f"{classes}:{release.class_path}")
 
 
 def _version(home: Path) -> str:

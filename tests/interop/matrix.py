@@ -17,6 +17,7 @@ FEATURES = {
         "test_java_client": "Adds and reads over protocols v2 and v3",
         "test_java_client_tailing": "Tailing, forcing, fencing and recovery",
         "test_java_client_failures": "Killed, paused and read-only bookies",
+        "test_store_pauses": "Idle writers and a topic's takeover while ZooKeeper pauses",
     },
     "bkctl client with Apache bookies": {
         "test_bkctl_client": "Adds and reads",

@@ -57,6 +57,20 @@ def test_a_java_recovery_fails_instead_of_truncating_the_ledger(protocol, driver
             assert java.recover(ledger_id) == ENTRIES - 1
 
 
+def test_an_apache_bookie_lets_a_java_recovery_truncate_the_ledger(apache, driver, new_cluster, tmp_path):
+    """This loss is the reason why a bkctl bookie waits for the metadata store before it denies an entry."""
+    uri = new_cluster()
+    owner, successor = our_bookie(uri, tmp_path, "owner"), java_bookie(apache, uri, tmp_path, "successor")
+    with running([owner]), contextlib.closing(BkctlSide(uri)) as ours:
+        ledger_id = open_ledger_on_the_only_bookie(ours)
+        with (
+            running([successor]),
+            address_taken(ours, owner, successor),
+            contextlib.closing(JavaSide(driver, uri, "v3")) as java,
+        ):
+            assert java.recover(ledger_id) == -1
+
+
 def test_an_apache_bookie_cannot_pass_for_one_that_proves_its_identity(apache, new_cluster, tmp_path):
     uri = new_cluster()
     owner, successor = our_bookie(uri, tmp_path, "owner"), java_bookie(apache, uri, tmp_path, "successor")

@@ -290,6 +290,7 @@ INTEROP: Features = {
     },
     "Pulsar": {
         "interop/test_pulsar_broker.py": ["test_an_application_uses_it"],
+        "interop/test_store_pauses.py": [ALL],
     },
 }
 

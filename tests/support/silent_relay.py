@@ -26,7 +26,11 @@ class SilentRelay:
         self._tasks.append(asyncio.create_task(self._relay(reader, writer)))
 
     async def _relay(self, reader, writer):
-        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._target_port)
+        try:
+            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._target_port)
+        except OSError:
+            writer.close()
+            return
         self._transports.append(far_writer.transport)
         await asyncio.gather(self._copy(reader, far_writer, 1), self._copy(far_reader, writer, 0))
 

@@ -2,7 +2,7 @@
 
 import re
 import shutil
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from tests.support.ports import free_port
@@ -10,18 +10,23 @@ from tests.support.zookeeper_server import ZooKeeperServer
 
 
 class ZooKeeperEnsemble:
-    """Three servers below `directory`, which do not run until `start`."""
+    """Three servers below `directory`, which do not run until `start`. `overrides` go into zoo.cfg."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(
+        self, directory: Path, class_path: str | None = None, overrides: Mapping[str, str] | None = None
+    ) -> None:
         settings = {f"server.{n}": f"127.0.0.1:{free_port()}:{free_port()}" for n in (1, 2, 3)}
-        settings |= {"initLimit": "300", "syncLimit": "50"}
+        settings |= {"initLimit": "300", "syncLimit": "50", **(overrides or {})}
         self._data = [directory / f"zookeeper-{n}" / "data" for n in (1, 2, 3)]
         for number, data in enumerate(self._data, 1):
             data.mkdir(parents=True)
             (data / "myid").write_text(str(number))
         self.servers = [
             ZooKeeperServer(
-                settings=settings, properties=["zookeeper.preAllocSize=256"], directory=data.parent
+                class_path,
+                settings=settings,
+                properties=["zookeeper.preAllocSize=256"],
+                directory=data.parent,
             )
             for data in self._data
         ]

@@ -1,0 +1,1 @@
+"""Compares the availability of bkctl's bookies with that of Apache BookKeeper's."""
