@@ -6,22 +6,25 @@ registered. Its last registration then decides whether it must prove its identit
 
 Cached addresses are watched, because an outdated address may now belong to another bookie, and not every
 bookie can prove its identity. Watches end with the session, so a new session refreshes all addresses at once,
-before the store can fail again.
+before the store can fail again. For the same reason, the address of a bookie that restarts is read as soon as
+it has registered again.
 
 Source: upstream DefaultBookieAddressResolver, ZKRegistrationClient.
 """
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from bkctl.errors import BookieHandleNotAvailableError, CorruptDataError
 from bkctl.formats.bookie_id import spelled_address
 from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
-from bkctl.metadata.api import EventKind, MetadataTree, SessionState, WatchEvent
+from bkctl.metadata.api import EventKind, MetadataTree, SessionState, Watcher, WatchEvent
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
+from bkctl.metadata.watcher import WatchTasks
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel
 from bkctl.types import Address, BookieId
@@ -40,6 +43,9 @@ class BookieAddresses:
         self._cached: dict[BookieId, tuple[BookieTarget, int]] = {}  # with the id of the session that read it
         self._spelled: dict[BookieId, BookieTarget] = {}  # at the address in their id, which needs no watch
         self._refreshing: asyncio.Task[None] | None = None
+        self._awaited: set[BookieId] = set()  # their cached registrations have ended
+        self._watches = WatchTasks(tree)
+        self._is_closed = False
         tree.on_session(self._session_changed)
 
     async def prefetch(self, bookie_ids: Iterable[BookieId]) -> None:
@@ -74,6 +80,8 @@ class BookieAddresses:
 
     async def close(self) -> None:
         """Stop the background refresh."""
+        self._is_closed = True
+        await self._watches.close()
         await cancel([self._refreshing])
 
     def _session_changed(self, state: SessionState) -> None:
@@ -120,5 +128,17 @@ class BookieAddresses:
         )
 
     def _changed(self, bookie_id: BookieId, event: WatchEvent) -> None:
-        if event.kind is not EventKind.LOST:  # after a lost session, keep the address as a fallback
-            self._cached.pop(bookie_id, None)
+        if event.kind is EventKind.LOST:  # the next session refreshes the address
+            return
+        self._cached.pop(bookie_id, None)
+        if bookie_id not in self._awaited and not self._is_closed:
+            self._awaited.add(bookie_id)
+            self._watches.start(f"the address of {bookie_id}", partial(self._look_up_again, bookie_id))
+
+    async def _look_up_again(self, bookie_id: BookieId, watcher: Watcher) -> bool:
+        """Cache the address if the bookie is registered. Return whether it is still awaited."""
+        if await self._registration.watch_registration(bookie_id, watcher):
+            with suppress(BookieHandleNotAvailableError):
+                await self._look_up_and_watch(bookie_id)
+                self._awaited.discard(bookie_id)
+        return bookie_id in self._awaited

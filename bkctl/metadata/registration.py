@@ -120,6 +120,13 @@ class RegistrationClient:
                 raise CorruptDataError(f"{path}: {exc}") from exc
         raise BookieHandleNotAvailableError(f"bookie {bookie_id} is not registered: it is down, or unknown")
 
+    async def watch_registration(self, bookie_id: BookieId, watcher: Watcher) -> bool:
+        """Return whether the bookie is registered, and notify `watcher` when that changes."""
+        for parent in (WRITABLE_PARENT, READONLY_PARENT):
+            if await self._tree.exists(f"{self._root}/{parent}/{bookie_id}", watcher) is not None:
+                return True
+        return False
+
     async def resolve(self, bookie_id: BookieId, watcher: Watcher | None = None) -> Address:
         """Return the address at which the bookie serves clients. Raises BookieHandleNotAvailableError."""
         return _rpc_address(bookie_id, await self.service_info(bookie_id, watcher))

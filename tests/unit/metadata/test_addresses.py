@@ -176,3 +176,20 @@ async def test_a_bookie_with_an_empty_registration_gets_no_identity_request() ->
     async with _world() as (tree, known):
         await tree.create(f"/ledgers/available/{SPELLED}")
         assert await known.locate(SPELLED) == BookieTarget(SPELLED_ADDRESS)
+
+
+@pytest.mark.fault("F12")
+@pytest.mark.parametrize("down_s", [0, 3600])
+@pytest.mark.parametrize("parent", ["", "readonly/"])
+async def test_an_idle_client_knows_the_address_of_a_restarted_bookie_in_a_later_outage(parent, down_s):
+    async with _world() as (tree, known):
+        path = await _register(tree, NAMED, OLD)
+        assert await _address(known, NAMED) == OLD
+        for address in (OLD, NEW):
+            await tree.delete(path, ANY_VERSION)
+            await asyncio.sleep(down_s)
+            path = await _register(tree, BookieId(parent + NAMED), address)
+            await asyncio.sleep(1)
+        tree.suspend()
+        async with asyncio.timeout(1):
+            assert await _address(known, NAMED) == NEW
