@@ -24,8 +24,10 @@ async def plan_losses(
 ) -> dict[LedgerId, LossPlan | BkctlError]:
     """Return the plan or the error of each ledger.
 
-    Raises BadInputError if none of the ledgers has a replica on one of `lost_bookies`.
+    Raises BadInputError if none of the ledgers has a replica on one of `lost_bookies`, and RefusedError if
+    the store has gone back in time.
     """
+    await client.metadata.shards.require_current("cannot determine whether entries are lost")
     named: set[BookieId] = set()
 
     async def plan(ledger_id: LedgerId) -> LossPlan:

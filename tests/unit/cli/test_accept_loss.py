@@ -290,4 +290,4 @@ def test_a_single_ledger_is_confirmed_by_a_count_only_if_it_is_on_stdin(bkctl, c
     assert bkctl("ledger", "accept-loss", "7", "--lost-bookie", "b", "--confirm", "1").code == 4
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"7\n")))
     found = row(bkctl, "ledger accept-loss - --lost-bookie b --confirm 1")
-    assert (found["state"], "error" in found) == ("given_up", False)
+    assert (found["state"], found["error"]) == ("given_up", None)

@@ -91,11 +91,10 @@ def accept_loss(
     ledger_ids, lost_bookies = parse_ledger_ids(ledgers), parse_bookie_ids(lost_bookie or ())
     if not ledger_ids:
         report_empty_list("LedgerLoss")
-    elif len(ledger_ids) > 1:
+    elif len(ledger_ids) > 1 or STDIN in ledgers:  # a script need not treat a list of one differently
         _accept_several(ledger_ids, lost_bookies, confirm)
     else:
-        is_counted = STDIN in ledgers and confirm == "1"  # a script need not treat a list of one differently
-        _accept_one(ledger_ids[0], lost_bookies, str(ledger_ids[0]) if is_counted else confirm)
+        _accept_one(ledger_ids[0], lost_bookies, confirm)
 
 
 def _accept_one(ledger_id: LedgerId, lost_bookies: frozenset[BookieId], confirm: str | None) -> None:
