@@ -22,7 +22,6 @@ from bkctl.server.gc.ledgers import GarbageLedgerFinder, GcRateLimits
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.ledger_identifier import LedgerIdentifier
-from bkctl.server.metadata_lookup import MetadataLookup
 from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.server.phases import BookieContext, OpenDisks
 from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
@@ -37,7 +36,6 @@ from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.scrub.service import Scrubber
 from bkctl.server.store_guard import StoreGuard
-from bkctl.server.tasks import Spawn
 from bkctl.storage.checkpoint import Checkpointer, VolumeLabels
 from bkctl.storage.index import LOCATIONS_NAME
 from bkctl.storage.journal.writer import Journal
@@ -83,7 +81,7 @@ def new_bookie(
     fence_lookup: FenceLookup,
     markers: ReplicaMarkers,
     checkpoint_wanted: asyncio.Event,
-    spawn: Spawn,
+    overwrite_lookup: OverwriteLookup,
 ) -> Bookie:
     def note_new_ledger(ledger_id: int) -> bytes:
         guard.note_new_ledger(ledger_id)
@@ -92,7 +90,11 @@ def new_bookie(
 
     fence_check = None
     if settings.check_first_adds:
-        fence_check = FenceCheck(fence_lookup, held_bytes_max=settings.queued_add_bytes_max)
+        fence_check = FenceCheck(
+            fence_lookup,
+            held_bytes_max=settings.queued_add_bytes_max,
+            waits_briefly=fence_lookup.waits_briefly,
+        )
     return Bookie(
         storage,
         journals,
@@ -103,14 +105,14 @@ def new_bookie(
         on_offline_ledger=markers.watch,
         journal_version=settings.journal_format,
         fence_check=fence_check,
-        overwrite_lookup=OverwriteLookup(guard, spawn),
+        overwrite_lookup=overwrite_lookup,
     )
 
 
-def new_read_processor(context: BookieContext, bookie: Bookie, lookup: MetadataLookup) -> ReadProcessor:
+def new_read_processor(context: BookieContext, bookie: Bookie) -> ReadProcessor:
     settings, denials = context.settings, None
     if settings.check_first_adds:
-        denials = DenialCheck(lookup, context.bookie_id)
+        denials = DenialCheck(context.store, context.bookie_id, context.tasks.spawn)
     return ReadProcessor(bookie, settings.read_share_min, denials, settings.directory_timeout_s)
 
 

@@ -21,10 +21,12 @@ from collections.abc import Callable
 from functools import partial
 
 from bkctl.errors import BookKeeperError, DataUnknownError, MetadataSerializationError
+from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.server.metadata_lookup import Found, MetadataLookup
 from bkctl.server.requests.rejection_log import RejectionLog
-from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata
+from bkctl.server.tasks import Spawn
+from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
 
 ABANDONED_S = 120.0  # four times Pulsar's read timeout; the read is then dropped to free its memory
 
@@ -48,8 +50,8 @@ def is_named_for(metadata: LedgerMetadata, bookie_id: BookieId, entry_id: int) -
 class DenialCheck:
     """Checks the denials of one bookie."""
 
-    def __init__(self, lookup: MetadataLookup, bookie_id: BookieId) -> None:
-        self._lookup = lookup
+    def __init__(self, store: MetadataStore, bookie_id: BookieId, spawn: Spawn) -> None:
+        self._lookup = MetadataLookup(store, spawn, needs_no_sync=_has_no_writer)
         self._bookie_id = bookie_id
         self._log = RejectionLog("responded 'unknown' to a fencing read from", "did so %s more times: %s")
 
@@ -83,6 +85,11 @@ class DenialCheck:
         if isinstance(found, MetadataSerializationError):
             return _CORRUPT
         return None if just_deleted else _NO_LEDGER
+
+
+def _has_no_writer(found: Found) -> bool:
+    """Return whether no writer can change the ensembles any more, as is the case during a recovery."""
+    return isinstance(found, LedgerMetadata) and found.state is not MetadataState.OPEN
 
 
 def _decide_without_store(

@@ -126,9 +126,19 @@ class FenceCheck:
 
     A verdict is not cached, because the metadata may change. It is valid only while the adds that waited for
     it are being processed.
+
+    A ledger for which `waits_briefly` is false gets only half of the memory, so that it cannot block the
+    others during an outage.
     """
 
-    def __init__(self, ask: Callable[[LedgerId, VerdictCallback], None], *, held_bytes_max: int) -> None:
+    def __init__(
+        self,
+        ask: Callable[[LedgerId, VerdictCallback], None],
+        *,
+        held_bytes_max: int,
+        waits_briefly: Callable[[LedgerId], bool] = lambda _ledger_id: True,
+    ) -> None:
+        self._waits_briefly = waits_briefly
         self._lookup = ask
         self._held_bytes_max = held_bytes_max
         self._held_bytes = 0
@@ -145,7 +155,8 @@ class FenceCheck:
     def hold(self, peer: Pausable, ledger_id: LedgerId, size: int, again: Callable[[], None]) -> bool:
         """Call `again` once the verdict is known. If too much is held, pause the peer and return False."""
         size += _HELD_OVERHEAD_BYTES
-        if self._held_bytes + size > self._held_bytes_max and self._held_bytes:
+        bytes_max = self._held_bytes_max if self._waits_briefly(ledger_id) else self._held_bytes_max // 2
+        if self._held_bytes + size > bytes_max and self._held_bytes:
             self._paused[peer] = None
             peer.pause(_TOO_MUCH_HELD)
             return False

@@ -8,17 +8,19 @@ as Apache BookKeeper does, provided that it knows them all (`known_fences`). Oth
 from functools import partial
 
 from bkctl.errors import IncorrectParameterError, NoSuchLedgerOnMetadataServerError, WriteError
+from bkctl.metadata.store import MetadataStore
 from bkctl.server.fence_check import ACCEPT_ALL, AddVerdict, VerdictCallback, decide_verdict
 from bkctl.server.known_fences import KnownFences
 from bkctl.server.metadata_lookup import Found, MetadataLookup
+from bkctl.server.tasks import Spawn
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 
 class FenceLookup:
     """The `ask` callback of `FenceCheck`."""
 
-    def __init__(self, lookup: MetadataLookup, bookie_id: BookieId, fences: KnownFences) -> None:
-        self._lookup = lookup
+    def __init__(self, store: MetadataStore, bookie_id: BookieId, fences: KnownFences, spawn: Spawn) -> None:
+        self._lookup = MetadataLookup(store, spawn)
         self._bookie_id = bookie_id
         self._fences = fences
 
@@ -29,8 +31,12 @@ class FenceLookup:
             partial(self._decide_without_store, ledger_id, then),
         )
 
+    def waits_briefly(self, ledger_id: LedgerId) -> bool:
+        """Return whether the ledger gets its verdict even if the store does not respond."""
+        return self._fences.suffice_for(ledger_id)
+
     def _decide_without_store(self, ledger_id: LedgerId, then: VerdictCallback, _waited_s: float) -> bool:
-        if not self._fences.suffice_for(ledger_id):
+        if not self.waits_briefly(ledger_id):
             return False
         then(ACCEPT_ALL)
         return True

@@ -54,8 +54,8 @@ from bkctl.server.integrity.unclean_shutdown import clear_dirty
 from bkctl.server.journal_callbacks import JournalCallbacks
 from bkctl.server.known_fences import KnownFences
 from bkctl.server.ledger_identifier import LedgerIdentifier
-from bkctl.server.metadata_lookup import MetadataLookup
 from bkctl.server.mode import BookieMode
+from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.server.phases import (
     BookieContext,
     OpenDisks,
@@ -198,7 +198,6 @@ class BookieServer:
         self.identifier = LedgerIdentifier(storage, self.guard, settings.gc_metadata_reads_per_s)
         self.known_fences = KnownFences(context.bookie_id, storage)
         self._startup_scan = StartupScan(store, self.known_fences, settings.gc_metadata_reads_per_s)
-        lookup = MetadataLookup(store, tasks.spawn)
         markers = ReplicaMarkers(store, context.bookie_id, lambda: directories.record)
         checkpoint_wanted = asyncio.Event()
         self.bookie = assembly.new_bookie(
@@ -207,13 +206,13 @@ class BookieServer:
             self.journals,
             self.guard,
             self.identifier,
-            FenceLookup(lookup, context.bookie_id, self.known_fences),
+            FenceLookup(store, context.bookie_id, self.known_fences, tasks.spawn),
             markers,
             checkpoint_wanted,
-            tasks.spawn,
+            OverwriteLookup(self.guard, peers, tasks.spawn),
         )
         self.statistics = self.bookie.statistics
-        self.reads = assembly.new_read_processor(context, self.bookie, lookup)
+        self.reads = assembly.new_read_processor(context, self.bookie)
         self.listener = assembly.new_listener(view, self.bookie, self.reads, credentials)
 
         registration = RegistrationManager(store.tree, store.root, on_failure=tasks.fail)

@@ -40,9 +40,15 @@ _Batch = dict[LedgerId, list[_Request]]
 
 
 class MetadataLookup:
-    """Reads the metadata of ledgers on the event loop. Its callers limit the memory of waiting requests."""
+    """Reads the metadata of ledgers on the event loop. Its callers limit the memory of waiting requests.
 
-    def __init__(self, store: MetadataStore, spawn: Spawn) -> None:
+    With `needs_no_sync`, it saves a round trip for the results that are valid even from a lagging server.
+    """
+
+    def __init__(
+        self, store: MetadataStore, spawn: Spawn, needs_no_sync: Callable[[Found], bool] | None = None
+    ) -> None:
+        self._needs_no_sync = needs_no_sync
         self._store = store
         self._spawn = spawn
         self._next: _Batch = {}
@@ -52,7 +58,7 @@ class MetadataLookup:
     def request(
         self, ledger_id: LedgerId, on_found: Callable[[Found], None], on_overdue: Callable[[float], bool]
     ) -> None:
-        """Call `on_found` with metadata that is at least as new as this call.
+        """Call `on_found` with the ledger's metadata, from a read that begins after this call.
 
         While the store does not respond, `on_overdue` is called from time to time with the seconds waited. If
         it returns True, it has completed the request, and neither function is called again.
@@ -97,6 +103,9 @@ class MetadataLookup:
         for ledger_id in [*batch]:
             if not self._store.ledgers.can_exist(ledger_id):
                 _deliver(batch, ledger_id, IncorrectParameterError(f"no ledger can have the id {ledger_id}"))
+        if self._needs_no_sync is not None:
+            with suppress(BkctlError):  # the loop retries
+                await self._read(batch, [*batch], self._needs_no_sync)
         while batch:
             try:
                 await self._store.tree.sync(self._store.root)  # the connected server may lag behind
@@ -116,10 +125,13 @@ class MetadataLookup:
                     await self._read(batch, [ledger_id])
             raise
 
-    async def _read(self, batch: _Batch, ledger_ids: list[LedgerId]) -> None:
+    async def _read(
+        self, batch: _Batch, ledger_ids: list[LedgerId], is_valid: Callable[[Found], bool] = lambda _: True
+    ) -> None:
         async for group in self._store.ledgers.read_many(ledger_ids):
             for ledger_id, found in group:
-                _deliver(batch, ledger_id, found)
+                if is_valid(found):
+                    _deliver(batch, ledger_id, found)
 
 
 def _deliver(batch: _Batch, ledger_id: LedgerId, found: Found) -> None:

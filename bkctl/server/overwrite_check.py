@@ -11,7 +11,10 @@ does the add wait for the metadata store:
 |---|---|
 | the stored entry is left over from a deleted ledger with this id | accepted |
 | the two differ only in LAC and MAC, or the stored one fails the ledger's digest | accepted |
-| neither is the case | EFENCED |
+| neither is the case, but the other bookies of the write set store the added entry | accepted |
+| none of these is the case | EFENCED |
+
+The third row covers a slow bookie that has processed a deleted ledger's adds after the id was reused.
 
 EFENCED ends a writer, whereas after EIO it would continue on other bookies. A connection's adds to a ledger
 keep their order, and all those after a rejected conflict are conflicts too, because they would extend another
@@ -58,7 +61,7 @@ class CurrentLedger:
 
     Attributes:
         metadata: None if there is no such ledger, or no such store.
-        restored: Whether the ledger may be older than a restore, so that it has no rightful writer.
+        restored: Whether the ledger is older than a restore, so that it has no rightful writer.
     """
 
     metadata: LedgerMetadata | None = None
@@ -77,6 +80,17 @@ class Lookup(Protocol):
 
     def read_store(self, ledger_id: LedgerId, then: Callable[[CurrentLedger], None]) -> None: ...
 
+    def confirm(self, metadata: LedgerMetadata, entry: bytes, then: Callable[[bool], None]) -> None: ...
+
+
+def confirmations_needed(metadata: LedgerMetadata) -> int:
+    """Return how many other bookies must store an added entry for it to replace a different one.
+
+    The remaining bookies are then no ack quorum, so the stored entry was never acknowledged in this ledger.
+    An ack quorum of 1 allows no such proof, and needs all other bookies.
+    """
+    return max(1, metadata.write_quorum_size - max(2, metadata.ack_quorum_size) + 1)
+
 
 @dataclass(slots=True)
 class HeldAdd:
@@ -86,6 +100,7 @@ class HeldAdd:
         store: Completes the add. Returns False if there is no capacity.
         reject: Fails the add.
         current: The store's response to a request that was sent after the add had arrived.
+        has_asked_peers: Whether the other replicas were compared with the add.
     """
 
     entry_id: int
@@ -93,6 +108,7 @@ class HeldAdd:
     store: Callable[[], bool]
     reject: Callable[[BookKeeperError], None]
     current: CurrentLedger | None = None
+    has_asked_peers: bool = False
 
 
 @dataclass(slots=True)
@@ -236,6 +252,8 @@ class OverwriteCheck(Generic[_P]):
         if conflicts and add.current is None:
             self._read_store(writer)
             return False
+        if conflicts and self._ask_peers(writer):
+            return False
         if conflicts:
             self._reject_conflict(writer)
         elif add.store():
@@ -329,6 +347,23 @@ class OverwriteCheck(Generic[_P]):
                 ledger.key_journaled = False  # so that the identity is durable with the next entry
             if writer.adds[0].entry_id in ledger.leftovers:
                 writer.is_rejected, writer.reuses_id = False, True
+        self._resume(writer, {})
+
+    def _ask_peers(self, writer: _Writer[_P]) -> bool:
+        """Compare the oldest add with the other replicas. Return False if that cannot help it."""
+        add = writer.adds[0]
+        assert add.current is not None
+        if add.current.metadata is None or add.current.restored or add.has_asked_peers or writer.is_rejected:
+            return False
+        add.has_asked_peers = True
+        self._lookup.confirm(add.current.metadata, add.entry, partial(self._on_confirmation, writer))
+        return True
+
+    def _on_confirmation(self, writer: _Writer[_P], is_confirmed: bool) -> None:
+        ledger = writer.ledger
+        if is_confirmed and _is_in_service(ledger):
+            ledger.directory.declare_leftovers(ledger, writer.adds[0].entry_id)
+            writer.reuses_id = True
         self._resume(writer, {})
 
 

@@ -1,31 +1,42 @@
-"""Reads the disks and the metadata store for `overwrite_check`."""
+"""Reads the disks, the metadata store and the other replicas for `overwrite_check`."""
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import TypeVar
 
 from bkctl.errors import BkctlError, CorruptDataError, MetadataStoreError, WriteError
-from bkctl.server.overwrite_check import CurrentLedger
+from bkctl.formats.entry import Digester, read_header
+from bkctl.formats.entry_versions import is_version_of
+from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime import running_time
+from bkctl.server.integrity.check import Peers
+from bkctl.server.overwrite_check import CurrentLedger, confirmations_needed
 from bkctl.server.store_guard import StoreGuard
 from bkctl.server.tasks import Spawn
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.pools import Cancel, run_in
-from bkctl.types import LedgerId
+from bkctl.types import BookieIndex, EntryId, LedgerId, LedgerMetadata
 
 log = logging.getLogger(__name__)
 
 _RETRY_S = 1.0
+_CONFIRM_S = 3.0  # the other bookies may be checking the same add; clients time out after 5 s
+_CONFIRM_RETRY_S = 0.25
 
 _Result = TypeVar("_Result")
 
 
 class OverwriteLookup:
-    """Implements `overwrite_check.Lookup` with background tasks."""
+    """Implements `overwrite_check.Lookup` with background tasks. Without `peers`, no add is confirmed."""
 
-    def __init__(self, guard: StoreGuard, spawn: Spawn) -> None:
+    def __init__(self, guard: StoreGuard, peers: Peers | None, spawn: Spawn) -> None:
         self._guard = guard
+        self._peers = peers
         self._spawn = spawn
+        self._waiting: list[tuple[LedgerId, Callable[[CurrentLedger], None]]] = []
+        self._is_reading_store = False
 
     def read_disk(
         self,
@@ -45,26 +56,85 @@ class OverwriteLookup:
 
         self._spawn(read())
 
+    # -- the metadata store ------------------------------------------------------------------------
+
     def read_store(self, ledger_id: LedgerId, then: Callable[[CurrentLedger], None]) -> None:
         """Read the ledger's metadata, however long the store is unavailable."""
+        self._waiting.append((ledger_id, then))
+        if not self._is_reading_store:
+            self._is_reading_store = True
+            self._spawn(self._read_batches())
 
-        async def read() -> None:
-            then(await self._current_ledger(ledger_id))
+    async def _read_batches(self) -> None:
+        """Serve all waiting ledgers together, because each verification writes to the store and the disks."""
+        while self._waiting:
+            batch, self._waiting = self._waiting, []
+            found = await self._current_ledgers({ledger_id for ledger_id, _ in batch})
+            for ledger_id, then in batch:
+                then(found.get(ledger_id, CurrentLedger()))
+                await asyncio.sleep(0)
+        self._is_reading_store = False
 
-        self._spawn(read())
-
-    async def _current_ledger(self, ledger_id: LedgerId) -> CurrentLedger:
-        guard = self._guard
+    async def _current_ledgers(self, ledger_ids: Collection[LedgerId]) -> dict[LedgerId, CurrentLedger]:
+        guard, ledgers = self._guard, self._guard.store.ledgers
         while True:
             try:
                 # As before a deletion. This also retains the ledgers that a short rollback has lost.
                 await guard.advance()
-                metadata = (await guard.store.ledgers.read(ledger_id)).value
+                found = {
+                    ledger_id: CurrentLedger(metadata, guard.provably_predates_a_restore(metadata))
+                    async for group in ledgers.read_many(sorted(filter(ledgers.can_exist, ledger_ids)))
+                    for ledger_id, metadata in group
+                    if isinstance(metadata, LedgerMetadata)
+                }
                 await guard.verify()
             except (MetadataStoreError, OSError) as error:
-                log.debug("cannot read the metadata of ledger %d, retrying: %s", ledger_id, error)
-            except BkctlError:  # the store is older, or has no readable ledger with this id
-                return CurrentLedger()
+                log.debug("cannot read the metadata for conflicting adds, retrying: %s", error)
+            except BkctlError:  # the store is older
+                return {}
             else:
-                return CurrentLedger(metadata, guard.predates_a_restore(metadata))
+                return found
             await asyncio.sleep(_RETRY_S)
+
+    # -- the other replicas ------------------------------------------------------------------------
+
+    def confirm(self, metadata: LedgerMetadata, entry: bytes, then: Callable[[bool], None]) -> None:
+        """Find out whether enough other bookies of the write set store this version of the entry."""
+
+        async def read() -> None:
+            then(self._peers is not None and await self._is_confirmed(self._peers, metadata, entry))
+
+        self._spawn(read())
+
+    async def _is_confirmed(self, peers: Peers, metadata: LedgerMetadata, entry: bytes) -> bool:
+        entry_id = EntryId(read_header(entry).entry_id)
+        ensemble = metadata.segment_at(entry_id).ensemble
+        write_set = RoundRobinSchedule.of(metadata).write_set(entry_id)
+        pending = {
+            self._spawn(_wait_for_replica(peers, metadata, index, entry))
+            for index in write_set
+            if ensemble[index] != self._guard.bookie_id
+        }
+        missing = confirmations_needed(metadata)
+        with suppress(TimeoutError):
+            async with running_time.timeout(_CONFIRM_S):
+                while pending and missing > 0:
+                    done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                    missing -= len(done)
+        for task in pending:
+            task.cancel()
+        return missing <= 0
+
+
+async def _wait_for_replica(peers: Peers, metadata: LedgerMetadata, index: BookieIndex, entry: bytes) -> None:
+    """Return once the bookie at this ensemble position stores a version of the entry."""
+    header = read_header(entry)
+    ledger_id, entry_id = LedgerId(header.ledger_id), EntryId(header.entry_id)
+    digester, schedule = Digester.of(metadata), RoundRobinSchedule.of(metadata)
+    source = {index: metadata.segment_at(entry_id).ensemble[index]}
+    while True:
+        with suppress(BkctlError):
+            found = await peers.read(ledger_id, digester, schedule, source, [entry_id], set())
+            if is_version_of(found[entry_id], entry, digester):
+                return
+        await asyncio.sleep(_CONFIRM_RETRY_S)

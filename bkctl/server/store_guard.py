@@ -311,3 +311,7 @@ class StoreGuard:
     def predates_a_restore(self, metadata: LedgerMetadata) -> bool:
         """Return whether the ledger may be older than a restore or an acceptance of the store."""
         return verdict.predates_a_restore(metadata, self._record, self._restored_ms)
+
+    def provably_predates_a_restore(self, metadata: LedgerMetadata) -> bool:
+        """Return whether one of the ledger's times shows that it is older than a restore or an acceptance."""
+        return verdict.provably_predates_a_restore(metadata, self._record, self._restored_ms)

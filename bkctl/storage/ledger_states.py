@@ -99,6 +99,10 @@ class LedgerStates(Generic[Directory]):
             descriptor.identity = identity
             self._note_change(descriptor)
 
+    def declare_leftovers(self, descriptor: Descriptor[Directory], first_entry_id: int) -> None:
+        """Record that the entries from this id on may belong to an earlier ledger (event loop)."""
+        self._set_leftovers(descriptor, range(first_entry_id, descriptor.highest_entry_id + 1))
+
     def shrink_leftovers(self, descriptor: Descriptor[Directory], entry_id: int, lac: int) -> None:
         """Record that the new ledger's writer has added an entry, and sent all up to `lac` (event loop)."""
         leftovers = descriptor.leftovers

@@ -16,6 +16,7 @@ from bkctl.server.lac_waiters import LacWaiters, Waiter
 from bkctl.server.requests.reads import ReadPeer
 
 _WAIT_MS_MAX = 3_600_000
+_EARLY_EXPIRY_S = 0.5  # not at once, because the reader repeats its poll without a delay
 _RESPONSES_PER_ITERATION = 4  # per event loop iteration; each may read from disk
 _LOADING_MAX = 16  # concurrent responses per peer
 
@@ -62,17 +63,22 @@ class LongPolls:
     def begin(self, peer: ReadPeer, request: pb.Request) -> None:
         """Register a long poll.
 
-        If there is no memory for it, it expires at once, because an error would end a DistributedLog reader.
+        If there is no memory for it, it expires early, because an error would end a DistributedLog reader.
         bkctl's client gets TooManyRequestsError instead, on which it backs off.
         """
         if not peer.account.wait():
             if peer.identified:
                 raise TooManyRequestsError("too many long polls are waiting")
-            self._respond(peer, request, False)
+            delay = partial(asyncio.get_running_loop().call_later, _EARLY_EXPIRY_S)
+            peer.account.until(delay, partial(self._expire_early, peer, request))
             return
         poll = _Poll(self, peer, request)
         self._polls.setdefault(peer, {})[poll] = None
         self._waiters.add(request.readRequest.ledgerId, poll.waiter)
+
+    def _expire_early(self, peer: ReadPeer, request: pb.Request) -> None:
+        if not peer.closed:
+            self._respond(peer, request, False)
 
     def forget(self, peer: ReadPeer) -> None:
         """Cancel the polls of a peer that has disconnected."""

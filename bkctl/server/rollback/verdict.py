@@ -58,8 +58,18 @@ def predates_a_restore(metadata: LedgerMetadata, record: GenerationRecord, resto
     The age of its node shows that. The writer's time adds the ledgers that an undo has recreated since.
     """
     restored_ns = max(record.restore_ids, default=0)  # these ids are times
-    has_older_node = 0 < (metadata.created_ms or 0) <= restored_ms
-    return has_older_node or (metadata.ctime_ms or 0) * 1_000_000 < restored_ns
+    return _has_older_node(metadata, restored_ms) or (metadata.ctime_ms or 0) * 1_000_000 < restored_ns
+
+
+def provably_predates_a_restore(metadata: LedgerMetadata, record: GenerationRecord, restored_ms: int) -> bool:
+    """Decide as `predates_a_restore` does, but by the node alone if the writer has stored no time."""
+    if metadata.ctime_ms:
+        return predates_a_restore(metadata, record, restored_ms)
+    return _has_older_node(metadata, restored_ms)
+
+
+def _has_older_node(metadata: LedgerMetadata, restored_ms: int) -> bool:
+    return 0 < (metadata.created_ms or 0) <= restored_ms
 
 
 # -- the ledgers of a restored store -----------------------------------------------------------------

@@ -172,8 +172,8 @@ async def test_a_mass_failover_waits_within_the_memory_budget_and_reads_in_batch
         wire.send(b"".join(fence(ledger_id, 0).encode() for ledger_id in ledger_ids))
         await asyncio.sleep(10)
         assert 2 << 20 < server.listener.memory.held_bytes < 2.2 * (1 << 20)
-        with patch.object(tree, "sync", wraps=tree.sync) as sync:
+        with patch.object(tree, "get_many", wraps=tree.get_many) as get_many:
             tree.resume()
             responses = [v2.decode_response(await wire.frame()) for _ in ledger_ids]
         assert {response.rc for response in responses} == {ResultCode.ENOENTRY.rc}
-        assert sync.call_count < 50
+        assert 0 < get_many.call_count < 50

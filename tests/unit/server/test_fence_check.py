@@ -554,3 +554,12 @@ def test_a_verdict_applies_only_to_the_held_adds_of_its_own_ledger() -> None:
     asked[7](ACCEPT_ALL)
     with pytest.raises(FenceCheckPendingError):
         adds.check(LedgerId(7))
+
+
+def test_ledgers_that_may_wait_long_leave_memory_for_the_others():
+    check = FenceCheck(
+        lambda *_: None, held_bytes_max=100_000, waits_briefly=lambda ledger_id: ledger_id == 8
+    )
+    while check.hold(_Peer(), LedgerId(7), 1000, lambda: None):
+        pass
+    assert check.hold(_Peer(), LedgerId(8), 40_000, lambda: None)

@@ -2,7 +2,7 @@
 
 import asyncio
 import errno
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
@@ -17,11 +17,12 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
+from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.storage.entry_log import EntryLogReader
 from bkctl.storage.index import LocationsIndex
 from bkctl.types import DigestType
-from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, fence, read
+from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, fence, peers_of, read, running_bookie
 from tests.support.reference_cycles import cyclic_garbage
 from tests.support.sweeps import sweep
 from tests.unit.server.gc_world import ME, described, world
@@ -256,7 +257,7 @@ async def test_only_a_new_ledger_makes_entries_replaceable(tmp_path, event):
         await w.store.ledgers.delete(7)
         if event != "deletion":
             await create(w, token=1 if event == "undo" else 2)
-        with patch.object(w.server.guard, "predates_a_restore", return_value=event == "restore"):
+        with patch.object(w.server.guard, "provably_predates_a_restore", return_value=event == "restore"):
             assert await add_all(w.wire, entries("new0")) == [FENCED]
         assert await add_all(w.wire, entries("old3* old5"), flags=v2.RECOVERY_ADD) == [OK] * 2
 
@@ -330,3 +331,52 @@ async def test_held_adds_are_bounded_and_leave_no_cycles(tmp_path):
             assert await adding == [OK] * 2000
         assert not garbage.keys() & {"HeldAdd", "_Writer"}
         assert not w.server.storage.ledger(7).watched
+
+
+async def test_many_reused_ids_share_their_verifications_of_the_store(tmp_path):
+    async with world(tmp_path, **CHECKED) as w:
+        ledger_ids, guard = range(40), w.server.guard
+        for ledger_id in ledger_ids:
+            await write_old(w, ledger_id)
+            await create(w, ledger_id, token=2)
+        with patch.object(guard, "advance", wraps=guard.advance) as advance:
+            results = await add_all(w.wire, [entries("new0", ledger_id)[0] for ledger_id in ledger_ids])
+        assert set(results) == {OK}
+        assert advance.call_count <= 3
+
+
+@pytest.mark.parametrize(
+    ("ack_quorum", "on_peers", "expected"),
+    [
+        (2, ["new", "new"], OK),
+        (2, ["new"], OK),
+        (1, ["new", "new"], OK),
+        (3, ["new", "old"], OK),
+        (2, ["new", "old"], FENCED),
+        (2, ["new", None], FENCED),
+        (1, ["new", None], FENCED),
+        (2, ["old", "old"], FENCED),
+        (1, [], FENCED),
+    ],
+)
+async def test_the_other_replicas_decide_about_the_late_adds_of_a_deleted_ledger(
+    tmp_path, ack_quorum, on_peers, expected
+):
+    """A paused bookie processes these adds after the reuse of the id, so they get the new identity."""
+    names, memory = [f"bookie-{number}" for number in range(len(on_peers) + 1)], MemoryStore()
+    async with AsyncExitStack() as stack:
+        start = partial(running_bookie, metadata=memory, peers=peers_of, **CHECKED)
+        servers = [await stack.enter_async_context(start(tmp_path / name, bookieId=name)) for name in names]
+        metadata = replace(described(names), ack_quorum_size=ack_quorum)
+        await servers[0].store.ledgers.create(metadata, 7, creator_token=2)
+        slow, *peers = [await Wire.to(server) for server in servers]
+        assert await add_all(slow, entries("old0 old1")) == [OK] * 2
+
+        adding = asyncio.create_task(add_all(slow, entries("new0 new1 new2")))
+        await asyncio.sleep(1)
+        for wire, word in zip(peers, on_peers, strict=True):
+            if word is not None:
+                assert await add_all(wire, entries(f"{word}0")) == [OK]
+        assert await adding == [expected] * 3
+        stored = [(await slow.ask(read(7, entry_id))).entry for entry_id in (0, 1)]
+        assert stored == entries("new0 new1" if expected == OK else "old0 old1")

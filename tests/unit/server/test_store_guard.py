@@ -534,3 +534,6 @@ async def test_a_fast_clock_does_not_hide_that_a_ledger_predates_a_restore(tmp_p
         created_later(w, after := await w.create(fast))
         found = [(await w.store.ledgers.read(ledger_id)).value for ledger_id in (before, after)]
         assert [*map(w.server.guard.predates_a_restore, found)] == [True, False]
+        without_ctime = [replace(metadata, ctime_ms=None) for metadata in found]
+        assert [*map(w.server.guard.predates_a_restore, without_ctime)] == [True, True]
+        assert [*map(w.server.guard.provably_predates_a_restore, without_ctime)] == [True, False]
