@@ -79,7 +79,13 @@ class Side:
                 bookie.start(wait=False)
             time.sleep(POLL_S)
 
-    async def count_registered(self) -> int:
+    def wait_registered(self, count: int) -> None:
+        deadline = time.monotonic() + READY_S_MAX
+        while asyncio.run(self._count_registered()) != count:
+            assert time.monotonic() < deadline, f"timed out waiting for {count} registered bookies"
+            time.sleep(POLL_S)
+
+    async def _count_registered(self) -> int:
         """Return the number of bookies that are registered as writable."""
         store = await MetadataStore.open(self.uri)
         try:
@@ -107,10 +113,8 @@ class Clusters:
         concurrently(lambda side: concurrently(side.start_bookie, side.bookies), self.sides)
 
     def wait_registered(self, count: int) -> None:
-        deadline = time.monotonic() + READY_S_MAX
-        while any(asyncio.run(side.count_registered()) != count for side in self.sides):
-            assert time.monotonic() < deadline, f"timed out waiting for {count} registered bookies"
-            time.sleep(POLL_S)
+        for side in self.sides:
+            side.wait_registered(count)
 
     def start_workload(self, workload: Workload) -> None:
         hosts = ",".join(server.hosts for server in self.zookeepers)

@@ -58,6 +58,8 @@ def _restart_in_turn(end: Callable[[Bookie], None], clusters: Clusters) -> Compl
         first, *others = side.bookies
         side.start_bookie(first)
         for bookie in others:
+            # Otherwise, the side whose bookies register later would have one long outage, and fewer failures.
+            side.wait_registered(len(side.bookies))
             time.sleep(_BETWEEN_RESTARTS_S)
             end(bookie)
             side.start_bookie(bookie)

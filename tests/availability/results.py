@@ -50,17 +50,13 @@ def _worse_in(run: Run) -> set[str]:
     return found
 
 
-def worse_measures(runs: list[Run]) -> set[str]:
-    """Return the measures in which bkctl was worse in every run. A lost entry counts in any run."""
-    found = set.intersection(*map(_worse_in, runs))
+def regressions(row: str, runs: list[Run]) -> set[str]:
+    """Return the worse measures if every run has one that is not accepted. A lost entry counts in any run."""
+    worse = [_worse_in(run) - ACCEPTED.get(row, set()) for run in runs]
+    found = set.union(*worse) if all(worse) else set()
     if any(run[BKCTL]["lost"] for run in runs):
         found.add("lost entries")
     return found
-
-
-def regressions(row: str, runs: list[Run]) -> set[str]:
-    """Return the worse measures that make the suite fail."""
-    return worse_measures(runs) - ACCEPTED.get(row, set())
 
 
 def needs_another_run(row: str, runs: list[Run], runs_min: int) -> bool:
@@ -71,7 +67,7 @@ def needs_another_run(row: str, runs: list[Run], runs_min: int) -> bool:
 def verdict(row: str, runs: list[Run]) -> str:
     if found := regressions(row, runs):
         return f"worse: {', '.join(sorted(found))}"
-    return "worse, for safety" if worse_measures(runs) else "not worse"
+    return "worse, for safety" if all(map(_worse_in, runs)) else "not worse"
 
 
 def recovery_ratio(runs: list[Run]) -> float:

@@ -44,12 +44,13 @@ def test_each_measure_is_compared_separately(differences, expected):
     assert regressions("row", [run(**differences)]) == expected
 
 
-def test_a_worse_row_is_repeated_while_the_same_measure_is_worse():
+def test_a_worse_row_is_repeated_until_a_run_is_not_worse():
     worse = run(rewound=2)
     assert needs_another_run("row", [], 1)
     assert needs_another_run("row", [worse] * (RUNS_MAX - 1), 1)
     assert not needs_another_run("row", [worse] * RUNS_MAX, 1)
-    assert not needs_another_run("row", [worse, run(failed={"add": 3})], 1)
+    assert not needs_another_run("row", [worse, run()], 1)
+    assert needs_another_run("row", [worse, run(failed={"add": 3})], 1)
 
 
 def test_no_repetition_excuses_a_lost_entry():

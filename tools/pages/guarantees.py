@@ -31,7 +31,7 @@ def _availability() -> str:
     text = table(["Row", *results.MEASURES, "Runs", "bkctl is"], rows)
     if runs := published.get("mass-recovery"):
         ratio = results.recovery_ratio(runs)
-        text += f"\nThe mass recovery takes {ratio:.2f} times as long on bkctl's bookies (the median of the runs).\n"
+        text += f"\nThe mass recovery takes {ratio:.2f} times as long on bkctl's bookies (median).\n"
     return text
 
 
