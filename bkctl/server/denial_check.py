@@ -7,7 +7,7 @@ otherwise responds "unknown". Without metadata, it denies only a ledger that it 
 `recent_deletions`.
 
 If the store does not respond, the read waits and gets no error, because Pulsar rewinds a subscription after
-any failed recovery that has not timed out. The recovery cannot close its ledger without the store anyway.
+any failed recovery that has not timed out.
 
 - The read of the *last* entry, with which a recovery fences, does not wait. Its denial only makes the
   recovery start at an earlier entry. The denials that decide the end are checked, and also fence.

@@ -304,7 +304,7 @@ class OverwriteCheck(Generic[_P]):
         if isinstance(result, WriteError):
             self._fail(writer, result)
             return
-        if writer.ledger.initial_entry_id is None and _is_in_service(writer.ledger):
+        if _is_in_service(writer.ledger):
             writer.ledger.directory.set_initial_entry_id(writer.ledger, result)
         self._resume(writer, {})
 

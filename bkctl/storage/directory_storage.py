@@ -198,10 +198,12 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self.active.discard_ledger(ledger_id)
 
     def set_initial_entry_id(self, descriptor: LedgerDescriptor, entry_id: int) -> None:
-        """Record a result of `load_last_entry_id`, so that adds in order need no lookup (event loop)."""
+        """Record a result of `load_last_entry_id`, so that later requests need no lookup (event loop)."""
+        if descriptor.initial_entry_id is not None:
+            return  # a concurrent lookup has finished first
         descriptor.initial_entry_id = entry_id
         descriptor.highest_entry_id = max(entry_id, self.cached_last_entry(descriptor.ledger_id))
-        if leftovers := descriptor.leftovers:
+        if (leftovers := descriptor.leftovers) and self.ledgers.get(descriptor.ledger_id) is descriptor:
             end = min(leftovers.stop, descriptor.highest_entry_id + 1)
             self._set_leftovers(descriptor, range(leftovers.start, end))
 

@@ -26,7 +26,6 @@ class Descriptor(LedgerState, Generic[Directory]):
         limbo: Whether the bookie may have lost data of the ledger; see `formats.index.LedgerData`.
         key_journaled: Whether the master key is in the journal or the index.
         max_lac: The highest LAC received; None until it is loaded, and -1 if there is none.
-        last_entry_id: The last entry id from the index; None until it is loaded, and -1 if there is none.
         initial_entry_id: No entry above both this and `flushed_entry_id` is indexed; None until it is known.
         highest_entry_id: No entry above this is stored. Without `initial_entry_id`, it is the largest id.
         leftovers: The ids of the entries that may belong to an earlier ledger with this id.
@@ -39,7 +38,6 @@ class Descriptor(LedgerState, Generic[Directory]):
         "flushed_entry_id",
         "identity",
         "initial_entry_id",
-        "last_entry_id",
         "ledger_id",
         "leftovers",
     )
@@ -54,7 +52,6 @@ class Descriptor(LedgerState, Generic[Directory]):
         self.identity = data.identity
         self.key_journaled = False
         self.max_lac = None
-        self.last_entry_id: int | None = None  # may be stale; see DirectoryStorage.cached_last_entry
         self.flushed_entry_id = -1  # the highest entry id flushed since startup
         self.writer_checked = False  # if True, all normal adds are accepted; see server.fence_check
         self.initial_entry_id: int | None = None

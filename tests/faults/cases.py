@@ -160,6 +160,11 @@ SECTIONS = {
             "All processes reconnect. A bookie whose data is newer than the store exits. Commands that would"
             " act on the absence of a node then fail. No client uses a ledger id that it has used before.",
         ),
+        "F86": (
+            "A second writer gets the id of an existing ledger",
+            "It cannot replace the stored entries, and fails as if it were fenced; see"
+            " [A second writer](admin/backup.md#a-second-writer).",
+        ),
         "F84": (
             "An Oxia server dies, freezes or is cut off",
             "Processes that know another server keep their sessions.",

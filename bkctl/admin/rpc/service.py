@@ -311,7 +311,7 @@ def _ledger(descriptor: LedgerDescriptor) -> pb.Ledger:
         explicit_lac=bool(descriptor.explicit_lac),
         directory=str(descriptor.directory.directory),
     )
-    if descriptor.last_entry_id is not None:
+    if descriptor.initial_entry_id is not None:
         cached = descriptor.directory.cached_last_entry(descriptor.ledger_id)
-        ledger.last_entry_id = max(descriptor.last_entry_id, cached)
+        ledger.last_entry_id = max(descriptor.initial_entry_id, cached)
     return ledger

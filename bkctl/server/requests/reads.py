@@ -409,12 +409,13 @@ class ReadProcessor:
         """Return the highest stored entry id, or -1. Raises DataUnknownError, ReadError."""
         check_not_limbo(descriptor)
         directory = descriptor.directory
-        if descriptor.last_entry_id is None:
+        if descriptor.initial_entry_id is None:
             load = directory.load_last_entry_id
             try:
-                descriptor.last_entry_id = await self.run(directory, load, descriptor.ledger_id)
+                indexed = await self.run(directory, load, descriptor.ledger_id)
             except (OSError, CorruptDataError) as error:
                 raise disk_error(f"last entry of ledger {descriptor.ledger_id}", error) from error
+            directory.set_initial_entry_id(descriptor, indexed)
         last = _last_entry_id(descriptor)
         assert last is not None
         return last
@@ -524,7 +525,7 @@ def _load_availability(descriptor: LedgerDescriptor) -> bytes:
 
 def _last_entry_id(descriptor: LedgerDescriptor) -> int | None:
     """Return the highest entry id in the index or the caches, or None if the index has not been read."""
-    indexed = descriptor.last_entry_id
+    indexed = descriptor.initial_entry_id
     return (
         None
         if indexed is None

@@ -177,3 +177,14 @@ async def test_a_mass_failover_waits_within_the_memory_budget_and_reads_in_batch
             responses = [v2.decode_response(await wire.frame()) for _ in ledger_ids]
         assert {response.rc for response in responses} == {ResultCode.ENOENTRY.rc}
         assert 0 < get_many.call_count < 50
+
+
+async def test_a_recovery_finds_the_last_entry_of_a_new_ledger_without_the_index(tmp_path):
+    """These lookups run one at a time, and would limit the speed of a mass failover."""
+    async with bookie_with(tmp_path, replace(in_recovery([ME]), state=MetadataState.OPEN)) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(add(7, 0))).rc == 0
+        await server.flush()
+        with patch.object(server.storage.directory_for(7), "load_last_entry_id") as load:
+            assert (await wire.ask(fence(7))).entry == entry(7, 0)
+        load.assert_not_called()

@@ -27,7 +27,7 @@ from tests.support.reference_cycles import cyclic_garbage
 from tests.support.sweeps import sweep
 from tests.unit.server.gc_world import ME, described, world
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.fault("F86"), pytest.mark.simulated]
 
 OK, FENCED = "EOK", "EFENCED"
 CHECKED = {"bkctl.checkFirstAdds": "true", **OWN_DISK}
