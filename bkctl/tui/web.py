@@ -57,6 +57,11 @@ def validate_host(host: str, *, allow_remote: bool) -> str:
     return str(address)
 
 
+def _belongs_to_a_view(process: psutil.Process) -> bool:
+    """Recognize a view or its child by its environment, because textual-serve hides its processes."""
+    return process.environ().get("TEXTUAL_DRIVER", "").endswith(":WebDriver")
+
+
 class ViewServer(Server):
     """A web server that runs `command` for each tab, with the Textual driver that textual-serve selects."""
 
@@ -71,7 +76,7 @@ class ViewServer(Server):
         self._tabs: set[asyncio.Task[None]] = set()
 
     async def run(self, on_ready: Callable[[str], None]) -> None:
-        """Serve until cancelled, and then stop all processes. Raises OSError if the port cannot be bound."""
+        """Serve until cancelled, and then stop all views. Raises OSError if the port cannot be bound."""
         application = await self._make_app()
         application.middlewares.append(self._guard)
         runner = web.AppRunner(application, access_log=None, handle_signals=False, shutdown_timeout=1.0)
@@ -93,8 +98,9 @@ class ViewServer(Server):
         if tabs:
             await asyncio.wait(tabs, timeout=_END_S)
         for child in psutil.Process().children(recursive=True):
-            with suppress(psutil.NoSuchProcess):
-                child.kill()
+            with suppress(psutil.NoSuchProcess, psutil.AccessDenied):
+                if _belongs_to_a_view(child):
+                    child.kill()
 
     async def handle_index(self, request: web.Request) -> web.StreamResponse:
         page = await super().handle_index(request)
