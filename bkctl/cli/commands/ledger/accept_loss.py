@@ -73,7 +73,7 @@ def accept_loss(
 
     `bkctl ledger accept-loss 42 --dry-run`
     `bkctl ledger accept-loss 42 --lost-bookie b1:3181 --confirm 42`
-    `bkctl ledger list --state in_recovery -o name | bkctl ledger accept-loss - --dry-run`
+    `bkctl ledger accept-loss - --dry-run < ledger-ids.txt`
 
     It reads all entries. An entry is lost if all its replicas are corrupt or gone. The end is unknown if
     a recovery cannot finish, because bookies of the last ensemble have lost their data. In that case the
