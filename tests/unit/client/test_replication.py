@@ -69,7 +69,7 @@ async def test_a_stream_reports_a_shortfall_and_ends_it_when_the_bookies_return(
                 await writer.write(b"%d" % number)
         assert await write_quorums(logs) == [1, 2, 3]
         assert b"".join([record.payload async for record in await logs.reader("s")]) == b"01234"
-    one, two, full = caplog.messages
+    one, two, full = (text for name, _, text in caplog.record_tuples if name.startswith("bkctl.streams"))
     assert "1 replica instead of 3" in one
     assert "2 replicas instead of 3" in two
     assert "full replication resumes" in full

@@ -30,6 +30,9 @@ class _FlushedMeanwhile:
     def load_last_entry_id(self, _ledger_id: int) -> int:
         return -1
 
+    def set_initial_entry_id(self, descriptor: Any, entry_id: int) -> None:
+        descriptor.initial_entry_id = entry_id
+
     def cached_entry(self, ledger_id: int, entry_id: int) -> bytes | None:
         return self._cache.get((ledger_id, entry_id))
 
@@ -41,7 +44,7 @@ class _FlushedMeanwhile:
 def test_the_last_entry_is_found_while_it_is_flushed() -> None:
     """Also by whoever asks first since a start, when only the index knows which one is the last."""
     directory = _FlushedMeanwhile()
-    descriptor = SimpleNamespace(ledger_id=7, directory=directory, last_entry_id=None, limbo=False)
+    descriptor = SimpleNamespace(ledger_id=7, directory=directory, initial_entry_id=None, limbo=False)
     bookie = SimpleNamespace(ledger=lambda _ledger_id: descriptor, statistics=BookieStatistics())
     bookie.storage = SimpleNamespace(directories=[directory])
     reads = ReadProcessor(bookie)
