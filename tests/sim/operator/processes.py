@@ -18,6 +18,7 @@ BEFORE_WRITE = -1
 """A value for `Process.hold_at`: hold the first write to a ledger's metadata or to a cookie."""
 
 _SESSION_US_MAX = 100 * MS  # how long the session of a killed process lasts
+_HEARTBEAT_US = 1000 * MS
 _DELAY_US_MAX = 2 * MS
 _SYN_AGAIN_S = 1.0
 
@@ -146,6 +147,9 @@ class Process(SimLoop):
         held, self._held, self.hold_at = self._held, None, None
         for arrived in held or ():
             self._send(arrived)
+        if held is not None:
+            for session in self.sessions:
+                session.resume_heartbeats()
 
     def expire(self) -> None:
         for session in self.sessions:
@@ -298,6 +302,12 @@ class Session(MemoryTree):
             if not self._process.held:
                 process = self._process
                 process.world.after(process.machines.delay(), lambda: process.post_event(self._notice_expiry))
+
+    def resume_heartbeats(self) -> None:
+        """Let an idle process learn that its session has expired during a hold, as a real client does."""
+        if self._session_id not in self._store._sessions:
+            process = self._process
+            process.world.after(_HEARTBEAT_US, lambda: process.post_event(self._notice_expiry))
 
     def _notice_expiry(self) -> None:
         if self._session_id not in self._store._sessions:

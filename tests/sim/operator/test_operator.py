@@ -31,6 +31,7 @@ def test_no_invariant_breaks(profile, seed):
     [
         pytest.param(235579, "undo during a move", id="the target stores entries while it registers"),
         pytest.param(245270, "moves back and forth", id="a loss is accepted after a session has expired"),
+        pytest.param(4068, "outage after restarts", id="the session of an idle bookie expires in an outage"),
         pytest.param(1165, "random commands", id="a new ledger names a bookie that was just lost"),
         pytest.param(6844, "older store", id="another bookie has skipped the lost ids"),
         pytest.param(7637, "older store", id="two bookies retain a reused id"),
