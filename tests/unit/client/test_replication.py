@@ -10,7 +10,8 @@ import pytest
 
 from bkctl.client.replication import Replication, RequestedReplication
 from bkctl.errors import NotEnoughBookiesError
-from bkctl.formats import service_uri
+from bkctl.formats import service_info, service_uri
+from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
 from bkctl.streams.namespace import LogNamespace, bind_namespace
 from bkctl.streams.recovery import LedgerShape
 from bkctl.streams.writer import WriterOptions
@@ -52,7 +53,8 @@ async def leave_writable(logs, count):
     for bookie_id in await store.registration.writable():
         await store.tree.delete(f"{store.root}/available/{bookie_id}", -1)
     for bookie_id in (await store.registration.all())[:count]:
-        await store.tree.create(f"{store.root}/available/{bookie_id}")
+        info = BookieServiceInfo((Endpoint(bookie_id, "127.0.0.1", 3181, BOOKIE_RPC),))
+        await store.tree.create(f"{store.root}/available/{bookie_id}", service_info.encode(info))
     await asyncio.sleep(10)
 
 
@@ -69,7 +71,7 @@ async def test_a_stream_reports_a_shortfall_and_ends_it_when_the_bookies_return(
                 await writer.write(b"%d" % number)
         assert await write_quorums(logs) == [1, 2, 3]
         assert b"".join([record.payload async for record in await logs.reader("s")]) == b"01234"
-    one, two, full = (text for name, _, text in caplog.record_tuples if name.startswith("bkctl.streams"))
+    one, two, full = caplog.messages
     assert "1 replica instead of 3" in one
     assert "2 replicas instead of 3" in two
     assert "full replication resumes" in full
