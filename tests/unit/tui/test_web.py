@@ -16,7 +16,7 @@ async def test_a_shutdown_kills_a_hung_view_and_no_other_child(tmp_path, monkeyp
     monkeypatch.setattr(web, "_END_S", 0)
     pid_file, urls = tmp_path / "pid", []
     pid_file.touch()
-    hung_view = ["sh", "-c", 'echo $$ > "$0"; exec sleep 600', str(pid_file)]
+    hung_view = ["sh", "-c", 'echo $$ > "$0"; while read -r ignored; do :; done', str(pid_file)]
     other = await asyncio.create_subprocess_exec("cat", stdin=asyncio.subprocess.PIPE)
     serving = asyncio.create_task(web.ViewServer(hung_view, "127.0.0.1", free_port()).run(urls.append))
     await eventually_async(lambda: urls)
