@@ -307,7 +307,11 @@ class Session(MemoryTree):
         """Let an idle process learn that its session has expired during a hold, as a real client does."""
         if self._session_id not in self._store._sessions:
             process = self._process
-            process.world.after(_HEARTBEAT_US, lambda: process.post_event(self._notice_expiry))
+            process.world.after(_HEARTBEAT_US, lambda: process.post_event(self._heartbeat))
+
+    def _heartbeat(self) -> None:
+        if not self._process.held:  # otherwise the next release resumes the heartbeats
+            self._notice_expiry()
 
     def _notice_expiry(self) -> None:
         if self._session_id not in self._store._sessions:
