@@ -109,7 +109,9 @@ async def serving(
         for bookie_id in by_id:
             await metadata.tree.create(f"{metadata.root}/available/{bookie_id}", parents=True)
         pool = BookiePool(resolve, connect_timeout_ms=60_000, read_timeout_ms=read_timeout_ms)
-        yield await stack.enter_async_context(BookKeeper(metadata, pool, ClientSettings(**settings)))
+        # The order of the ensemble is fixed, because it decides which bookie receives a batch read.
+        client = BookKeeper(metadata, pool, ClientSettings(**settings), shuffle=list.sort)
+        yield await stack.enter_async_context(client)
 
 
 async def written(client: BookKeeper) -> LedgerId:
@@ -216,7 +218,7 @@ async def test_a_bookie_that_ignores_newer_requests_is_probed_once_and_then_gets
         # A probe whose plain read times out decides nothing, and only a later read starts the next one.
         while not channel._capabilities.too_old_for(Release.BATCH_READS):
             await read_all(client, ledger_id)  # the newer one is faster
-        assert silent.has_responded(BatchReadRequest)
+            assert silent.has_responded(BatchReadRequest)
         silent.requests.clear()
         await asyncio.gather(*(read_all(client, ledger_id) for _ in range(4)))
         assert silent.has_responded(ReadRequest) > 0 == silent.has_responded(BatchReadRequest)
