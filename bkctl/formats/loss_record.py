@@ -106,6 +106,11 @@ class LossRecord:
         return [*map(_describe, self.decisions), *([end] if end else [])]
 
 
+def has_loss_record(metadata: LedgerMetadata) -> bool:
+    """Return whether an operator has given up anything in the ledger."""
+    return KEY in metadata.custom_metadata
+
+
 def _describe(decision: Decision) -> str:
     verb = "was" if decision.entries.count == 1 else "were"
     return f"{decision.entries} had no intact replica and {verb} {_given_up(decision.time_ms)}"

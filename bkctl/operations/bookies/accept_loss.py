@@ -18,7 +18,7 @@ from bkctl.config.security import AccessSettings
 from bkctl.errors import BadInputError, BkctlError, ConflictError, DataUnknownError, NoNodeError, RefusedError
 from bkctl.formats.entry_set import EntrySet, step_of
 from bkctl.formats.ledger_metadata import is_same_ledger
-from bkctl.formats.loss_record import LossRecord
+from bkctl.formats.loss_record import LossRecord, has_loss_record
 from bkctl.operations.bookies.control import call_own_bookie
 from bkctl.operations.bookies.evacuation import closed_fragments_on
 from bkctl.operations.bookies.lost_ends import LedgerEnd, LedgerEndFinder
@@ -102,7 +102,8 @@ class LossAcceptance:
             BookKeeperError: A registered bookie does not respond.
         """
         metadata = (await self._store.ledgers.read(self._ledger_id)).value
-        if unrelated := self._lost_bookies - ledger_bookies(metadata):
+        unrelated = self._lost_bookies - ledger_bookies(metadata)
+        if unrelated and not has_loss_record(metadata):  # an earlier run may have replaced those bookies
             raise BadInputError(f"ledger {self._ledger_id} has no replica on {', '.join(sorted(unrelated))}")
         registered = await self._registered(metadata)
         end = None if metadata.closed else await self._ends.examine(self._ledger_id, metadata, registered)

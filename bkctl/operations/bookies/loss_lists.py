@@ -7,6 +7,7 @@ from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.autorecovery.worker.fragment_replicator import run_concurrently
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BadInputError, BkctlError
+from bkctl.formats.loss_record import has_loss_record
 from bkctl.operations.bookies.accept_loss import LedgerLoss, LossPlan, accept_loss, plan_loss_acceptance
 from bkctl.operations.progress import Notice, Progress, ProgressCallback, report_step
 from bkctl.types import BookieId, LedgerId
@@ -31,8 +32,11 @@ async def plan_losses(
     named: set[BookieId] = set()
 
     async def plan(ledger_id: LedgerId) -> LossPlan:
-        bookies = ledger_bookies((await client.metadata.ledgers.read(ledger_id)).value)
+        metadata = (await client.metadata.ledgers.read(ledger_id)).value
+        bookies = ledger_bookies(metadata)
         named.update(bookies)
+        if has_loss_record(metadata):  # an earlier run may have replaced the lost bookies
+            named.update(lost_bookies)
         return await plan_loss_acceptance(client, ledger_id, lost_bookies.intersection(bookies), None)
 
     plans = await _for_each(ledger_ids, plan, "reading ledgers", progress)

@@ -168,6 +168,7 @@ def test_accept_loss_needs_the_bookie_declared_and_the_id_typed(bkctl: Bkctl, cl
     assert cluster.nodes() == before
     assert row(bkctl, "ledger accept-loss 7 --lost-bookie b --confirm 7")["state"] == "given_up"
     assert row(bkctl, "ledger accept-loss 7")["state"] == "intact"
+    assert row(bkctl, "ledger accept-loss 7 --lost-bookie b --confirm 7")["state"] == "intact"
     assert items(bkctl("autorecovery", "list", "-o", "json")) == []
 
 
@@ -283,7 +284,7 @@ def test_a_list_is_confirmed_by_its_length_and_continues_after_a_failure(bkctl, 
         assert (result.code, text in result.err) == (code, True), result
     assert cluster.nodes() == before
     assert states("99 7 8 9 --lost-bookie b --confirm 4", 9) == ["error", "given_up", "intact", "given_up"]
-    assert states("7 8 9", 0) == ["intact"] * 3
+    assert states("7 8 9", 0) == states("7 8 9 --lost-bookie b --confirm 3", 0) == ["intact"] * 3
 
 
 def test_a_single_ledger_is_confirmed_by_a_count_only_if_it_is_on_stdin(bkctl, cluster, monkeypatch):
