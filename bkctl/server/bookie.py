@@ -536,7 +536,7 @@ class Bookie:
                 journal.hold_appends()
 
     def release_appends(self) -> None:
-        """End the hold, if there is one. Fences, explicit LACs and forces do that to avoid the wait."""
+        """End the hold, if there is one. Explicit LACs and forces do that to avoid the wait."""
         if self.holds_appends:
             self.holds_appends = False
             for journal in self._journals:
@@ -688,7 +688,6 @@ class Bookie:
             self._fencing[ledger_id] = [then]
             record = journal_format.fence_record(ledger_id)
             self._journal(descriptor, (record,), partial(self._fence_durable, ledger_id, self._now_ns()))
-            self.release_appends()
             self.lac_waiters.wake(ledger_id)
         return descriptor
 

@@ -1,6 +1,7 @@
 """A bookie's durable record of its metadata store's generation, and of the ledgers that it has removed."""
 
 import logging
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
@@ -57,7 +58,7 @@ class StoreHistory:
     def was_handed_off(self, ledger_id: int) -> bool:
         """Return whether the bookie deleted its replica of this ledger because other bookies hold it."""
         ledger_ids = self.handed_off
-        position = ledger_ids.searchsorted(ledger_id)
+        position = bisect_left(ledger_ids, ledger_id)  # for one id, several times faster than numpy
         return bool(position < len(ledger_ids) and ledger_ids[position] == ledger_id)
 
     def deleted(self, ledger_id: int) -> bool:

@@ -73,6 +73,7 @@ class SimJournal:
         self._keep(synced)
         self._queue: list[tuple[bytes, Any]] = []
         self._writing: list[tuple[bytes, Any]] = []
+        self._is_held = False
         self.queued_bytes = 0
 
     def append(
@@ -82,10 +83,18 @@ class SimJournal:
         if deferred and token is not None:
             self._node.world.after(0, lambda: self._node.completed(self, [token]))
             self._queue[-1] = (self._queue[-1][0], None)
-        if not self._writing:
-            self._begin()
+        self._begin()
+
+    def hold_appends(self) -> None:
+        self._is_held = True
+
+    def release_appends(self) -> None:
+        self._is_held = False
+        self._begin()
 
     def _begin(self) -> None:
+        if self._writing or self._is_held or not self._queue:
+            return
         self._writing, self._queue = self._queue, []
         self._node.world.after(self._node.sync_delay(), self._sync)
 
@@ -95,7 +104,7 @@ class SimJournal:
         group, self._writing = self._writing, []
         self._keep(b"".join(data for data, _ in group))
         self._node.completed(self, [token for _, token in group if token is not None])
-        if self._queue and self._node.journal is self:
+        if self._node.journal is self:
             self._begin()
 
     def _keep(self, data: bytes) -> None:

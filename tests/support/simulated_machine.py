@@ -79,11 +79,7 @@ class _Pool(InlineExecutor):
 
 
 class _Journal(SimEnvironment.journal_class):
-    """A simulated journal that supports coalesced adds and a clean shutdown."""
-
-    def release_appends(self) -> None:
-        super().release_appends()
-        self._schedule()
+    """A simulated journal that supports a clean shutdown."""
 
     def stop(self) -> None:
         self._queue.put(None)

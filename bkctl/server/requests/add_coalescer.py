@@ -9,7 +9,7 @@ Invariants:
 - Only connections that send nothing but adds are polled. Any other request is delayed at most once, by one
   interval, and its connection then stays with the event loop for a while.
 - A polled connection is either read at the end of each interval, or returned to the event loop.
-- Appends are held only while an interval runs, and a fence, explicit LAC or force releases them at once.
+- Appends are held only while an interval runs. A fence, explicit LAC or force does not wait for its end.
 
 A read does not tell when each of its adds arrived. Their latency therefore counts from the middle of the
 interval, which is the mean arrival time of a steady load.

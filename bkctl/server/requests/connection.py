@@ -41,6 +41,7 @@ _HANDSHAKE_BYTES_MAX = 64 << 10  # limits a frame before authentication, and a T
 _OUTSIDE_S_MAX = 10.0  # timeout for the TLS handshake, and for authentication
 _SILENCE_S_MIN, _SILENCE_S_MAX = 60, 3600  # until the kernel closes a connection to a failed machine
 _READ_FRAME_BYTES_MAX = 48  # of a plain read; an add is longer
+_GATHERED_BYTES_MAX = 16 << 10  # of the responses that wait for the end of an iteration
 _TLS_HANDSHAKE = 22  # first byte of a TLS handshake record; a frame starts with 0
 
 
@@ -91,6 +92,7 @@ class Connection(asyncio.BufferedProtocol):
         self._pauses: set[str] = set()  # the reasons why request processing is paused
         self._unsent: asyncio.Future[None] | None = None  # set while the peer is not reading its responses
         self._send_whole: Callable[[bytes], bool] | None = None
+        self._gathered = bytearray()  # see `send_soon`
         self._processing = False
 
     # -- transport -------------------------------------------------------------------------------
@@ -250,6 +252,19 @@ class Connection(asyncio.BufferedProtocol):
         if not self.closed and self._transport is not None and not self._transport.is_closing():
             self._transport.write(data)
             self.account.sent(len(data))
+
+    def send_soon(self, data: bytes) -> None:
+        """Send a response together with the others of this event loop iteration, in one system call."""
+        if len(self._gathered) + len(data) > _GATHERED_BYTES_MAX:
+            self.send(data)
+            return
+        if not self._gathered:
+            asyncio.get_running_loop().call_soon(self._send_gathered)
+        self._gathered += data
+
+    def _send_gathered(self) -> None:
+        gathered, self._gathered = self._gathered, bytearray()
+        self.send(bytes(gathered))
 
     def send_whole(self, data: bytes) -> bool:
         send = self._send_whole  # read once, because the event loop may reset it

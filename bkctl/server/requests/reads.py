@@ -48,7 +48,8 @@ _MEMORY_COUNT_MAX = 32  # reads from memory before yielding to other peers
 _QUEUE_COUNT_MAX = 1024  # queued reads at which a peer is paused
 _TASK_COUNT_MAX = 16  # concurrent response tasks per peer
 _TASK_BYTES = 4 << 10  # memory charged per task, excluding the loaded data
-_QUEUED_READ_BYTES = 400  # memory charged per queued read
+_PLAIN_READ_BYTES = 400  # memory charged per queued read of the fast path
+_READ_BYTES = POLL_BYTES  # likewise for this path, whose reads keep their request and may become denials
 _ENTRY_BYTES = 64 << 10  # assumed size of a response with one entry
 _MANY_READS, _MANY_TASKS, _YIELDING = "many reads", "many tasks", "yielding after reads"  # pause reasons
 
@@ -73,6 +74,9 @@ class ReadPeer(Peer, Protocol):
     @property
     def reads(self) -> bool:
         """Whether the peer has consumed enough of its responses."""
+
+    def send_soon(self, data: bytes) -> None:
+        """Send a response in the next event loop iteration. Other responses may overtake it."""
 
     def send_pieces(self, pieces: list[bytes]) -> None:
         """Send a large response without joining its buffers."""
@@ -147,18 +151,24 @@ class ReadProcessor:
             queue = self._queues[peer, descriptor.directory] = deque()
             self.spawn(peer, self._drain(peer, descriptor.directory))
         queue.append((ledger_id, entry_id, respond, now_ns))
-        self.note_queued(peer, 1)
+        self.note_queued(peer, 1, _READ_BYTES)
 
     def fencing_read(
         self, peer: ReadPeer, ledger_id: int, entry_id: int, master_key: bytes, respond: ReadCallback
     ) -> None:
         """Fence the ledger, and `read` once the fence is durable."""
         checked = partial(self.respond_to_fencing_read, peer, ledger_id, entry_id, master_key, respond)
-        fence = partial(self._bookie.fence, ledger_id, master_key)
+        fence = partial(self._fence, ledger_id, master_key)
         try:
             peer.account.until(fence, partial(self.read, peer, ledger_id, entry_id, checked))
         except BookKeeperError as error:
             checked(error.with_traceback(None))
+
+    def _fence(self, ledger_id: int, master_key: bytes, then: Callable[[], None]) -> None:
+        """Fence a ledger. The fences of one iteration share a group commit, and end the coalescer's hold."""
+        self._bookie.hold_appends()
+        asyncio.get_running_loop().call_soon(self._bookie.release_appends)
+        self._bookie.fence(ledger_id, master_key, then)
 
     def respond_to_fencing_read(
         self,
@@ -240,21 +250,21 @@ class ReadProcessor:
         task = asyncio.current_task()
         return None if task is None else self._tasks.get(task)
 
-    def note_queued(self, peer: ReadPeer, count: int) -> None:
+    def note_queued(self, peer: ReadPeer, count: int, each_bytes: int = _PLAIN_READ_BYTES) -> None:
         """Charge memory for reads that wait for a disk, and pause the peer if it has too many."""
         total = self._queued[peer] = self._queued.get(peer, 0) + count
-        peer.account.hold(count * _QUEUED_READ_BYTES)
+        peer.account.hold(count * each_bytes)
         if total >= _QUEUE_COUNT_MAX:
             peer.pause(_MANY_READS)
 
-    def note_dequeued(self, peer: ReadPeer, count: int) -> None:
+    def note_dequeued(self, peer: ReadPeer, count: int, each_bytes: int = _PLAIN_READ_BYTES) -> None:
         """Undo `note_queued`. The peer's next requests may be processed before this returns."""
         before = self._queued.pop(peer, 0)
         if before > count:
             self._queued[peer] = before - count
         if before - count < _QUEUE_COUNT_MAX <= before:
             peer.resume(_MANY_READS)
-        peer.account.release(count * _QUEUED_READ_BYTES)
+        peer.account.release(count * each_bytes)
 
     def spawn(self, peer: ReadPeer, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Prepare a response in its own task, and pause the peer if it has too many tasks."""
@@ -324,7 +334,7 @@ class ReadProcessor:
                 await peer.writable()
         finally:
             del self._queues[peer, directory]
-            self.note_dequeued(peer, len(queue))  # the queue is not empty after a disconnect
+            self.note_dequeued(peer, len(queue), _READ_BYTES)  # the queue is not empty after a disconnect
 
     async def _serve_batch(self, peer: ReadPeer, queue: deque[QueuedRead]) -> None:
         batch = [wanted[:2] for wanted in islice(queue, _DISK_BATCH_COUNT_MAX)]
@@ -346,7 +356,7 @@ class ReadProcessor:
                 self._statistics.reads.count_failure(result)
         if len(batch) > 1:
             self.throttle.served(peer, began_ns)
-        self.note_dequeued(peer, len(results) - results.count(None))
+        self.note_dequeued(peer, len(results) - results.count(None), _READ_BYTES)
 
     async def load(
         self, wanted: list[tuple[int, int]], bytes_max: int = UNBOUNDED
@@ -475,7 +485,7 @@ class ReadProcessor:
     async def fenced(self, ledger_id: int, master_key: bytes) -> None:
         """Fence the ledger, and wait until the fence is durable. Raises UnauthorizedAccessError."""
         durable = asyncio.Event()
-        self._bookie.fence(ledger_id, master_key, durable.set)
+        self._fence(ledger_id, master_key, durable.set)
         await durable.wait()
 
 

@@ -206,10 +206,11 @@ class RequestProcessor:
 
     def _read(self, peer: ReadPeer, request: v2.ReadRequest) -> None:
         ledger_id, entry_id = request.ledger_id, request.entry_id
+        send = peer.send_soon if request.flags & v2.FENCING else peer.send
 
         def respond(result: bytes | BookKeeperError) -> None:
             rc, entry = (0, result) if isinstance(result, bytes) else (_read_rc(peer, request, result), b"")
-            peer.send(v2.ReadResponse(rc, ledger_id, entry_id, entry, request.version).encode())
+            send(v2.ReadResponse(rc, ledger_id, entry_id, entry, request.version).encode())
 
         try:
             _check_version(request.version)

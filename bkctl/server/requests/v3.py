@@ -165,9 +165,9 @@ class RequestProcessorV3:
 
         def respond(result: bytes | BookKeeperError) -> None:
             if isinstance(result, bytes):
-                peer.send(v3.encode_response(request, ResultCode.EOK, body=result))
+                peer.send_soon(v3.encode_response(request, ResultCode.EOK, body=result))
             else:
-                _reject(peer, request, result)
+                peer.send_soon(v3.encode_response(request, code_of_error(result)))
 
         self._reads.fencing_read(peer, read.ledgerId, read.entryId, read.masterKey, respond)
 

@@ -109,6 +109,10 @@ class _Journal(SteppedJournal):
         super().append(*arguments, **named)
         self._schedule()
 
+    def release_appends(self) -> None:
+        super().release_appends()
+        self._schedule()
+
     def _schedule(self) -> None:
         if not self._due and not self._queue.empty():
             self._due = True
@@ -254,6 +258,7 @@ class SimBookie:
             return
         if (server := self._listening) is not None:
             with self.process.running():
+                server.bookie.release_appends()
                 server.journals[0].step()  # the oracle counts what is queued there as stored
             self._generation_was_behind = self.generation_is_behind
             self._stored = {key: entry for key in self._keys() if (entry := self.entry(*key)) is not None}

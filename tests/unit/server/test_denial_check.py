@@ -12,6 +12,7 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.server import recent_deletions
 from bkctl.server.denial_check import ABANDONED_S, is_named_for
+from bkctl.server.requests.connection import Connection
 from bkctl.types import LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
 
@@ -177,6 +178,20 @@ async def test_a_mass_failover_waits_within_the_memory_budget_and_reads_in_batch
             responses = [v2.decode_response(await wire.frame()) for _ in ledger_ids]
         assert {response.rc for response in responses} == {ResultCode.ENOENTRY.rc}
         assert 0 < get_many.call_count < 50
+
+
+async def test_the_fences_of_a_mass_failover_share_journal_wakeups_and_socket_writes(tmp_path):
+    async with running_bookie(tmp_path) as server:
+        wire, (journal,) = await Wire.to(server), server.journals
+        with (
+            patch.object(journal, "_put_all", wraps=journal._put_all) as wake_journal,
+            patch.object(Connection, "send", autospec=True, side_effect=Connection.send) as write,
+        ):
+            wire.send(b"".join(fence(ledger_id).encode() for ledger_id in range(320)))
+            responses = [v2.decode_response(await wire.frame()) for _ in range(320)]
+        assert {response.ledger_id for response in responses} == set(range(320))
+        assert 0 < wake_journal.call_count <= 20
+        assert 0 < write.call_count <= 20
 
 
 async def test_a_recovery_finds_the_last_entry_of_a_new_ledger_without_the_index(tmp_path):
