@@ -30,17 +30,20 @@ async def plan_losses(
     """
     await client.metadata.shards.require_current("cannot determine whether entries are lost")
     named: set[BookieId] = set()
+    recorded: set[LedgerId] = set()
 
     async def plan(ledger_id: LedgerId) -> LossPlan:
         metadata = (await client.metadata.ledgers.read(ledger_id)).value
         bookies = ledger_bookies(metadata)
         named.update(bookies)
-        if has_loss_record(metadata):  # an earlier run may have replaced the lost bookies
-            named.update(lost_bookies)
+        if has_loss_record(metadata):
+            recorded.add(ledger_id)
         return await plan_loss_acceptance(client, ledger_id, lost_bookies.intersection(bookies), None)
 
     plans = await _for_each(ledger_ids, plan, "reading ledgers", progress)
-    if named and (unrelated := lost_bookies - named):
+    has_new_loss = any(isinstance(each, LossPlan) and each.loss for each in plans.values())
+    is_repeated = recorded and not has_new_loss  # the earlier run may have replaced the lost bookies
+    if named and not is_repeated and (unrelated := lost_bookies - named):
         raise BadInputError(f"none of the ledgers has a replica on {', '.join(sorted(unrelated))}")
     return plans
 

@@ -287,6 +287,13 @@ def test_a_list_is_confirmed_by_its_length_and_continues_after_a_failure(bkctl, 
     assert states("7 8 9", 0) == states("7 8 9 --lost-bookie b --confirm 3", 0) == ["intact"] * 3
 
 
+def test_a_recorded_loss_does_not_excuse_a_mistyped_bookie_while_another_loss_is_new(bkctl, cluster):
+    cluster.ledger(9, PAYLOADS, sizes=(1, 1, 1), segments={0: "b"})
+    row(bkctl, "ledger accept-loss 7 --lost-bookie b --confirm 7")
+    result = bkctl("ledger", "accept-loss", "7", "9", "--lost-bookie", "b", "--lost-bookie", "z", "--dry-run")
+    assert (result.code, "has a replica on z" in result.err) == (2, True)
+
+
 def test_a_single_ledger_is_confirmed_by_a_count_only_if_it_is_on_stdin(bkctl, cluster, monkeypatch):
     assert bkctl("ledger", "accept-loss", "7", "--lost-bookie", "b", "--confirm", "1").code == 4
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"7\n")))
