@@ -197,8 +197,7 @@ def steps(
     async def deletions() -> None:
         for ledger_id in range(ledgers + 1, ledgers + 1 + CACHED):
             add(ledger_id)
-            bookie.pending_deletion.add(ledger_id)
-            await server.collector._delete(ledger_id)
+            await server.collector._shared.ledgers._delete(ledger_id)
 
     async def compaction() -> None:
         server.index_compaction.start(server.index_compaction.paths)

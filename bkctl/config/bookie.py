@@ -360,6 +360,11 @@ def settings_as_text(settings: BookieSettings) -> dict[str, str]:
     return {key: config_fields.value_as_text(settings, each) for key, each in _SETTINGS.items()}
 
 
+def is_set(settings: BookieSettings, key: str) -> bool:
+    """Return whether a file, an option or a program has set this key, even if only to its default."""
+    return key in settings.origins or getattr(settings, _SETTINGS[key].name) != _SETTINGS[key].default
+
+
 def directories_by_key(settings: BookieSettings) -> dict[str, tuple[str, ...]]:
     return {
         "journalDirectories": settings.journal_directories,

@@ -3,7 +3,7 @@
 It only reads the disk, so a ledger counts as live if the bookie's index has it. Ledgers that have since been
 deleted from the metadata store are found only by the next garbage collection.
 
-The compaction plan comes from `storage.gc.directory`.
+The compaction plan comes from `server.gc.planner`, for a disk that is not under pressure.
 """
 
 import enum
@@ -15,8 +15,8 @@ from bkctl.errors import CorruptDataError
 from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.entry_logs import LogFile
 from bkctl.offline.indexes import find_indexes
+from bkctl.server.gc import planner
 from bkctl.storage.fs import OsFs
-from bkctl.storage.gc.directory import CompactionThreshold, plan_compactions
 from bkctl.storage.gc.log_usage import LogUsage, read_metadata
 
 _BUCKETS = 10
@@ -35,11 +35,15 @@ class LogVerdict(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class GcThresholds:
-    """The compaction thresholds, and logSizeLimit. A ratio of 0 or less disables that compaction."""
+    """The compaction thresholds, and logSizeLimit. A ratio of 0 or less disables that compaction.
 
-    minor: CompactionThreshold
-    major: CompactionThreshold
+    `target_bytes` is passed to `planner.rank`.
+    """
+
+    minor: float
+    major: float
     log_bytes_max: int
+    target_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,16 +123,17 @@ def simulate(reports: Sequence[LogUsageReport], thresholds: GcThresholds) -> lis
         if report.verdict is not LogVerdict.DEAD and report.log.log_id is not None:
             by_directory.setdefault(report.log.path.parent, {})[report.log.log_id] = report.usage
     steps = [GcStep("dead", None, len(dead), sum(report.log.size_bytes for report in dead), 0, 0)]
-    for name, threshold in (("minor", thresholds.minor), ("major", thresholds.major)):
+    for name, ratio in (("minor", thresholds.minor), ("major", thresholds.major)):
         usages: list[LogUsage] = []
         new_logs = 0
         for logs in by_directory.values():
-            plan = plan_compactions(logs, threshold, thresholds.log_bytes_max)
+            ranked = planner.rank(logs, thresholds.target_bytes)
+            plan = [*planner.group_sources(ranked, ratio, thresholds.log_bytes_max, lambda _: True)]
             new_logs += len(plan)
             usages += [logs[log_id] for group in plan for log_id in group]
         live_bytes = sum(usage.live_bytes for usage in usages)
         dead_bytes = sum(usage.total_bytes for usage in usages) - live_bytes
-        steps.append(GcStep(name, threshold.ratio, len(usages), dead_bytes, live_bytes, new_logs))
+        steps.append(GcStep(name, ratio, len(usages), dead_bytes, live_bytes, new_logs))
     return steps
 
 
@@ -149,9 +154,10 @@ def _report(log: LogFile, stored: set[int], thresholds: GcThresholds) -> LogUsag
 def _verdict(usage: LogUsage, thresholds: GcThresholds) -> LogVerdict:
     if not usage.live_bytes:
         return LogVerdict.DEAD
-    if thresholds.minor.usage_of(usage) < thresholds.minor.ratio:
+    ratio = min((each.ratio for each in planner.rank({0: usage}, thresholds.target_bytes)), default=1.0)
+    if ratio < thresholds.minor:
         return LogVerdict.MINOR
-    if thresholds.major.usage_of(usage) < thresholds.major.ratio:
+    if ratio < thresholds.major:
         return LogVerdict.MAJOR
     return LogVerdict.ALIVE
 

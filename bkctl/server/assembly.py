@@ -148,12 +148,15 @@ def new_collector(
     return GarbageCollector(
         settings,
         bookie,
-        GarbageLedgerFinder(deletions, bookie.storage, rate, peers, bookie.pending_deletion),
+        GarbageLedgerFinder(
+            deletions, bookie.storage, rate, peers, bookie.pending_deletion, bookie.pending_hand_off
+        ),
         checkpointer,
         context.environment.fs,
         open_metadata=context.environment.open_log_metadata,
         shared_fs=context.threads.fs,
         labels=labels,
+        spawn=context.tasks.spawn,
     )
 
 

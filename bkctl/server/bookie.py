@@ -138,6 +138,7 @@ class Bookie:
         self.high_priority_writes = True  # accept recovery adds while read-only
         # Ledgers about to be garbage-collected. Listing a ledger's entries removes it; see server.gc.ledgers.
         self.pending_deletion: set[int] = set()
+        self.pending_hand_off: set[int] = set()
         self._was_handed_off = was_handed_off
         self._on_new_ledger = on_new_ledger
         self._on_offline_ledger = on_offline_ledger

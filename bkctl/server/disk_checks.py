@@ -1,26 +1,26 @@
 """Runs a bookie's periodic disk checks, and acts on their results."""
 
 import asyncio
-import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.formats.small_files import LogMark
 from bkctl.runtime import running_time
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryState
 from bkctl.server.gc.collector import GarbageCollector
+from bkctl.server.gc.journals import JournalSpace, trim_backups
+from bkctl.server.gc.pressure import disks_by_path
 from bkctl.server.integrity.unclean_shutdown import mark_dirty
 from bkctl.server.mode import BookieMode
-from bkctl.storage.journal.files import read_last_marks
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.pools import Cancel, run_in, start_in
 
-log = logging.getLogger(__name__)
-
 _SLOW_CHECK_S = 10.0
+_TRIM_S_MAX = 1.0
 
 
 class DiskChecks:
@@ -35,6 +35,7 @@ class DiskChecks:
         isolation: FailureIsolation,
         collector: GarbageCollector,
         mode: BookieMode,
+        request_checkpoint: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:
         self._settings = settings
@@ -47,29 +48,58 @@ class DiskChecks:
         self._policy = mode.policy
         self._storage = directories.disks.storage
         self._threads = directories.disks.threads
-        self._wanted = asyncio.Event()
+        self._journal_space = JournalSpace(
+            collector.policy, settings.journal_directories, journals, request_checkpoint
+        )
+        self._trimming: asyncio.Future[bool] | None = None
+        self._due = asyncio.Event()
+        self._wanted = asyncio.Event()  # the check in progress is outdated
         self._dirty_marked = False
 
     def request(self) -> None:
         """Check the disks now, and discard the result of a check in progress."""
         self._wanted.set()
+        self._due.set()
+
+    def request_after_current(self) -> None:
+        """Check the disks as soon as the check in progress has ended, because space was freed."""
+        self._due.set()
 
     async def run(self) -> None:
         """Check the disks until cancelled."""
         while True:
             self._mode.publish_soon()
-            self._collector.update_disk_usage(self._policy.usage)
+            self._collector.update_disks(self._policy.reports)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._policy.next_check_s):
-                    await self._wanted.wait()
-            self._wanted.clear()
-            if (reports := await self._check()) is None:
-                continue
-            self.apply(reports)
-            if self._policy.full_journals:
-                await run_in(self._storage.mark_thread, self.drop_journal_backups, on_cancel=Cancel.ABANDON)
+                    await self._due.wait()
+            await self.check()
             if not self._dirty_marked:
                 await self.mark_dirty()
+
+    async def check(self) -> None:
+        """Check the disks once. Journal backups are deleted before they can make the bookie read-only."""
+        self._due.clear()
+        self._wanted.clear()
+        if (reports := await self._check()) is None:
+            return
+        if short := self._adapt_journals(reports):
+            is_full = any(report.state is DirectoryState.FULL for report in reports)
+            if await self._trim_backups(short, waits=is_full) and (reports := await self._check()) is None:
+                return
+        self.apply(reports)
+
+    def _adapt_journals(self, reports: Sequence[DirectoryReport]) -> list[Journal]:
+        return self._journal_space.adapt(disks_by_path(self._collector.policy, reports))
+
+    async def _trim_backups(self, journals: Sequence[Journal], *, waits: bool) -> bool:
+        """Return whether backups were deleted while this `waits`, which it does only briefly."""
+        if self._trimming is None or self._trimming.done():
+            self._trimming = start_in(self._storage.mark_thread, trim_backups, journals)
+        trimming = self._trimming
+        if waits:
+            await running_time.wait([trimming], _TRIM_S_MAX)
+        return waits and trimming.done() and trimming.result()
 
     async def _check(self) -> Sequence[DirectoryReport] | None:
         """Return the reports, or None if the directories have changed meanwhile."""
@@ -90,14 +120,20 @@ class DiskChecks:
         if fatal is not None:
             self._fail(OSError(fatal))
 
-    def drop_journal_backups(self) -> None:
-        """Delete the backups of journalMaxBackups on full disks. Blocks, so it runs on `mark_thread`."""
-        for number in self._policy.full_journals:
-            currents = self._storage.online_directories
-            mark = read_last_marks(self._threads.fs, currents, number, len(self._journals))
-            with suppress(OSError):  # a failed disk is reported elsewhere
-                if dropped := self._journals[number].delete_before(mark, backups=False):
-                    log.warning("deleted %d old journal files because the disk is full", len(dropped))
+    async def make_space_for_journals(
+        self, reports: Sequence[DirectoryReport], marks: Sequence[LogMark]
+    ) -> None:
+        """Before the journals start, delete the backups for which there is no space."""
+        short = self._adapt_journals(reports)
+
+        def release() -> None:
+            for journal, mark in zip(self._journals, marks, strict=True):
+                if journal in short:
+                    with suppress(OSError):  # a failed disk is reported elsewhere
+                        journal.delete_before(mark)
+
+        if short:
+            await run_in(self._threads.control, release, on_cancel=Cancel.ABANDON)
 
     async def mark_dirty(self) -> None:
         """Create the DIRTY files. Until a later check succeeds with that, no entry may be added."""

@@ -30,7 +30,7 @@ import math
 import os
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -84,6 +84,7 @@ class DirectoryReport:
 
     `usage` ranges from 0 to 1. `reason` explains why the directory rejects adds, and is empty otherwise.
     `recovery_adds` is True if it has space for recovery adds, which even a full directory may accept.
+    `device` identifies its file system. `journal_bytes` is the size of a journal directory's files.
     """
 
     path: str
@@ -94,6 +95,8 @@ class DirectoryReport:
     reserve_bytes: int
     reason: str = ""
     recovery_adds: bool = True
+    device: int = 0
+    journal_bytes: int = 0
 
     @property
     def usage(self) -> float:
@@ -204,11 +207,13 @@ class DiskMonitor:
         if path in self._offline:
             return DirectoryReport(path, role, DirectoryState.OFFLINE, 0, 0, 0, recovery_adds=False)
         reserve = self._reserves.get(self._at_start[path], 0)
-        trouble = None
+        trouble, journal_bytes = None, 0
         try:
             trouble = self._run(self._missing, path)
             total, usable = self._run(self._measure_space, path)
             trouble = trouble or self._run(self._unusable, path)
+            if role is DirectoryRole.JOURNAL:
+                journal_bytes = self._run(_journal_bytes, path)
         except OSError as error:
             total, usable = 0, 0
             trouble = trouble or f"cannot be read: {error.strerror or error}"
@@ -219,7 +224,17 @@ class DiskMonitor:
             return DirectoryReport(
                 path, role, DirectoryState.FAILED, total, usable, reserve, reason, recovery_adds=False
             )
-        return DirectoryReport(path, role, DirectoryState.WRITABLE, total, usable, reserve)
+        device = (self._at_start[path] or (0,))[0]
+        return DirectoryReport(
+            path,
+            role,
+            DirectoryState.WRITABLE,
+            total,
+            usable,
+            reserve,
+            device=device,
+            journal_bytes=journal_bytes,
+        )
 
     def _run(self, check: Callable[[str], _Result], path: str) -> _Result:
         return check(path) if self._threads is None else self._threads.run(path, check, path)
@@ -257,10 +272,8 @@ class DiskMonitor:
         else:
             state = DirectoryState.WRITABLE
         recovery_adds = measured.usable_bytes > max(reserve, settings.high_priority_bytes_min)
-        return DirectoryReport(
-            measured.path, measured.role, state, measured.total_bytes, measured.usable_bytes, reserve, why,
-            recovery_adds=recovery_adds or measured.role is not DirectoryRole.LEDGERS,
-        )  # fmt: skip
+        recovery_adds = recovery_adds or measured.role is not DirectoryRole.LEDGERS
+        return replace(measured, state=state, reason=why, recovery_adds=recovery_adds)
 
     def _missing(self, path: str) -> str | None:
         if path not in self._gone:
@@ -322,6 +335,12 @@ def _identity(path: str) -> tuple[int, int] | None:
     except OSError:
         return None
     return found.st_dev, found.st_ino
+
+
+def _journal_bytes(path: str) -> int:
+    """Return the size of a journal directory's files, without the ledger directories that may share it."""
+    files = measure_files(os.path.join(path, "current"), lambda name: name.endswith(".txn"))
+    return sum(files.values())
 
 
 def _mib(size_bytes: float) -> str:

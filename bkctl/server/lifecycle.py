@@ -44,6 +44,7 @@ from bkctl.server.directories.manager import DirectoryManager
 from bkctl.server.directories.markers import ReplicaMarkers
 from bkctl.server.directories.threads import DirectoryThreads
 from bkctl.server.disk_checks import DiskChecks
+from bkctl.server.disk_monitor import DirectoryState
 from bkctl.server.disk_watchdog import DiskWatchdog
 from bkctl.server.environment import Environment, Port
 from bkctl.server.fd_limit import warn_if_limit_is_low
@@ -228,6 +229,9 @@ class BookieServer:
             persisted=replayed.marks,
             labels=labels,
         )
+        self.collector = assembly.new_collector(
+            context, self.bookie, self.deletions, self.checkpointer, labels, peers
+        )
         self._checkpoints = CheckpointSchedule(
             settings,
             self.checkpointer,
@@ -237,10 +241,7 @@ class BookieServer:
             labels=labels,
             identifier=self.identifier,
             mode=self.mode,
-        )
-
-        self.collector = assembly.new_collector(
-            context, self.bookie, self.deletions, self.checkpointer, labels, peers
+            delay_s=self.collector.flush_delay_s,
         )
         self.index_compaction = assembly.new_index_compaction(settings, storage)
         self.integrity = assembly.new_integrity_check(context, self.bookie, peers, self.flush)
@@ -254,6 +255,7 @@ class BookieServer:
             isolation=self.isolation,
             collector=self.collector,
             mode=self.mode,
+            request_checkpoint=checkpoint_wanted.set,
             fail=tasks.fail,
         )
         self.directory_manager = DirectoryManager(
@@ -268,6 +270,7 @@ class BookieServer:
             flush=self.flush,
             spawn=tasks.spawn,
         )
+        self.collector.on_freed.append(self.disk_checks.request_after_current)
         self._follow_directories()
 
     async def flush(self) -> None:
@@ -332,11 +335,14 @@ class BookieServer:
         """Run the last phase of `start_bookie`, which ends with the registration."""
         context = self._context
         self.disk_checks.apply(replayed.reports)
+        await self.disk_checks.make_space_for_journals(replayed.reports, replayed.marks)
         await context.run_step(self._start_journals, disks)
         await disks.preboot.finish_replay()
         await self.directories.record_replayed_fences()
         context.tasks.spawn(self.isolation.watch())
         await self._checkpoints.take_first()
+        if any(report.state is DirectoryState.FULL for report in replayed.reports):
+            await self.disk_checks.check()  # the replayed journal files may have been the cause
         await context.store.migration.wait_until_writable(f"bookie {context.bookie_id}")  # a replay is slow
         await self.guard.resume()
         await disks.stale_ledgers.retain_reused(self.guard, self.retained)
@@ -358,7 +364,6 @@ class BookieServer:
             await self._component.serving(True)
 
     def _start_journals(self, disks: OpenDisks) -> None:
-        self.disk_checks.drop_journal_backups()
         fs = self._context.environment.fs
         for number, journal in enumerate(self.journals):
             time_ms = now_ms()
@@ -386,6 +391,7 @@ class BookieServer:
         spawn(self.labels.run(self.guard, lambda: sum(journal.written for journal in self.journals)))
         spawn(self.identifier.run())
         exits.push_async_callback(self.collector.close)
+        self.collector.update_disks(self.mode.policy.reports)
         spawn(self.collector.run())
         exits.push_async_callback(self.index_compaction.close)
         if settings.index_compaction_interval_s > 0:

@@ -1,18 +1,18 @@
-"""Measures the space that a bookie's own files take on a disk that it shares (`bkctl.sharedDisk`)."""
+"""Measures the space that a bookie's own files take."""
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 FileSizes = dict[tuple[int, int], int]
 """The sizes of files, by device and inode."""
 
 
-def measure_files(directory: str) -> FileSizes:
+def measure_files(directory: str, is_counted: Callable[[str], bool] = lambda _name: True) -> FileSizes:
     """Return the sizes of the files below a directory, without following symbolic links. Blocks."""
     sizes = {}
     for parent, _, names in os.walk(directory):
-        for name in names:
+        for name in filter(is_counted, names):
             with suppress(FileNotFoundError):  # the bookie has just deleted it
                 status = os.lstat(os.path.join(parent, name))
                 sizes[status.st_dev, status.st_ino] = status.st_size

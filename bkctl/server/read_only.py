@@ -37,8 +37,7 @@ def journal_key(number: int) -> str:
 class ReadOnlyPolicy:
     """Maintains the reasons for being read-only. Used on the event loop.
 
-    `reasons` is empty while the bookie is writable. `reports` has the results of the last disk check, and
-    `full_journals` lists the numbers of the journals whose disk is full.
+    `reasons` is empty while the bookie is writable. `reports` has the results of the last disk check.
     """
 
     def __init__(self, settings: BookieSettings) -> None:
@@ -47,7 +46,6 @@ class ReadOnlyPolicy:
         self._by_subject: dict[str, str] = {}  # subject -> its current reason
         self._severe: set[str] = set()  # subjects that also rule out recovery adds
         self.reports: Sequence[DirectoryReport] = ()
-        self.full_journals: list[int] = []
 
     @property
     def recovery_adds(self) -> bool:
@@ -59,20 +57,18 @@ class ReadOnlyPolicy:
         return [report for report in self.reports if report.state is not DirectoryState.OFFLINE]
 
     @property
-    def usage(self) -> list[float]:
-        """The usage of each ledger directory or of its index directory, whichever is fuller, from 0 to 1."""
-        by_path = {report.path: report.usage for report in self._measured}
-        ledgers = self._settings.ledger_directories
-        pairs = zip(ledgers, self._settings.index_directories or ledgers, strict=True)
-        return [max(by_path.get(path, 0.0) for path in pair) for pair in pairs]
-
-    @property
     def next_check_s(self) -> float:
         """The delay until the next disk check."""
-        headroom = min((report.usable_bytes - report.reserve_bytes for report in self._measured), default=0)
+        headroom = min(map(self._bytes_until_next_limit, self._measured), default=0)
         return min(
             self._settings.disk_check_interval_ms / 1000, max(_INTERVAL_S_MIN, headroom / _BYTES_PER_S_MAX)
         )
+
+    def _bytes_until_next_limit(self, report: DirectoryReport) -> float:
+        floor_bytes: float = report.reserve_bytes
+        if report.accepts_adds and report.role is not DirectoryRole.JOURNAL:
+            floor_bytes = max(floor_bytes, (1 - self._settings.disk_usage_max) * report.total_bytes)
+        return report.usable_bytes - floor_bytes
 
     def set_reason(self, subject: str, reason: str | None, *, severe: bool = True) -> bool:
         """Set the read-only reason for `subject`, or clear it with None.
@@ -94,10 +90,6 @@ class ReadOnlyPolicy:
         """Apply the disk monitor's reports. Return a reason if the bookie must stop, and otherwise None."""
         self.reports = reports
         ledgers = [report for report in reports if report.role is DirectoryRole.LEDGERS]
-        journals = [report for report in reports if report.role is DirectoryRole.JOURNAL]
-        self.full_journals = [
-            number for number, report in enumerate(journals) if report.state is DirectoryState.FULL
-        ]
         any_counts = self._settings.read_only_on_any_disk_full or not any(r.accepts_adds for r in ledgers)
         for report in reports:
             failed = report.state is DirectoryState.FAILED

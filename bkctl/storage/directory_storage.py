@@ -46,6 +46,7 @@ from bkctl.storage.flush_throttle import FlushThrottle
 from bkctl.storage.fs import Fs, NativeFs
 from bkctl.storage.index import LedgersIndex, LocationsIndex
 from bkctl.storage.journal.entry_logs import JournalLogs
+from bkctl.storage.ledger_bytes import LedgerBytes
 from bkctl.storage.ledger_descriptor import Descriptor
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_states import LedgerChanges, LedgerStates
@@ -612,6 +613,15 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             self._writer.end_log(self.ledgers)
         open_ids = self.journal_logs.log_ids if self.journal_logs else ()
         return [log_id for log_id in self._writer.closed_ids() if log_id not in open_ids]
+
+    def open_ledger_bytes(self) -> list[LedgerBytes]:
+        """Return a snapshot of the ledgers in each log that still receives entries (storage thread)."""
+        in_journals = self.journal_logs.open_ledger_bytes() if self.journal_logs else []
+        return [*self._writer.open_ledger_bytes(), *in_journals]
+
+    def limit_logs(self, size_bytes_max: int) -> None:
+        """Set the size at which the current entry log is rolled (any thread)."""
+        self._writer.log_bytes_max = size_bytes_max
 
     def allocate_log_id(self) -> int:
         """Allocate an id for a compaction's output log (storage thread). Raises OSError."""

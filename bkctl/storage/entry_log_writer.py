@@ -41,7 +41,8 @@ _PIECE_BYTES_MIN = 4096  # shorter buffers are coalesced: each one costs the ker
 class EntryLogWriter:
     """Appends records to the current entry log. Only the directory's storage thread may use it.
 
-    It never appends to a log from an earlier run, because a crash may have left garbage at its end.
+    Any thread may change `log_bytes_max`. The writer never appends to a log from an earlier run, because a
+    crash may have left garbage at its end.
     """
 
     def __init__(self, directory: Path, fs: Fs, *, log_bytes_max: int) -> None:
@@ -49,7 +50,7 @@ class EntryLogWriter:
         assert 0 < log_bytes_max <= SIZE_BYTES_MAX, log_bytes_max
         self._directory = directory
         self._fs = fs
-        self._log_bytes_max = log_bytes_max
+        self.log_bytes_max = log_bytes_max
         self._next_id = _first_id(directory, fs)
         self._noted_id = False
         self._log: _NewLog | None = None
@@ -78,7 +79,7 @@ class EntryLogWriter:
             while first < len(keys):
                 log = self._log_for(int(sizes[first]))
                 ends = log.position + np.cumsum(sizes[first:])
-                count = max(1, int(np.searchsorted(ends, self._log_bytes_max, side="right")))
+                count = max(1, int(np.searchsorted(ends, self.log_bytes_max, side="right")))
                 end = first + count
                 locations[first:end] = ends[:count] - sizes[first:end]
                 locations[first:end] += fmt.pack_location(log.log_id, fmt.SIZE_BYTES)
@@ -148,6 +149,10 @@ class EntryLogWriter:
         finally:
             self.close()
 
+    def open_ledger_bytes(self) -> list[LedgerBytes]:
+        """Return a snapshot of the ledgers in the current log, if there is one."""
+        return [] if self._log is None else [self._log.ledger_bytes.copy()]
+
     def closed_ids(self) -> list[int]:
         """Return the ids of the logs that receive no more entries, ascending. Raises OSError."""
         open_ids = {log.log_id for log in self._unforced}
@@ -192,7 +197,7 @@ class EntryLogWriter:
     def _log_for(self, size: int) -> "_NewLog":
         """Return the log for a record of `size` bytes, rolling if needed. An empty log accepts any size."""
         log = self._log
-        if log and log.position > fmt.FIRST_POSITION and log.position + size > self._log_bytes_max:
+        if log and log.position > fmt.FIRST_POSITION and log.position + size > self.log_bytes_max:
             seal(self._fs, log.fd, log.position, log.ledger_bytes)
             log = None
         if log is None:

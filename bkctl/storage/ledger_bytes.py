@@ -21,9 +21,11 @@ class LedgerBytes(Mapping[int, int]):
         self._known: Counts = np.empty(0, np.int64), np.empty(0, np.int64)
         self._new: list[Counts] = []
         self._new_count = 0
+        self.total = 0
 
     def add(self, keys: Sequence[bytes], sizes: NDArray[np.int64]) -> None:
         """Count records of these sizes. Their entry `keys` must be in ascending order."""
+        self.total += int(sizes.sum())
         if keys and keys[0][:LEDGER_KEY_BYTES] == keys[-1][:LEDGER_KEY_BYTES]:  # a single writer
             keys, sizes = keys[:1], sizes.sum(keepdims=True)
         joined = b"".join([b"".join(keys[at : at + _AT_ONCE]) for at in range(0, len(keys), _AT_ONCE)])
@@ -40,9 +42,12 @@ class LedgerBytes(Mapping[int, int]):
             self._known, self._new, self._new_count = _summed(ledger_ids[order], sizes[order]), [], 0
         return self._known
 
-    @property
-    def total(self) -> int:
-        return int(self._counts()[1].sum())
+    def copy(self) -> "LedgerBytes":
+        """Return a snapshot that another thread may read."""
+        snapshot = LedgerBytes()
+        snapshot._known = self._counts()  # these arrays are never changed in place
+        snapshot.total = self.total
+        return snapshot
 
     def __len__(self) -> int:
         return len(self._counts()[0])

@@ -6,7 +6,6 @@ real code, and everything that was durable must be there (B5).
 
 import asyncio
 import errno
-import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +16,7 @@ from bkctl.formats import journal as journal_format
 from bkctl.formats.entry import HEADER
 from bkctl.server.integrity.preboot_check import LossAction, apply_loss_action
 from bkctl.storage.checkpoint import Checkpointer
-from bkctl.storage.gc.directory import CompactionRateLimiter, CompactionThreshold, DirectoryCollector
+from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.journal.files import read_last_marks, replay
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
@@ -32,6 +31,7 @@ from tests.sim.disk import (
 )
 from tests.sim.storage_node import InlineExecutor, SteppedJournal
 from tests.sim.world import MS
+from tests.support.collection import compact_all, delete_dead
 
 _JOURNAL_DIRECTORY = Path("/journal/current")
 _LEDGERS = "/ledgers"
@@ -326,14 +326,12 @@ class DiskBookieNode(BookieNode):
             directory,
             open_metadata=lambda: SimEntryLogMetadataIndex(self.disk, current / "metadata-cache"),  # type: ignore[arg-type,return-value]
             is_cleared=lambda _: True,  # this index is always the directory's own
-            limiter=CompactionRateLimiter(0, by_bytes=False, stopped=threading.Event()),
-            log_bytes_max=_ENTRY_LOG_BYTES_MAX,
         )
         try:
             collector.refresh(closed)
-            for _log_id in collector.delete_dead():
+            for _size_bytes in delete_dead(collector):
                 self.world.covered["entry log deleted"] += 1
-            for _done in collector.compact(CompactionThreshold(_ALIVE_MAX)):
+            for _done in compact_all(collector, _ALIVE_MAX, _ENTRY_LOG_BYTES_MAX):
                 self.world.covered["entry log compacted"] += 1
         except OSError:  # the next run retries
             self.world.covered["collection fails"] += 1

@@ -5,7 +5,6 @@ every run is deterministic.
 """
 
 import asyncio
-import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
@@ -19,7 +18,7 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.requests.missing_entry import missing_entry_error
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.fs import SyncFailedError
-from bkctl.storage.gc.directory import CompactionRateLimiter, CompactionThreshold, DirectoryCollector
+from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.journal.files import journal_ids, read_last_marks, replay
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.journal.writer import Journal
@@ -31,6 +30,7 @@ from tests.sim.disk import (
     SimLedgersIndex,
     SimLocationsIndex,
 )
+from tests.support.collection import compact_all, delete_dead
 from tests.support.embedded_bookie import WITHOUT_HISTORY
 
 KEY = bytes(range(20))
@@ -252,16 +252,14 @@ class StorageNode:
                     self.disk, current / "metadata-cache"
                 ),
                 is_cleared=lambda _: True,  # this index is always the directory's own
-                limiter=CompactionRateLimiter(0, by_bytes=False, stopped=threading.Event()),
-                log_bytes_max=4096,
             )
             closed = directory.closed_log_ids(end_newest=end_newest)
             assert closed is not None
             collector.refresh(closed)
             assert collector.usage is not None
             assert not collector.usage.damaged
-            list(collector.delete_dead())
-            for done in collector.compact(CompactionThreshold(ratio)):
+            delete_dead(collector)
+            for done in compact_all(collector, ratio, 4096):
                 assert not done.damaged
 
     # -- contents ----------------------------------------------------------------------------------

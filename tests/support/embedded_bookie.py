@@ -37,26 +37,27 @@ WITHOUT_HISTORY = {
 """The callbacks of a `Bookie` that has neither a store history nor a directory that can go offline."""
 
 
-def settings_for(directory: Path, conf: Path | None = None, **overrides: str) -> BookieSettings:
-    return load_bookie_settings(
-        conf,
-        {
-            "bookieId": "bookie-1",
-            "bookiePort": "0",
-            "advertisedAddress": "127.0.0.1",
-            "allowLoopback": "true",
-            "journalDirectories": str(directory / "journal"),
-            "ledgerDirectories": str(directory / "ledgers"),
-            "journalPreAllocSizeMB": "1",
-            "dbStorage_writeCacheMaxSizeMb": "16",
-            "diskUsageThreshold": "0.999",
-            "diskUsageWarnThreshold": "0.999",
-            "flushInterval": "600000",  # only explicit flushes, however slow the test is
-            "bkctl.reserveFileBytes": "0",
-            "bkctl.checkFirstAdds": "false",  # protocol tests create no ledger metadata
-            **overrides,
-        },
-    )
+def settings_for(directory: Path, conf: Path | None = None, **overrides: str | None) -> BookieSettings:
+    """Return the settings of a test's bookie. None restores the product's default for a key."""
+    values = {
+        "bookieId": "bookie-1",
+        "bookiePort": "0",
+        "advertisedAddress": "127.0.0.1",
+        "allowLoopback": "true",
+        "journalDirectories": str(directory / "journal"),
+        "ledgerDirectories": str(directory / "ledgers"),
+        "journalPreAllocSizeMB": "1",
+        "dbStorage_writeCacheMaxSizeMb": "16",
+        "diskUsageThreshold": "0.999",
+        "diskUsageWarnThreshold": "0.999",
+        "flushInterval": "600000",  # only explicit flushes, however slow the test is
+        "bkctl.reserveFileBytes": "0",
+        # Protocol tests create no ledger metadata, so a full disk must not cause an early collection.
+        "bkctl.checkFirstAdds": "false",
+        "gcWaitTime": "600000",
+        **overrides,
+    }
+    return load_bookie_settings(conf, {key: value for key, value in values.items() if value is not None})
 
 
 def peers_of(store: MetadataStore) -> ClientPeers:
@@ -76,7 +77,7 @@ async def running_bookie(
     metadata: MemoryStore | None = None,
     fs: Fs | None = None,
     peers: Callable[[MetadataStore], ListingPeers] | None = None,
-    **overrides: str,
+    **overrides: str | None,
 ) -> AsyncIterator[BookieServer]:
     """Yield a running bookie, and shut it down afterwards unless the test has done so."""
     store = await metadata_store(metadata or MemoryStore())

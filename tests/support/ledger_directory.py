@@ -1,6 +1,5 @@
 """A small ledger directory with its garbage collector."""
 
-import threading
 from pathlib import Path
 
 from bkctl.formats import entry_log as fmt
@@ -9,9 +8,10 @@ from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import OsFs
 from bkctl.storage.gc.compaction import CompactionResult
-from bkctl.storage.gc.directory import CompactionRateLimiter, CompactionThreshold, DirectoryCollector
+from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.index import EntryLogMetadataIndex
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
+from tests.support.collection import compact_all, delete_dead
 
 KEY = b"k" * 20
 KIB = 1024
@@ -35,15 +35,13 @@ class Disk:
         )
         self.storage.open()
         self.directory: DirectoryStorage = self.storage.directories[0]
-        self.stopped = threading.Event()
+        self.log_bytes = log_bytes
         self.collector = DirectoryCollector(
             self.current,
             self.fs,
             self.directory,
             open_metadata=lambda: EntryLogMetadataIndex.open(self.current / "metadata-cache"),
             is_cleared=lambda _: True,  # this index is always the directory's own
-            limiter=CompactionRateLimiter(0, by_bytes=False, stopped=self.stopped),
-            log_bytes_max=log_bytes,
         )
 
     def add(self, ledger_id: int, *entry_ids: int, mark: int = 0) -> None:
@@ -67,10 +65,14 @@ class Disk:
         assert closed is not None
         self.collector.refresh(closed)
 
-    def compact(self, ratio: float = 0.9, log_bytes: int = 0) -> list[CompactionResult]:
+    def compact(self, ratio: float = 0.9, **settings) -> list[CompactionResult]:
         self.refresh()
-        list(self.collector.delete_dead())
-        return list(self.collector.compact(CompactionThreshold(ratio, log_bytes=log_bytes)))
+        delete_dead(self.collector)
+        return self.compact_only(ratio, **settings)
+
+    def compact_only(self, ratio: float = 0.9, **settings) -> list[CompactionResult]:
+        usable_bytes = self.fs.usable_bytes(self.current)
+        return compact_all(self.collector, ratio, self.log_bytes, usable_bytes, **settings)
 
     def read(self, ledger_id: int, entry_id: int) -> bytes | Exception | None:
         cached = self.directory.cached_entry(ledger_id, entry_id)

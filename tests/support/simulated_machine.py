@@ -8,20 +8,17 @@ between threads or of RocksDB's files needs a real machine.
 
 import asyncio
 import os
-import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.server import bookie
 from bkctl.server.environment import Environment
-from bkctl.server.gc import collector
 from bkctl.server.statistics import BookieStatistics
 from bkctl.storage.disk_executor import offline_error
 from bkctl.storage.index import database
@@ -41,21 +38,11 @@ def simulated_machine() -> Iterator[asyncio.Runner]:
         patch.object(embedded_bookie, "Environment", SimulatedEnvironment),
         patch.object(database, "_new_engine", lambda path, *_options: FileEngine(path)),
         patch.multiple(os, fsync=os.fstat, fdatasync=os.fstat),  # a closed file still fails
-        # These two would otherwise keep the real clock.
+        # This would otherwise keep the real clock.
         patch.object(bookie, "BookieStatistics", partial(BookieStatistics, now_ns=time.monotonic_ns)),
-        patch.object(collector, "threading", SimpleNamespace(Event=_Event)),
         asyncio.Runner(loop_factory=lambda: loop) as runner,
     ):
         yield runner
-
-
-class _Event(threading.Event):
-    """Lets a throttled compaction wait in virtual time."""
-
-    def wait(self, timeout: float) -> bool:
-        if not self.is_set():
-            asyncio.get_running_loop().block(timeout)
-        return self.is_set()
 
 
 class _Pool(InlineExecutor):

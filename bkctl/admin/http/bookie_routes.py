@@ -15,8 +15,9 @@ from bkctl.admin.http.responses import Handler, json_response, not_serving, read
 from bkctl.errors import RefusedError
 from bkctl.runtime.tasks import cancel
 from bkctl.server.component import BookieView
-from bkctl.server.gc.collector import CompactionType, GcPhase, GcStatus
 from bkctl.server.gc.index_compaction import IndexCompaction
+from bkctl.server.gc.policy import CompactionType
+from bkctl.server.gc.status import GcPhase, GcStatus
 
 
 class BookieRoutes:

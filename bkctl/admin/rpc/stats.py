@@ -18,7 +18,8 @@ from bkctl.runtime.histogram import Histogram
 from bkctl.server.component import BookieView, RunningBookie
 from bkctl.server.directories.directory_set import DirectoryStatus
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
-from bkctl.server.gc.collector import CompactionType, GcStatus
+from bkctl.server.gc.policy import CompactionType
+from bkctl.server.gc.status import GcStatus
 from bkctl.server.statistics import OperationStatistics
 from bkctl.storage.journal.statistics import JournalStatistics
 from bkctl.storage.journal.writer import Journal

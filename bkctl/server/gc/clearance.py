@@ -14,6 +14,7 @@ Clearances are not stored, because a ledger id can be reused, and the next start
 Source: none. Upstream trusts the index.
 """
 
+import threading
 from array import array
 from bisect import bisect_left
 
@@ -33,30 +34,35 @@ _REMEMBERED_MAX = 1 << 20  # 8 MiB; a forgotten ledger is only looked up again
 
 
 class ClearedLedgers:
-    """The cleared ledgers of one directory. One thread at a time may use it."""
+    """The cleared ledgers of one directory. The event loop adds to it, and the GC thread does the rest."""
 
     def __init__(self) -> None:
         self._ascending = array("q")
         self._added = array("q")
+        self._lock = threading.Lock()  # for `_added`
 
     def add(self, ledger_id: int) -> None:
-        self._added.append(ledger_id)
+        with self._lock:
+            self._added.append(ledger_id)
 
     def update(self, ledger_ids: NDArray[np.int64]) -> None:
-        self._added.frombytes(ledger_ids.tobytes())
+        with self._lock:
+            self._added.frombytes(ledger_ids.tobytes())
 
     def __contains__(self, ledger_id: int) -> bool:
-        """Return whether the ledger is cleared. The first call after `add` is too slow for the event loop."""
+        """Return whether the ledger is cleared."""
         if self._added:
-            self._ascending = array("q", ascending_ids(self._ascending, self._added).tobytes())
-            self._added = array("q")
+            with self._lock:
+                added, self._added = self._added, array("q")
+            self._ascending = array("q", ascending_ids(self._ascending, added).tobytes())
         position = bisect_left(self._ascending, ledger_id)
         return position < len(self._ascending) and self._ascending[position] == ledger_id
 
     def trim(self) -> None:
         """Forget all ledgers if there are too many."""
         if len(self._ascending) + len(self._added) > _REMEMBERED_MAX:
-            self._ascending, self._added = array("q"), array("q")
+            with self._lock:
+                self._ascending, self._added = array("q"), array("q")
 
 
 class ClearanceCheck:

@@ -10,9 +10,10 @@ In case of doubt, nothing is garbage. Invariants:
    exist, the listing was incomplete, and the pass is aborted.
 4. A ledger that has moved to other bookies is garbage only if they have its entries (see `replica_check`),
    and neither its metadata nor its replication lock changed during that verification.
-5. Before the final metadata check, a ledger is added to `pending_deletion`. A later request for its entry
-   list removes it from that set, and the ledger is kept. A client that restores metadata and then queries the
-   bookies therefore never receives a list of entries that are deleted a moment later.
+5. Before the final metadata check, a ledger is added to `pending_deletion` or `pending_hand_off`. A later
+   request for its entry list removes it from both sets, and the ledger is kept. A client that restores
+   metadata and then queries the bookies therefore never receives a list of entries that are deleted a moment
+   later. The sets are separate because the searches for both kinds of garbage run concurrently.
 6. Each deletion is first recorded durably, so that the bookie does not deny the ledger's entries to a
    recovery if the metadata is rolled back.
 
@@ -21,7 +22,7 @@ Source: upstream ScanAndCompareGarbageCollector, which trusts the listing unless
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
+from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 
@@ -98,7 +99,10 @@ class GcRateLimits:
 
 
 class GarbageLedgerFinder:
-    """Finds garbage ledgers without deleting them. Every coroutine may raise MetadataStoreError."""
+    """Finds garbage ledgers without deleting them. Every coroutine may raise MetadataStoreError.
+
+    `moved_obstacle` is why the last verification has kept a moved replica, or "".
+    """
 
     def __init__(
         self,
@@ -107,10 +111,9 @@ class GarbageLedgerFinder:
         rate: GcRateLimits,
         peers: ListingPeers | None,
         pending_deletion: set[int],
+        pending_hand_off: set[int],
     ) -> None:
-        """Without `peers`, over-replicated ledgers are never reported. `pending_deletion` is the bookie's
-        set.
-        """
+        """Without `peers`, over-replicated ledgers are never reported. Both sets are the bookie's."""
         self._deletions = deletions
         self._guard = deletions.guard
         self._store = self._guard.store
@@ -118,6 +121,8 @@ class GarbageLedgerFinder:
         self._storage = storage
         self._peers = peers
         self._pending_deletion = pending_deletion
+        self._pending_hand_off = pending_hand_off
+        self.moved_obstacle = ""
         self._rate = rate
         self._reads = RateLimiter(rate.reads_per_second)
         self._store_is_trusted = False  # by the last listing
@@ -133,16 +138,11 @@ class GarbageLedgerFinder:
             CorruptDataError: The listing is unreliable.
             RefusedError: There is garbage, but the settings do not allow deletions with this store.
         """
-        self._store_is_trusted = False
-        await self._guard.verify()
-        await create_missing_parents(self._store.tree, self._store.root)
-        handed_off = self._guard.history.handed_off  # their record is dropped once their metadata is deleted
-        plan = GarbagePlan(ascending_ids(local, handed_off) if handed_off.size else local)
-        listed = 0
-        async for ledger_ids in self._store.ledgers.ranges():
-            listed += len(ledger_ids)
-            plan.add_range(ledger_ids)
-        await self._guard.verify()
+        try:
+            plan, listed = await self._list(local)
+        except BaseException:
+            self._store_is_trusted = False
+            raise
         self._store_is_trusted = listed > 0 or self._guard.instance_id is not None
         if local.size and not self._store_is_trusted:
             raise MetadataLostError(
@@ -153,7 +153,7 @@ class GarbageLedgerFinder:
             return
         await self._deletions.record_deleted(garbage, local)
         for group in self._groups(garbage):
-            self._condemn(group)
+            _replace_content(self._pending_deletion, group)
             # A lagging server may miss a ledger that was just restored.
             await self._store.tree.sync(self._store.root)
             for ledger_id, exists in zip(group, await asyncio.gather(*map(self._exists, group)), strict=True):
@@ -164,6 +164,19 @@ class GarbageLedgerFinder:
             await self._guard.verify()
             yield group
         await self._deletions.forget_handed_off(garbage)
+
+    async def _list(self, local: NDArray[np.int64]) -> tuple[GarbagePlan, int]:
+        """Compare the local ledgers with a listing of the store. Also return the length of that listing."""
+        await self._guard.verify()
+        await create_missing_parents(self._store.tree, self._store.root)
+        handed_off = self._guard.history.handed_off  # their record is dropped once their metadata is deleted
+        plan = GarbagePlan(ascending_ids(local, handed_off) if handed_off.size else local)
+        listed = 0
+        async for ledger_ids in self._store.ledgers.ranges():
+            listed += len(ledger_ids)
+            plan.add_range(ledger_ids)
+        await self._guard.verify()
+        return plan, listed
 
     async def clear(self, ledger_ids: NDArray[np.int64]) -> tuple[NDArray[np.int64], str]:
         """Return the ledgers whose unindexed records are garbage, and why others are not; see `clearance`."""
@@ -197,36 +210,44 @@ class GarbageLedgerFinder:
         if returned:
             await self._deletions.forget_handed_off(np.array(returned, np.int64))
 
-    async def over_replicated(self, local: NDArray[np.int64]) -> AsyncGenerator[LedgerId, None]:
-        """Yield the closed ledgers of `local` that other bookies have been verified to hold instead.
-
-        Delete each one that is still pending deletion, before asking for the next one: until then it is
-        locked for replication. A ledger that another process has locked is skipped.
-        """
+    async def find_moved(self, local: NDArray[np.int64]) -> dict[LedgerId, int]:
+        """Return the length of each closed ledger of `local` whose metadata does not name this bookie."""
+        lengths: dict[LedgerId, int] = {}
         if self._peers is None or not self._deletions.may_delete:
-            return
+            return lengths
         await self._guard.verify()
-        check = ReplicaCheck(self._storage, self._peers, self._rate.replica_bytes_per_s)
-        obstacles: dict[LedgerId, str] = {}
         for group in self._groups(local):
             found = await asyncio.gather(*map(self._elsewhere, group))
-            for batch in _batches(group, found):
+            lengths |= {i: each.value.length for i, each in zip(group, found, strict=True) if each}
+        return lengths
+
+    async def over_replicated(self, moved: Mapping[LedgerId, int]) -> AsyncGenerator[LedgerId, None]:
+        """Yield the ledgers from `find_moved` that other bookies have been verified to hold instead.
+
+        Delete each one that is still pending hand-off, before asking for the next one: until then it is
+        locked for replication. A ledger that another process has locked is skipped.
+        """
+        obstacles: dict[LedgerId, str] = {}
+        if self._peers is not None:
+            check = ReplicaCheck(self._storage, self._peers, self._rate.replica_bytes_per_s)
+            for batch in _batches(moved, min(self._rate.reads_at_once, _READS_BEGUN_MAX)):
                 async with aclosing(self._verified(batch, check, obstacles)) as verified:
                     async for ledger_id in verified:
                         yield ledger_id
+        self.moved_obstacle = next((f"ledger {i}: {reason}" for i, reason in obstacles.items()), "")
         if obstacles:
             log.warning(
                 "%d over-replicated ledgers are kept because their other replicas could not be verified, for"
-                " example ledger %d: %s",
+                " example %s",
                 len(obstacles),
-                *next(iter(obstacles.items())),
+                self.moved_obstacle,
             )
 
     async def _verified(
         self, ledger_ids: list[LedgerId], check: ReplicaCheck, obstacles: dict[LedgerId, str]
     ) -> AsyncGenerator[LedgerId, None]:
         """Lock, verify and record `ledger_ids`, and yield those that may be deleted."""
-        self._condemn(ledger_ids)
+        _replace_content(self._pending_hand_off, ledger_ids)
         verified: dict[LedgerId, Versioned[LedgerMetadata]] = {}
         async with AsyncExitStack() as locks:
             for ledger_id in ledger_ids:
@@ -281,11 +302,6 @@ class GarbageLedgerFinder:
         for first in range(0, len(ledger_ids), size):
             yield ledger_ids[first : first + size].tolist()
 
-    def _condemn(self, ledger_ids: Collection[LedgerId]) -> None:
-        """Replace the set of ledgers that are pending deletion."""
-        self._pending_deletion.clear()
-        self._pending_deletion.update(ledger_ids)
-
     async def _exists(self, ledger_id: LedgerId) -> bool:
         """Return whether the ledger exists. A failed read would leave reference cycles, so none is made."""
         await self._reads.acquire()
@@ -317,19 +333,20 @@ class GarbageLedgerFinder:
             log.debug("the replication lock of ledger %d was gone", ledger_id)
 
 
-def _batches(
-    ledger_ids: list[LedgerId], found: list[Versioned[LedgerMetadata] | None]
-) -> Iterator[list[LedgerId]]:
-    """Batch the ledgers that have metadata in `found`, so that no lock is held long for other ledgers."""
+def _replace_content(pending: set[int], ledger_ids: Collection[LedgerId]) -> None:
+    pending.clear()
+    pending.update(ledger_ids)
+
+
+def _batches(lengths: Mapping[LedgerId, int], count_max: int) -> Iterator[list[LedgerId]]:
+    """Batch the ledgers, so that no lock is held long for other ledgers."""
     batch: list[LedgerId] = []
     size_bytes = 0
-    for ledger_id, metadata in zip(ledger_ids, found, strict=True):
-        if metadata is None:
-            continue
-        if batch and size_bytes + metadata.value.length > _LOCKED_BYTES_MAX:
+    for ledger_id, length in lengths.items():
+        if batch and (size_bytes + length > _LOCKED_BYTES_MAX or len(batch) == count_max):
             yield batch
             batch, size_bytes = [], 0
         batch.append(ledger_id)
-        size_bytes += metadata.value.length
+        size_bytes += length
     if batch:
         yield batch

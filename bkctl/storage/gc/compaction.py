@@ -25,6 +25,9 @@ Invariants:
    before the index relies on the new log, and before a deletion relies on the index. Its caller commits the
    labels at these points; see `server.directories.labels`.
 
+A compaction is a generator that yields after each batch. Its caller can therefore throttle it without
+blocking a thread, and collect other logs in between. Any ledger may be deleted meanwhile.
+
 Several sources are merged into one log, so that small files do not accumulate over the years. All ids in file
 names are hexadecimal. (Upstream's recovery parses one of them as decimal, and then misses its log.)
 
@@ -43,7 +46,7 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import filterfalse
 from pathlib import Path
-from typing import ParamSpec, Protocol, TypeVar
+from typing import NamedTuple, ParamSpec, TypeVar
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
@@ -84,15 +87,16 @@ _COMPACTING = re.compile(r"[0-9a-f]{1,8}\.log\.compacting")
 _Given = ParamSpec("_Given")
 _Result = TypeVar("_Result")
 
-Steps = Generator[None, None, _Result]
-"""Work that yields wherever the labels must be committed, and then returns its result."""
+
+class Copied(NamedTuple):
+    """What one batch has copied. That is nothing if it has only read entries or updated the index."""
+
+    entries: int = 0
+    size_bytes: int = 0
 
 
-class CompactionThrottle(Protocol):
-    """Limits the rate of a compaction, and can abort it."""
-
-    def spend(self, entries: int, size_bytes: int) -> None:
-        """Wait until this much may be copied. To abort the compaction, raise an exception."""
+Steps = Generator[Copied | None, None, _Result]
+"""Work that yields after each batch, and yields None wherever the labels must be committed."""
 
 
 @dataclass(slots=True)
@@ -108,7 +112,11 @@ class CompactionResult:
 
 
 class Compactor:
-    """Compacts the entry logs of one directory, one compaction at a time, on the GC thread."""
+    """Compacts the entry logs of one directory, on the GC thread.
+
+    `check` is called between the batches of searches that do not yield, and may raise to abort them.
+    `outputs` holds the ids of the new logs of unfinished compactions.
+    """
 
     def __init__(
         self,
@@ -116,7 +124,7 @@ class Compactor:
         fs: Fs,
         storage: DirectoryStorage,
         usage: EntryLogUsage,
-        throttle: CompactionThrottle,
+        check: Callable[[], None],
         unindexed: UnindexedRecords,
         *,
         separate_index: bool,
@@ -127,10 +135,11 @@ class Compactor:
         self._fs = fs
         self._storage = storage
         self._usage = usage
-        self._throttle = throttle
+        self._check = check
+        self.outputs: set[int] = set()
 
     def recover(self) -> None:
-        """Finish or discard compactions that a crash or pause interrupted.
+        """Finish or discard compactions that a crash or pause interrupted. None may be running.
 
         Raises OSError, CorruptDataError.
         """
@@ -145,14 +154,16 @@ class Compactor:
             if not self._fs.exists(path):
                 self._link_or_rename(self._directory / fmt.compacted_name(log_id, source_ids[0]), path)
             self._fs.fsync_dir(self._directory)
-            self._move(log_id, source_ids, self._readable_slices(log_id))
+            for _ in self._move(log_id, source_ids, self._readable_slices(log_id)):
+                self._check()
+            self._on_storage_thread(self._storage.sync_locations)
             self._unlink_markers(log_id, source_ids)
             # The sources are kept. The next compaction deletes them if they have no live entries.
 
     def compact(self, source_ids: Sequence[int]) -> Steps[CompactionResult]:
         """Copy the live entries of these closed logs to a new log, and delete the sources.
 
-        An exception from the throttle aborts the compaction and is propagated.
+        Closing the generator aborts the compaction, and so does an exception from `check`.
 
         Raises:
             OSError: A write failed. No data is lost, and `recover` cleans up.
@@ -176,38 +187,55 @@ class Compactor:
 
     def _keep_after_full_search(self, log_id: int) -> bool:
         """Search a log whose size fields may be corrupt for unindexed records. Return whether it is kept."""
-        found = self._unindexed.ledgers_in_corrupt_log(log_id, partial(self._throttle.spend, 0, 0))
+        found = self._unindexed.ledgers_in_corrupt_log(log_id, self._check)
         return self._unindexed.keep_for(log_id, set(found))
 
-    def _replace(
-        self, source_ids: Sequence[int], copy_from: Callable[[int, "_OutputLog", CompactionResult], bool]
-    ) -> Steps[CompactionResult]:
+    def _replace(self, source_ids: Sequence[int], copy_from: "_CopyFrom") -> Steps[CompactionResult]:
         done = CompactionResult()
         log_id: int = self._on_storage_thread(self._storage.allocate_log_id)
-        copy = _OutputLog(self._fs, self._directory / fmt.compacting_name(log_id), log_id)
+        self.outputs.add(log_id)
         try:
-            sources = [source for source in source_ids if copy_from(source, copy, done)]
-            if sources and copy.entries:
-                copy.finish()
-                self._publish(log_id, sources)
-                self._storage.corruption.note_compaction(sources, log_id)
-                done.log_id = log_id
+            sources = yield from self._write_output(log_id, source_ids, copy_from, done)
+            if done.log_id is not None:
+                if self._separate_index:
+                    yield None
+                output = _slices_of(self._fs, self._directory / fmt.file_name(log_id))
+                yield from self._move(log_id, sources, output)
+            # Also without a move, because a concurrent deletion may have made the sources dead.
+            self._on_storage_thread(self._storage.sync_locations)
+            if done.log_id is not None:
+                self._unlink_markers(log_id, sources)
+            self._unlink(self._directory / fmt.compacting_name(log_id))
+            if sources and self._separate_index:
+                yield None
         finally:
-            copy.close()
-        if done.log_id is not None:
-            if self._separate_index:
-                yield
-            self._move(log_id, sources, _slices_of(self._fs, self._directory / fmt.file_name(log_id)))
-            self._unlink_markers(log_id, sources)
-            done.copied_entries, done.copied_bytes = copy.entries, copy.position - fmt.FIRST_POSITION
-        self._unlink(self._directory / fmt.compacting_name(log_id))
-        if sources and self._separate_index:
-            yield
+            self.outputs.remove(log_id)
         for source in sources:
             done.reclaimed_bytes += self._delete(source)
             done.deleted_ids.append(source)
         done.reclaimed_bytes -= done.copied_bytes
         return done
+
+    def _write_output(
+        self, log_id: int, source_ids: Sequence[int], copy_from: "_CopyFrom", done: CompactionResult
+    ) -> Steps[list[int]]:
+        """Write and publish the new log, unless it is empty. Return the sources that it replaces."""
+        copy = _OutputLog(self._fs, self._directory / fmt.compacting_name(log_id), log_id)
+        sources = []
+        try:
+            for source in source_ids:
+                is_replaced = yield from copy_from(source, copy, done)
+                if is_replaced:
+                    sources.append(source)
+            if sources and copy.entries:
+                copy.finish()
+                self._publish(log_id, sources)
+                self._storage.corruption.note_compaction(sources, log_id)
+                done.log_id = log_id
+                done.copied_entries, done.copied_bytes = copy.entries, copy.position - fmt.FIRST_POSITION
+        finally:
+            copy.close()
+        return sources
 
     def delete_dead(self, log_id: int) -> Steps[int]:
         """Delete a log whose ledgers have all been deleted. Return its file size, or 0 if it is kept.
@@ -228,7 +256,7 @@ class Compactor:
             return False
         if has_map_checksum(self._fs, path):
             return True
-        check, scanned_bytes = partial(self._throttle.spend, 0, 0), Counter[int]()
+        check, scanned_bytes = self._check, Counter[int]()
         with suppress(CorruptDataError):  # an incomplete scan fails `accounts_for` below
             for entries in _slices_of(self._fs, path):
                 check()
@@ -248,7 +276,7 @@ class Compactor:
         self._fs.fsync_dir(self._directory)
         return size_bytes
 
-    def _copy_live_entries(self, source: int, copy: "_OutputLog", done: CompactionResult) -> bool:
+    def _copy_live_entries(self, source: int, copy: "_OutputLog", done: CompactionResult) -> Steps[bool]:
         """Copy the live entries of a source. Return False if it must be kept."""
         path = self._directory / fmt.file_name(source)
         entries, check = _slices_of(self._fs, path), SourceCheck(source)
@@ -269,23 +297,20 @@ class Compactor:
                 unindexed |= self._unindexed.ledgers_among(source, entries_slice, locations)
             if unindexed:  # the scan continues only to find the other ledgers
                 alive = []
-            size_bytes = sum(len(entry.entry) for entry in alive)
-            self._throttle.spend(len(alive), size_bytes)
-            copy.append(alive)
+            yield copy.append(alive)
         mapped = trusted_ledgers_map(self._fs, path)
-        corruption = check.damage(self._storage, mapped, lambda: self._throttle.spend(0, 0))
+        corruption = check.damage(self._storage, mapped, self._check)
         if corruption:
             return self._mark_corrupt(source, corruption, done)
         if self._unindexed.keep_for(source, unindexed):
             return False
         return check.is_complete(mapped) or not self._keep_after_full_search(source)
 
-    def _copy_indexed_entries(self, source: int, copy: "_OutputLog", done: CompactionResult) -> bool:
+    def _copy_indexed_entries(self, source: int, copy: "_OutputLog", done: CompactionResult) -> Steps[bool]:
         """Copy the entries that the index locates in a source. Return False if one of them is corrupt."""
         try:
             for entries in _slices(self._indexed_entries(source)):
-                self._throttle.spend(len(entries), sum(len(entry.entry) for entry in entries))
-                copy.append(entries)
+                yield copy.append(entries)
         except CorruptDataError as error:
             done.damaged[source] = str(error)
             self._usage.mark_corrupt(source, str(error))
@@ -300,7 +325,7 @@ class Compactor:
         reader = UncachedEntryReader(self._directory, self._fs)
         digest_of = cache(partial(detect_digest, self._storage))
         for page in pages_of(self._storage, ledger_ids):
-            self._throttle.spend(0, 0)
+            self._check()
             here = page.locations >> 32 == source
             for key, location in zip(page.select(here), page.locations[here].tolist(), strict=True):
                 ledger_id, entry_id = index_format.unpack_entry_key(key)
@@ -346,15 +371,16 @@ class Compactor:
         except CorruptDataError as error:
             self._usage.mark_corrupt(log_id, str(error))
 
-    def _move(self, log_id: int, source_ids: Collection[int], slices: Iterable[list[ScannedEntry]]) -> None:
-        """Durably point the index from the entries in the sources to their copies in `log_id`."""
+    def _move(
+        self, log_id: int, source_ids: Collection[int], slices: Iterable[list[ScannedEntry]]
+    ) -> Steps[None]:
+        """Point the index from the entries in the sources to their copies in `log_id`, without a sync."""
         sources = frozenset(source_ids)
         for entries in slices:
-            self._throttle.spend(0, 0)
             keys = [entry.entry[: index_format.ENTRY_KEY_BYTES] for entry in entries]
             locations = [fmt.pack_location(log_id, entry.position) for entry in entries]
             self._on_storage_thread(self._storage.move_entries, keys, locations, sources)
-        self._on_storage_thread(self._storage.sync_locations)
+            yield Copied()
 
     def _unlink_markers(self, log_id: int, sources: Collection[int]) -> None:
         for source in sources:
@@ -385,10 +411,10 @@ class _OutputLog:
         self._fd = fs.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
         fs.write(self._fd, fmt.pack_header(), 0)
 
-    def append(self, entries: Sequence[ScannedEntry]) -> None:
+    def append(self, entries: Sequence[ScannedEntry]) -> Copied:
         """Append entries. Raises OSError, or CorruptDataError if they exceed the maximum size of a log."""
         if not entries:
-            return
+            return Copied()
         buffers: list[bytes] = []
         start = self.position
         for entry in entries:
@@ -405,6 +431,7 @@ class _OutputLog:
             self._fs.fdatasync(self._fd)
             self._synced = self.position
             self._cached_from = _drop_behind(self._fs, self._fd, self._cached_from, self.position)
+        return Copied(len(entries), self.position - start - len(entries) * fmt.SIZE_BYTES)
 
     def finish(self) -> None:
         """Seal the log and make it durable. Raises OSError."""
@@ -413,6 +440,9 @@ class _OutputLog:
 
     def close(self) -> None:
         self._fs.close(self._fd)
+
+
+_CopyFrom = Callable[[int, _OutputLog, CompactionResult], Steps[bool]]
 
 
 @contextmanager

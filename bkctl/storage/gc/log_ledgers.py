@@ -48,10 +48,14 @@ class LogLedgers:
         self._merge()
         stored = np.fromiter((is_stored(i) for i in map(int, self._ids)), np.bool_, len(self._ids))
         deleted, self._ids = self._ids[~stored], self._ids[stored]
+        return self.logs_with(deleted)
+
+    def logs_with(self, ledger_ids: NDArray[np.int64]) -> list[int]:
+        """Return the logs that may contain one of these ascending ledger ids."""
         return [
             log_id
             for log_id, (first, last) in self._ranges.items()
-            if (deleted.searchsorted(first) < deleted.searchsorted(last, "right")).any()
+            if (ledger_ids.searchsorted(first) < ledger_ids.searchsorted(last, "right")).any()
         ]
 
     def _merge(self) -> None:

@@ -18,12 +18,14 @@ Source: upstream GarbageCollectorThread.extractMetaFromEntryLogs, PersistentEntr
 """
 
 import os
-from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping
+from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping, Set
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Protocol
+
+import numpy as np
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
@@ -62,6 +64,10 @@ class LogUsage:
 
     total_bytes: int
     live_bytes: int
+
+    @property
+    def garbage_bytes(self) -> int:
+        return self.total_bytes - self.live_bytes
 
     @property
     def ratio(self) -> float:
@@ -116,12 +122,23 @@ class EntryLogUsage:
             if not due:
                 continue
             check()
-            found = decode(self._large[log_id]) if log_id in self._large else self._store.get(log_id)
+            found = self._recorded_metadata(log_id)
             metadata = found if found and self._fits_file(found) else self._read(log_id)
             if metadata is not None:
                 self._take(found, metadata, is_stored)
         self._store.sync()
         self._deletions = deletions
+
+    def bytes_of(self, ledger_ids: Set[int]) -> int:
+        """Return the bytes of these stored ledgers in the logs that have a record. Raises OSError."""
+        total = 0
+        for log_id in self._ledgers.logs_with(np.array(sorted(ledger_ids), np.int64)) if ledger_ids else ():
+            if (found := self._recorded_metadata(log_id)) is not None:
+                total += sum(size for ledger, size in found.ledger_bytes.items() if ledger in ledger_ids)
+        return total
+
+    def _recorded_metadata(self, log_id: int) -> EntryLogMetadata | None:
+        return decode(self._large[log_id]) if log_id in self._large else self._store.get(log_id)
 
     def forget(self, log_id: int) -> None:
         """Durably delete the record of a log that was or will be deleted. Raises OSError."""

@@ -92,14 +92,14 @@ class JournalChannel:
             raise
 
     def write_next(
-        self, write_group: WriteGroup[_Append], group_bytes_max: int
+        self, write_group: WriteGroup[_Append], group_bytes_max: int, file_bytes_max: int
     ) -> WrittenGroup[_Append] | None:
         """Wait for the next group, then write and sync it in C. Return None if it needs the Python path.
 
         That is the case for a special append, or if the file must first grow or roll. See `Journal`.
         """
         settings, reserved = self._settings, self._reserved
-        end = reserved if reserved < settings.size_bytes_max else settings.size_bytes_max
+        end = reserved if reserved < file_bytes_max else file_bytes_max
         group = write_group(
             self._fd, self.position, end, group_bytes_max, settings.alignment_bytes, *self._filler,
             self._commit_prefix, self._salt,

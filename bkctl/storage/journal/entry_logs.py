@@ -24,7 +24,7 @@ import errno
 import logging
 import os
 from array import array
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -56,7 +56,10 @@ class _JournalLog:
 
 
 class JournalLogs:
-    """Manages the journal files that become entry logs of one directory, on its storage thread."""
+    """Manages the journal files that become entry logs of one directory, on its storage thread.
+
+    Any thread may read `entry_bytes`, which has the bytes of the entries in each such file, by log id.
+    """
 
     def __init__(
         self,
@@ -79,6 +82,7 @@ class JournalLogs:
         self._kept_pages = page_cache
         self._piece_bytes_min = piece_bytes_min
         self._logs: dict[int, _JournalLog] = {}  # by journal id
+        self.entry_bytes: Mapping[int, int] = {}
         self._ends: dict[int, int] = {}  # journal id -> end of its last entry
         self._meta_records: dict[int, list[int]] = {}  # journal id -> offsets of its non-entry records
 
@@ -86,6 +90,10 @@ class JournalLogs:
     def log_ids(self) -> set[int]:
         """The ids of the entry logs that are still journal files."""
         return {journal_log.log_id for journal_log in self._logs.values()}
+
+    def open_ledger_bytes(self) -> list[LedgerBytes]:
+        """Return a snapshot of the ledgers in each of these logs."""
+        return [journal_log.ledger_bytes.copy() for journal_log in self._logs.values()]
 
     def has_deleted_ledgers(self, stored: Container[int]) -> bool:
         """Return whether one of these logs holds entries of a ledger that is not in `stored`."""
@@ -175,7 +183,11 @@ class JournalLogs:
             counts.append((journal_log.ledger_bytes, held, sizes[chosen]))
         for ledger_bytes, held, held_sizes in counts:
             ledger_bytes.add(held, held_sizes)
+        self._update_entry_bytes()
         return locations
+
+    def _update_entry_bytes(self) -> None:
+        self.entry_bytes = {each.log_id: each.ledger_bytes.total for each in self._logs.values()}
 
     def _linked(self, journal_id: int) -> _JournalLog | None:
         """Link a journal file as an entry log. Return None if the file systems do not allow the link."""
@@ -220,6 +232,7 @@ class JournalLogs:
                 self._seal(journal_id, journal_log)
                 self._fs.close(journal_log.fd)
                 del self._logs[journal_id]
+                self._update_entry_bytes()
             self._ends.pop(journal_id, None)
             self._meta_records.pop(journal_id, None)
 

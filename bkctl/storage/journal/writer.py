@@ -132,7 +132,10 @@ class Journal:
         self._synced_s = 0.0  # monotonic time of the last sync
         self._appended_bytes = 0  # each of these counters has a single writing thread
         self._done_bytes = 0
+        self._needed_id = 0  # earlier files are backups
         self.statistics = JournalStatistics()
+        self.file_bytes_max = settings.size_bytes_max  # this and the next are adapted to the disk
+        self.free_bytes_min = 0
         self.ending = False  # roll the file after the next group, whatever its size
         self.appended = 0  # calls of `append`
         self.written = 0  # appends that are in the file, so that their buffers may be reused
@@ -147,6 +150,11 @@ class Journal:
     def queued_bytes(self) -> int:
         """The bytes appended but not yet committed. The bookie applies backpressure if there are too many."""
         return self._appended_bytes - self._done_bytes
+
+    @property
+    def has_unreleased_files(self) -> bool:
+        """Whether a file has ended that the next checkpoint would release."""
+        return self._needed_id < self._mark[0]
 
     def mark(self) -> LogMark:
         """Return the position before which all records are durable, or ZERO_MARK if there is no file yet."""
@@ -222,16 +230,27 @@ class Journal:
             self._thread.join()
             self._thread = None
 
-    def delete_before(self, mark: LogMark, *, backups: bool = True) -> list[int]:
-        """Delete the files before that of `mark`, except the last `backups_max`, and return their ids.
+    def delete_before(self, mark: LogMark) -> list[int]:
+        """Release the files before that of `mark`, which must already be in lastMark, and `trim_backups`."""
+        self._needed_id = mark.journal_id
+        return self.trim_backups()
 
-        `mark` must already be in lastMark. With `backups=False`, used on a full disk, none are kept. Blocks.
+    def trim_backups(self) -> list[int]:
+        """Delete the oldest released files, and return their ids. Blocks.
+
+        At most `backups_max` remain, and only as many as leave `free_bytes_min` free.
         """
-        kept = self._settings.backups_max if backups else 0
-        old_ids = [i for i in journal_ids(self._fs, self._settings.directory) if i < mark.journal_id]
-        deleted = old_ids[: max(0, len(old_ids) - kept)]
-        for journal_id in deleted:
-            self._fs.discard(Path(self._settings.directory, journal_format.file_name(journal_id)))
+        directory, deleted = self._settings.directory, list[int]()
+        old_ids = [i for i in journal_ids(self._fs, directory) if i < self._needed_id]
+        for journal_id in old_ids:
+            path = directory / journal_format.file_name(journal_id)
+            if self.free_bytes_min and self._fs.usable_bytes(directory) < self.free_bytes_min:
+                self._fs.unlink(path)  # `discard` would free the space too late
+            elif len(old_ids) - len(deleted) > self._settings.backups_max:
+                self._fs.discard(path)
+            else:
+                break
+            deleted.append(journal_id)
         return deleted
 
     # -- journal thread --------------------------------------------------------------------------
@@ -262,11 +281,11 @@ class Journal:
         At low add rates each Python call here costs several microseconds, because its code has left the CPU
         cache, so this method inlines most calls.
         """
-        file = self._file
-        if self._write_group is None or file is None or self._held or self._unsynced:
+        file, write_group = self._file, self._write_group
+        if write_group is None or file is None or self._held or self._unsynced:
             return
         statistics = self.statistics
-        while (group := file.write_next(self._write_group, self._group_bytes_max)) is not None:
+        while (group := file.write_next(write_group, self._group_bytes_max, self.file_bytes_max)) is not None:
             appends, size_bytes, position, end, began_ns, written_ns, synced_ns, sync_errno = group
             if sync_errno:
                 raise SyncFailedError(OSError(sync_errno, os.strerror(sync_errno)))
@@ -333,7 +352,7 @@ class Journal:
         if early:
             self._completed(early)
         ending = self.ending  # read once, so that a later `end_file` applies to the next group
-        full = file.position > settings.size_bytes_max or ending
+        full = file.position > self.file_bytes_max or ending
         if self._unsynced and (settings.sync_data or late or full or last or self._sync_is_due()):
             started_ns = time.monotonic_ns()
             file.sync()

@@ -201,7 +201,6 @@ class Machine:
             disk_check_interval_ms=_NEVER_MS,
             gc_wait_ms=_NEVER_MS,
             major_compaction_ratio=0.99,
-            compaction_rate=0,
         )
         self.create_directories()
 
@@ -411,7 +410,7 @@ class Machine:
             case Phase.FLUSH:
                 return server.checkpointer._lock.locked()
             case Phase.COMPACTION:
-                return any(each.current_log is not None for each in server.collector._directories)
+                return any(each.collector.sources for each in server.collector._workers)
             case Phase.SCRUB:
                 return any(each.progress.running for each in server.scrubber._directories.values())
             case Phase.REPAIR:

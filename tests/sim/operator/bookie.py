@@ -20,6 +20,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.formats.index import entry_key
 from bkctl.server.component import BookieView
 from bkctl.server.environment import Environment
+from bkctl.server.gc.status import GcPhase
 from bkctl.server.identity import DirectoryLocks
 from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
@@ -280,7 +281,7 @@ class SimBookie:
 
     @property
     def collecting(self) -> bool:
-        return self.server is not None and self.server.collector._lock.locked()
+        return self.server is not None and self.server.collector.phase is not GcPhase.IDLE
 
     @property
     def generation_is_behind(self) -> bool:

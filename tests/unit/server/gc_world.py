@@ -159,7 +159,6 @@ class World:
 
     async def collect(self) -> str | None:
         """Run a garbage collection that includes over-replicated ledgers, and return its error."""
-        self.server.collector._last_over_replicated = -float("inf")
         assert await self.server.collector.run_now()
         return self.server.collector.status().error
 

@@ -75,7 +75,11 @@ class TroubledFs(OsFs):
         return 1 << 40
 
     def usable_bytes(self, path: Path) -> int:
-        usage = [usage for start, usage in self.usage.items() if path.name.startswith(start)]
+        usage = [
+            usage
+            for start, usage in self.usage.items()
+            if path.as_posix().removesuffix("/current").rpartition("/")[2].startswith(start)
+        ]
         return round((1 - (usage or [0.1])[0]) * (1 << 40))
 
     def _check(self, fd: int) -> None:
@@ -231,6 +235,7 @@ async def test_old_journal_files_are_deleted_when_their_disk_lacks_space(tmp_pat
         await server.flush()
         fs.usage["journal"] = 1
         await eventually_async(lambda: len(journals()) == 1)  # the one written to, which is the marked one
+        await eventually_async(lambda: server.bookie.read_only)  # because this disk stays full
         assert (await wire.ask(add(7, 4))).rc == EREADONLY
         assert "journal is full: 0 MiB usable" in the_reason(server)
 

@@ -13,6 +13,7 @@ from bkctl.storage.fs import OsFs
 from bkctl.storage.gc import log_usage
 from bkctl.storage.gc.reserve import RESERVE_NAME, ReserveFiles
 from bkctl.types import DigestType
+from tests.support.collection import delete_dead
 from tests.support.ledger_directory import KEY, Disk
 
 MIB = 1 << 20
@@ -150,7 +151,7 @@ def test_a_ledgers_map_that_hides_a_live_ledger_deletes_no_entry(
     if entry_too:
         disk.overwrite(0, location(disk, LONE, 0)[1], number(-7))
     disk.refresh()
-    list(disk.collector.delete_dead())
+    delete_dead(disk.collector)
     assert location(disk, LONE, 0)[0] in disk.logs()
     assert isinstance(disk.read(LONE, 0), bytes) is not entry_too
 
@@ -176,7 +177,7 @@ def test_a_wrong_record_in_the_metadata_cache_deletes_no_entry(disk: Disk) -> No
     disk.refresh()
     assert disk.collector.usage is not None
     disk.collector.usage.logs[0] = log_usage.LogUsage(1000, 0)
-    list(disk.collector.delete_dead())
+    delete_dead(disk.collector)
     assert isinstance(disk.read(LONE, 0), bytes)
 
 
@@ -190,7 +191,7 @@ def test_a_log_of_deleted_ledgers_is_deleted_even_if_it_is_corrupt(
         disk.overwrite(0, location(disk, LIVE, 1)[1] - 4, b"\xee" * 20)
     disk.delete(LIVE, OTHER, LONE)
     disk.refresh()
-    list(disk.collector.delete_dead())
+    delete_dead(disk.collector)
     assert disk.logs() == [1]
 
 
@@ -219,11 +220,10 @@ def test_a_small_compaction_needs_little_free_space(disk: Disk, usable: int, gro
 
 def test_the_minimum_for_entry_log_creation_applies_only_to_a_full_directory(disk: Disk) -> None:
     write_log(disk, "sealed")
-    disk.collector._usable_bytes_min_when_full = 1 << 41
     disk.directory.accepts_adds = False
-    assert disk.compact() == []
+    assert disk.compact(usable_bytes_min_when_full=1 << 41) == []
     disk.directory.accepts_adds = True
-    assert len(disk.compact()) == 1
+    assert len(disk.compact(usable_bytes_min_when_full=1 << 41)) == 1
 
 
 def test_the_reserve_is_released_on_a_full_disk_and_returns_when_there_is_space(tmp_path: Path) -> None:

@@ -122,11 +122,10 @@ def du(
 def _reports(directories: "BookieDirectories") -> "Iterator[LogUsageReport]":
     from bkctl.offline import gc_report
     from bkctl.offline.entry_logs import log_files
-    from bkctl.storage.gc.directory import CompactionThreshold
 
     stored = gc_report.stored_ledgers(directories)
     logs = log_files(directories.ledgers)
-    never = gc_report.GcThresholds(CompactionThreshold(0), CompactionThreshold(0), 1)
+    never = gc_report.GcThresholds(0, 0, 1)
     total, done = sum(log.size_bytes for log in logs), 0
     with progress("entry logs", total) as update:
         for report in gc_report.explain(logs, stored, never, in_use=False):

@@ -1,7 +1,6 @@
 """`bkctl gc`: predicts a bookie's garbage collection from the files on its disks."""
 
 from collections.abc import Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -153,20 +152,18 @@ def _thresholds(conf: Path | None, minor: float | None, major: float | None) -> 
     """Return the given thresholds, or else the configured ones, or else the defaults."""
     from bkctl.config.bookie import load_bookie_settings
     from bkctl.offline.gc_report import GcThresholds
-    from bkctl.storage.gc.directory import CompactionThreshold
 
     settings = load_bookie_settings(conf, {})
     log_bytes = settings.entry_log_bytes_max if settings.compaction_of_small_logs else 0
     ratios = (settings.minor_compaction_ratio, settings.major_compaction_ratio)
     intervals_s = (settings.minor_compaction_interval_s, settings.major_compaction_interval_s)
-    found = [
-        CompactionThreshold(ratio if interval_s > 0 else 0, log_bytes=log_bytes)
-        for ratio, interval_s in zip(ratios, intervals_s, strict=True)
-    ]
-    for position, given in enumerate((minor, major)):
-        if given is not None:
-            found[position] = replace(found[position], ratio=given)
-    return GcThresholds(found[0], found[1], settings.entry_log_bytes_max)
+    found = [ratio if interval_s > 0 else 0 for ratio, interval_s in zip(ratios, intervals_s, strict=True)]
+    return GcThresholds(
+        found[0] if minor is None else minor,
+        found[1] if major is None else major,
+        settings.entry_log_bytes_max,
+        log_bytes,
+    )
 
 
 def _reports(

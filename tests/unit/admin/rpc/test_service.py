@@ -220,13 +220,13 @@ async def test_a_garbage_collection_is_started_once_and_reported(tmp_path: Path)
         wire = await Wire.to(server)
         await wire.ask(add(7, 0))  # a ledger that the metadata store does not have
         go_on = asyncio.Event()
-        delete = server.collector._delete_ledgers
+        delete = server.collector._shared.ledgers.delete_missing
 
         async def slowly() -> None:
             await go_on.wait()
             await delete()
 
-        server.collector._delete_ledgers = slowly  # type: ignore[method-assign]
+        server.collector._shared.ledgers.delete_missing = slowly  # type: ignore[method-assign]
         status = await client.gc_status()
         assert (status.phase, status.runs_total, status.last_run_ago_s) == ("idle", 0, -1)
         assert await client.trigger_gc(major=True)

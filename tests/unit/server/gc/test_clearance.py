@@ -219,7 +219,7 @@ async def test_a_ledger_that_was_deleted_after_the_listing_is_not_cleared_while_
         ledger_id = await w.written(described([ME]))
         await collect(w)
         await w.store.ledgers.delete(ledger_id)
-        cleared, reason = await w.server.collector._garbage.clear(np.array([ledger_id]))
+        cleared, reason = await w.server.collector._shared.garbage.clear(np.array([ledger_id]))
         assert cleared.tolist() == []
         assert "the next garbage collection deletes it" in reason
         assert not w.server.guard.history.deleted(ledger_id)

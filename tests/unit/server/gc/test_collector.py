@@ -18,8 +18,9 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.ledgers import LedgerManager
-from bkctl.server.gc.collector import CompactionType, GarbageCollector, GcPhase
+from bkctl.server.gc.collector import GarbageCollector
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
+from bkctl.server.gc.status import GcPhase
 from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import OsFs
@@ -118,7 +119,7 @@ async def test_requests_are_served_between_the_deletions_of_cached_ledgers(tmp_p
         run.cancel()
 
 
-async def test_a_forced_run_or_a_full_disk_also_reclaims_the_newest_log(
+async def test_a_forced_run_or_a_full_disk_ends_the_newest_log_for_any_garbage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing is added to a full disk: its newest log would never be full, and the bookie never writable."""
@@ -126,16 +127,17 @@ async def test_a_forced_run_or_a_full_disk_also_reclaims_the_newest_log(
         monkeypatch.setattr(w.server.disk_checks, "apply", lambda _reports: None)
         directory = w.server.storage.directories[0]
         for ledger_id, full in ((1, False), (2, True)):
-            await w.write(ledger_id)
+            await w.write(ledger_id, count=1)
+            await w.write(10 + ledger_id, count=5)
             await w.flush()
-            await w.collector.run_now(force=True)  # everything in it is alive: it is written to further
-            assert directory.closed_log_ids() == []
+            closed = directory.closed_log_ids()
+            await w.collector.run_now(force=True)  # everything in it is live, so it stays open
             await w.delete(ledger_id)
-            await w.collector.run_now()
-            assert len(log_ids(directory.directory, OsFs())) == 1
+            await w.collector.run_now(major=True)  # too much of it is live
+            assert directory.closed_log_ids() == closed
             directory.accepts_adds = not full
             await w.collector.run_now(force=not full)
-            assert log_ids(directory.directory, OsFs()) == []
+            assert len(directory.closed_log_ids()) == len(closed) + 1
             assert w.collector.status().error is None
             directory.accepts_adds = True
         await w.write(3)
@@ -166,7 +168,7 @@ async def test_nothing_is_deleted_on_a_disk_that_is_mounted_while_the_logs_are_r
         await w.flush()
         current, foreign = tmp_path / "ledgers" / "current", tmp_path / "foreign"
         shutil.copytree(current, foreign, ignore=shutil.ignore_patterns("ledgers", "locations"))
-        held, directory = log_ids(foreign, OsFs()), w.collector._directories[0]
+        held, directory = log_ids(foreign, OsFs()), w.collector._workers[0].collector
         refresh = directory.refresh
 
         def mounted_meanwhile(closed_ids: Any) -> None:
@@ -193,7 +195,7 @@ async def test_a_major_compaction_copies_only_the_live_entries(tmp_path: Path) -
         assert await w.collector.run_now(major=True)
         status = w.collector.status()
         assert status.counters.major_compactions == 1
-        assert status.counters.copied_entries == 6  # of two closed logs
+        assert status.counters.copied_entries == 8  # including those of the newest log
         assert status.last_major_s is not None
         for entry_id in range(8):
             answer = await w.wire.ask(read(2, entry_id))
@@ -361,23 +363,6 @@ async def test_ledgers_that_were_verified_before_a_failure_are_deleted_durably(t
         assert not w.server.storage.directories[0]._deleted
 
 
-async def test_a_request_overrides_a_full_disk_but_not_an_operators_pause(tmp_path: Path) -> None:
-    async with world(tmp_path, diskUsageWarnThreshold="0.8", diskUsageThreshold="0.9") as w:
-        gc, counters = w.collector, w.collector.status().counters
-        gc.update_disk_usage([0.85])
-        assert gc.status().paused == {CompactionType.MAJOR: ["disk full"]}
-        gc.pause()
-        await gc.run_now(force=True)
-        assert (counters.major_compactions, counters.minor_compactions) == (0, 0)
-        assert "gc resume" in gc.status().skipped
-        gc.resume()
-        gc.update_disk_usage([0.95])
-        await gc.run_now(force=True)
-        assert (counters.major_compactions, gc.status().skipped) == (1, None)
-        gc.update_disk_usage([0.5])
-        assert gc.status().paused == {}
-
-
 async def leave_sparse_logs(w: World, directories: int) -> None:
     """Leave one closed log in each directory, of which a third is live."""
     for number in range(directories):
@@ -389,18 +374,6 @@ async def leave_sparse_logs(w: World, directories: int) -> None:
     w.collector.resume()
 
 
-async def test_a_full_directory_postpones_only_its_own_compaction(tmp_path, monkeypatch) -> None:
-    async with world(tmp_path, ledgerDirectories=f"{tmp_path}/a,{tmp_path}/b") as w:
-        gc, update = w.collector, w.collector.update_disk_usage
-        monkeypatch.setattr(gc, "update_disk_usage", lambda _usage: None)
-        await leave_sparse_logs(w, 2)
-        gc._kinds[CompactionType.MAJOR].last = [-float("inf")] * 2
-        for usage, compacted in (([1.0, 0.1], 1), ([0.1, 1.0], 2)):
-            update(usage)
-            await gc.run_now()
-            assert gc.status().counters.compacted_logs == compacted
-
-
 async def test_a_requested_compaction_that_does_not_fit_is_reported(tmp_path, monkeypatch) -> None:
     async with world(tmp_path) as w:
         await leave_sparse_logs(w, 1)
@@ -410,7 +383,6 @@ async def test_a_requested_compaction_that_does_not_fit_is_reported(tmp_path, mo
         assert "too little free space to compact 1 entry log" in w.collector.status().skipped
 
 
-@pytest.mark.real_machine
 async def test_a_pause_ends_a_compaction_that_runs_and_loses_nothing(tmp_path: Path) -> None:
     # At one byte per second, the compaction cannot finish before the pause.
     async with world(tmp_path, isThrottleByBytes="true", compactionRateByBytes="1") as w:
@@ -431,14 +403,6 @@ async def test_a_pause_ends_a_compaction_that_runs_and_loses_nothing(tmp_path: P
         for entry_id in range(8):
             answer = await w.wire.ask(read(2, entry_id))
             assert answer == v2.ReadResponse(0, 2, entry_id, entry(2, entry_id, b"\2" * 1000))
-
-
-async def test_full_disks_force_a_run_if_that_is_configured(tmp_path: Path) -> None:
-    async with world(tmp_path, isForceGCAllowWhenNoSpace="true") as w:
-        await w.write(1, listed=False)
-        w.collector.update_disk_usage([0.9999])
-        assert w.collector.status().paused == {}
-        await eventually_async(lambda: not w.held())
 
 
 async def test_a_second_run_is_rejected_while_one_is_in_progress(tmp_path: Path) -> None:
@@ -510,23 +474,3 @@ def test_zero_or_less_turns_a_compaction_off(key: str) -> None:
     with pytest.raises(BadInputError, match="CompactionInterval"):
         load_bookie_settings(None, contradiction)
     load_bookie_settings(None, contradiction | {key: "-1"})
-
-
-@pytest.mark.parametrize("requested", [False, True])
-async def test_a_disk_that_fills_up_stops_only_a_periodic_compaction(tmp_path, monkeypatch, requested):
-    async with world(tmp_path) as w:
-        gc, update, in_directory = w.collector, w.collector.update_disk_usage, w.collector._in_directory
-        monkeypatch.setattr(gc, "update_disk_usage", lambda _usage: None)
-        await leave_sparse_logs(w, 1)
-        gc._kinds[CompactionType.MAJOR].last = [-float("inf")]
-
-        async def filling_up(*arguments, **options):
-            if gc.status().compaction is not None:
-                update([1.0])
-            return await in_directory(*arguments, **options)
-
-        monkeypatch.setattr(gc, "_in_directory", filling_up)
-        await gc.run_now(major=requested)
-        assert gc.status().paused[CompactionType.MAJOR] == ["disk full"]
-        assert (gc.status().counters.compacted_logs, gc.status().error) == (int(requested), None)
-        assert (await w.wire.ask(read(0, 0))).entry == entry(0, 0, b"x" * 1000)

@@ -22,9 +22,10 @@ from bkctl.server.requests import plain_reads
 from bkctl.server.requests.reads import ReadProcessor
 from bkctl.server.requests.v2 import RequestProcessor
 from bkctl.storage.fs import NativeFs, OsFs
-from bkctl.storage.gc.directory import CompactionRateLimiter, CompactionThreshold, DirectoryCollector
+from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.index import EntryLogMetadataIndex
 from bkctl.types import DigestType
+from tests.support.collection import compact_all, delete_dead
 from tests.support.embedded_bookie import Wire, add, entry, read, running_bookie
 from tests.support.ledger_directory import Disk, entry_of
 from tests.support.polling import eventually_async
@@ -100,13 +101,11 @@ class History:
             directory,
             open_metadata=lambda: EntryLogMetadataIndex.open(self.home / f"metadata-{number}"),
             is_cleared=lambda _: True,
-            limiter=CompactionRateLimiter(0, by_bytes=False, stopped=threading.Event()),
-            log_bytes_max=MIB,
         )
         with closing(collector):
             collector.refresh(directory.closed_log_ids())
-            list(collector.delete_dead())
-            self.counts["compactions"] += len([*collector.compact(CompactionThreshold(1, log_bytes=MIB))])
+            delete_dead(collector)
+            self.counts["compactions"] += len(compact_all(collector, 1, MIB, merges_small_logs=True))
 
     async def move(self, ledger_id, directory):
         """Compact a log in which the ledger's entries are certain to be next to garbage."""

@@ -14,15 +14,11 @@ from bkctl.formats.entry_log_metadata import EntryLogMetadata
 from bkctl.formats.index import entry_key
 from bkctl.storage.fs import OsFs
 from bkctl.storage.gc import log_usage
-from bkctl.storage.gc.directory import (
-    CompactionRateLimiter,
-    CompactionStoppedError,
-    CompactionThreshold,
-    plan_compactions,
-)
-from bkctl.storage.gc.log_usage import LogUsage, read_metadata
+from bkctl.storage.gc.directory import CompactionStoppedError
+from bkctl.storage.gc.log_usage import read_metadata
 from bkctl.storage.index import EntryLogMetadataIndex
 from bkctl.types import DigestType
+from tests.support.collection import run_to_end
 from tests.support.ledger_directory import KEY, KIB, Disk, entry_of
 
 
@@ -235,7 +231,7 @@ def test_a_compaction_does_not_undo_a_concurrent_add_or_deletion(mixed: Disk) ->
 
     mixed.directory.move_entries = move  # type: ignore[method-assign]
     mixed.refresh()
-    list(mixed.collector.compact(CompactionThreshold(1.01)))
+    run_to_end(mixed.collector.compact([0, 1]))
     assert once.is_set()
     assert mixed.read(1, 0) == entry_of(1, 0, mark=7)
     assert mixed.directory.locations([entry_key(2, n) for n in range(14)]) == [None] * 14
@@ -281,7 +277,7 @@ def test_a_compaction_that_was_cut_off_is_finished_by_the_index(mixed: Disk) -> 
     mixed.directory.move_entries = stop  # type: ignore[method-assign]
     mixed.refresh()
     with pytest.raises(CompactionStoppedError):
-        list(mixed.collector.compact(CompactionThreshold(0.9)))
+        mixed.compact_only(0.9)
     markers = sorted(path.name for path in mixed.current.glob("*.compacted"))
     assert len(markers) == 2
     assert markers[0].startswith("5.log.")
@@ -320,33 +316,11 @@ def test_small_logs_are_merged_on_request_and_only_once(disk: Disk, tmp_path: Pa
         disk.close()
         disk = Disk(tmp_path)
     disk.delete(2)
-    assert sum(len(c.deleted_ids) for c in disk.compact(0.9, log_bytes=8 * KIB)) == 4
+    assert sum(len(c.deleted_ids) for c in disk.compact(0.9, merges_small_logs=True)) == 4
     assert len(disk.logs()) == 1
-    assert disk.compact(0.9, log_bytes=8 * KIB) == []
+    assert disk.compact(0.9, merges_small_logs=True) == []
     assert [disk.read(1, n) for n in range(4)] == [entry_of(1, n) for n in range(4)]
     disk.close()
-
-
-def test_the_emptiest_logs_come_first_and_fit_one_log_together(mixed: Disk) -> None:
-    mixed.delete(2)
-    mixed.refresh()
-    assert mixed.collector.usage is not None
-    logs = mixed.collector.usage.logs
-    plan = plan_compactions(logs, CompactionThreshold(0.9), 8 * KIB)
-    assert sorted(i for group in plan for i in group) == [0, 1, 2, 3]
-    shares = [mixed.usage(i)[1] / mixed.usage(i)[0] for group in plan for i in group]
-    assert shares == sorted(shares)
-    assert plan_compactions(logs, CompactionThreshold(0.3), 8 * KIB) == []
-
-
-def test_a_single_small_log_is_not_rewritten_only_for_being_small() -> None:
-    small = CompactionThreshold(0.9, log_bytes=1000)
-    assert plan_compactions({1: LogUsage(100, 95)}, small, 1000) == []
-    assert plan_compactions({1: LogUsage(100, 85)}, small, 1000) == [[1]]
-    assert plan_compactions({1: LogUsage(100, 95), 2: LogUsage(100, 95)}, small, 1000) == [[1, 2]]
-    assert (
-        plan_compactions({1: LogUsage(100, 95), 2: LogUsage(100, 95)}, CompactionThreshold(0.9), 1000) == []
-    )
 
 
 def test_a_disk_without_space_for_the_copy_is_not_filled(
@@ -361,26 +335,13 @@ def test_a_disk_without_space_for_the_copy_is_not_filled(
 def test_a_stopped_compaction_leaves_everything_as_it_was(mixed: Disk) -> None:
     mixed.delete(2)
     mixed.refresh()
-    mixed.stopped.set()
+    mixed.collector.stopped.set()
     with pytest.raises(CompactionStoppedError):
-        list(mixed.collector.compact(CompactionThreshold(0.9)))
-    mixed.stopped.clear()
+        mixed.compact_only(0.9)
+    mixed.collector.stopped.clear()
     mixed.refresh()
     assert mixed.logs() == [0, 1, 2, 3, 4]
     assert not list(mixed.current.glob("*compact*"))
-
-
-def test_the_rate_limiter_waits_according_to_either_entries_or_bytes() -> None:
-    waited: list[float] = []
-
-    class Clock(threading.Event):
-        def wait(self, timeout: float | None = None) -> bool:
-            waited.append(timeout or 0)
-            return False
-
-    CompactionRateLimiter(100, by_bytes=False, stopped=Clock()).spend(50, 10**9)
-    CompactionRateLimiter(1000, by_bytes=True, stopped=Clock()).spend(10**6, 250)
-    assert waited == pytest.approx([0.5, 0.25], abs=0.05)
 
 
 def test_tombstones_are_bounded_and_survive_a_restart(
@@ -566,7 +527,7 @@ def test_an_unreadable_compaction_output_does_not_stop_later_collections(unrelia
     unreliable.refresh()
     stopped = patch.object(unreliable.directory, "move_entries", side_effect=CompactionStoppedError)
     with stopped, pytest.raises(CompactionStoppedError):
-        list(unreliable.collector.compact(CompactionThreshold(0.9)))
+        unreliable.compact_only(0.9)
     output = next(unreliable.current.glob("*.compacted")).name.split(".")[0]
     unreliable.fs.names.add(f"{output}.log")
     unreliable.compact()
@@ -624,7 +585,7 @@ def test_the_logs_of_a_vanished_directory_are_not_reported_as_corrupt(mixed, cap
         return fd
 
     with patch.object(mixed.fs, "open", open_and_vanish), pytest.raises(FileNotFoundError):
-        list(mixed.collector.compact(CompactionThreshold(0.9)))
+        mixed.compact_only(0.9)
     elsewhere.rename(mixed.current)
     assert mixed.damaged() == []
     assert "corrupt" not in caplog.text

@@ -1,0 +1,15 @@
+"""The reasons why a bookie's disk space does not return. Running bookies send them over gRPC."""
+
+import enum
+
+
+class ObstacleKind(enum.StrEnum):
+    """The kinds of obstacle, each of which has its own remedy."""
+
+    ERROR = "error"  # garbage collection fails
+    PAUSED = "paused"  # by `gc pause`
+    SETTING = "setting"  # a rate, interval, threshold or suspension that the operator has set
+    NO_SPACE = "no space"  # for the output of a compaction, or for its changes to a separate index
+    UNVERIFIED_REPLICAS = "unverified replicas"  # moved ones, which the other bookies do not confirm
+    KEPT_LOGS = "kept logs"  # the index does not account for their entries
+    CORRUPT_LOGS = "corrupt logs"

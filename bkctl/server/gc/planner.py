@@ -1,0 +1,311 @@
+"""Decides what the garbage collector reclaims next, and how fast. Performs no I/O, and reads no clock.
+
+Cheap space comes first:
+
+| Garbage | While there is space | Under `pressure` |
+|---|---|---|
+| Journal backups | beyond journalMaxBackups | deleted before it begins |
+| Deleted ledgers and dead entry logs | every gcWaitTime | more often, and as the headroom is used up |
+| Moved replicas | every gcOverreplicatedLedgerWaitTime | more often |
+| Sparse entry logs | on the schedules of both kinds, yielding to clients | at once, denser ones, and faster |
+
+A compaction takes the logs with the lowest live share, because they free the most for each byte copied. It
+waits as long as the pressure allows, because entries that are deleted meanwhile need no copy. If adds still
+outrun it, they are slowed down before the disk is full.
+
+A fixed setting always takes precedence; see `policy`. `outlook` explains the resulting delays.
+
+Source: none. Upstream has only the schedules, and suspends compactions on a disk that is almost full.
+"""
+
+import math
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import takewhile
+from typing import NamedTuple
+
+from bkctl.server.gc.policy import CompactionType, GcPolicy
+from bkctl.server.gc.pressure import Disk
+from bkctl.storage.gc.compaction import Copied
+from bkctl.storage.gc.log_usage import LogUsage
+
+MINOR, MAJOR = CompactionType.MINOR, CompactionType.MAJOR
+
+# Pairs of values at the pressures 0 and 1.
+_COLLECTION_INTERVAL_S = 300.0, 10.0
+_MOVED_INTERVAL_S = 3600.0, 60.0
+_TIME_SHARE = 0.05, 1.0  # of a compaction, while clients are active
+_LIVE_SHARE_MAX = 0.5, 0.95  # of a log that is compacted; at 0.95, 19 bytes are copied to free one
+
+_COLLECTION_INTERVAL_S_MIN = 0.25
+_HEADROOM_PER_COLLECTION = 1 / 3  # the share that adds may use before deleted ledgers are searched again
+_IDLE_FACTOR = 10  # an early search waits this multiple of the last one's duration, to spare the store
+_URGENT_IDLE_FACTOR = 3
+
+_SOURCES_MAX = 256  # per compaction; each source needs a marker file
+_SOURCE_LOGS_MAX = 4  # their size in full logs, because nothing is freed until all have been read
+_MARGIN_BYTES_MIN = 1 << 20
+_YIELD_S_MAX = 2.0
+
+_BACKPRESSURE_LOGS = 4  # adds slow down within this many entry logs of a full disk
+_FLUSH_DELAY_S_MAX = 1.0  # far below the timeouts of clients
+
+
+def _between(values: tuple[float, float], pressure: float) -> float:
+    """Interpolate geometrically."""
+    return values[0] * math.pow(values[1] / values[0], pressure)
+
+
+# -- journals ----------------------------------------------------------------------------------------
+
+
+def journal_free_bytes_min(policy: GcPolicy, disk: Disk) -> int:
+    """Return the free space below which journal backups are deleted.
+
+    It covers two more files, because the next one begins before a checkpoint has released the last.
+    """
+    without_pressure = disk.usable_bytes - disk.headroom_bytes + disk.relaxed_bytes
+    return without_pressure + 2 * (disk.journal_bytes + policy.journal_preallocate_bytes)
+
+
+def should_roll_journal(policy: GcPolicy, disk: Disk, file_bytes: int) -> bool:
+    """Return whether to end a journal file of this size early, so that a checkpoint can release it."""
+    is_worthwhile = file_bytes >= max(2 * policy.journal_preallocate_bytes, disk.headroom_bytes / 2)
+    return disk.pressure > 0 and is_worthwhile
+
+
+# -- ledgers -----------------------------------------------------------------------------------------
+
+
+def collection_interval_s(
+    policy: GcPolicy, disks: Collection[Disk], added_bytes: int, took_s: float
+) -> float:
+    """Return the interval between the searches for deleted ledgers.
+
+    `added_bytes` have arrived since the last one, which lasted `took_s`.
+    """
+    interval_s = policy.interval_s
+    for disk in disks:
+        if policy.is_interval_fixed and not _overrides_intervals(policy, disk):
+            continue
+        if added_bytes >= max(_HEADROOM_PER_COLLECTION * disk.headroom_bytes, disk.log_bytes):
+            interval_s = min(interval_s, max(_COLLECTION_INTERVAL_S_MIN, _URGENT_IDLE_FACTOR * took_s))
+        elif disk.pressure > 0:
+            wanted_s = _between(_COLLECTION_INTERVAL_S, disk.pressure)
+            interval_s = min(interval_s, max(wanted_s, _IDLE_FACTOR * took_s))
+    return interval_s
+
+
+def moved_interval_s(policy: GcPolicy, disks: Collection[Disk], took_s: float) -> float:
+    """Return the interval between the searches for moved replicas, of which the last one lasted `took_s`."""
+    if policy.moved_interval_s <= 0:
+        return math.inf
+    pressure = max((disk.pressure for disk in disks), default=0)
+    if policy.is_moved_interval_fixed or not pressure:
+        return policy.moved_interval_s
+    return min(policy.moved_interval_s, max(_between(_MOVED_INTERVAL_S, pressure), _IDLE_FACTOR * took_s))
+
+
+def _overrides_intervals(policy: GcPolicy, disk: Disk) -> bool:
+    return policy.compacts_when_full is True and (disk.is_full or disk.usage > policy.usage_warn)
+
+
+# -- the goal of a directory's compactions -----------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryState:
+    """What decides whether one ledger directory is compacted.
+
+    Attributes:
+        since_s: The time since the last scheduled or requested compaction of each kind.
+        paused: The kinds that an operator has paused.
+        requested: The kinds that an operator has requested.
+        awaits_moved_replicas: Whether moved replicas are being verified, which a compaction would still copy.
+    """
+
+    disk: Disk
+    index_disk: Disk
+    since_s: Mapping[CompactionType, float]
+    paused: Collection[CompactionType] = ()
+    requested: Collection[CompactionType] = ()
+    awaits_moved_replicas: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Goal:
+    """A pass over the logs whose live share is below `ratio`.
+
+    Unless only the pressure has caused it, it `is_scheduled`, and its end starts the next interval.
+    """
+
+    kind: CompactionType
+    ratio: float
+    is_scheduled: bool
+
+
+def choose_goal(policy: GcPolicy, state: DirectoryState) -> Goal | None:
+    """Return the compaction that should run now, preferring major to minor."""
+    for kind in (MAJOR, MINOR):
+        if kind in state.requested and not request_obstacle(policy, kind, state.paused):
+            return Goal(kind, ratio_of(policy, kind, state.disk), is_scheduled=True)
+    allowed = [kind for kind in (MAJOR, MINOR) if may_run(policy, state, kind)]
+    for kind in allowed:
+        if state.since_s[kind] >= policy.compactions[kind].interval_s:
+            return Goal(kind, ratio_of(policy, kind, state.disk), is_scheduled=True)
+    pressure = state.disk.pressure
+    if pressure == 0 or (state.awaits_moved_replicas and pressure < 1):
+        return None
+    for kind in allowed:
+        if may_run_early(policy, kind, state.disk):
+            ratio = min(urgent_ratio(state.disk), ratio_of(policy, kind, state.disk))
+            return Goal(kind, ratio, is_scheduled=False)
+    return None
+
+
+def request_obstacle(policy: GcPolicy, kind: CompactionType, paused: Collection[CompactionType]) -> str:
+    """Return why a request for this kind of compaction cannot be met, or ""."""
+    compaction = policy.compactions[kind]
+    if kind in paused:
+        return f"{kind} compactions are paused; run 'bkctl gc resume'"
+    if compaction.is_periodic or (policy.allows_disabled_on_request and 0 < compaction.ratio < 1):
+        return ""
+    return f"{kind} compactions are disabled; check {kind}CompactionThreshold and forceAllowCompaction"
+
+
+def may_run(policy: GcPolicy, state: DirectoryState, kind: CompactionType) -> bool:
+    """Return whether this kind of compaction may run without a request."""
+    is_held = kind in state.paused or is_suspended(policy, state, kind)
+    return policy.compactions[kind].is_periodic and not is_held
+
+
+def is_suspended(policy: GcPolicy, state: DirectoryState, kind: CompactionType) -> bool:
+    """Return whether a full disk suspends this kind of compaction."""
+    if lacks_index_space(state):
+        return True
+    usage_max = policy.usage_max if kind is MINOR else policy.usage_warn
+    return policy.compacts_when_full is False and max(state.disk.usage, state.index_disk.usage) > usage_max
+
+
+def lacks_index_space(state: DirectoryState) -> bool:
+    """Return whether the index is on a full disk of its own, where a compaction writes but frees nothing."""
+    return state.index_disk.is_full and not state.index_disk.ledger_directories
+
+
+def may_run_early(policy: GcPolicy, kind: CompactionType, disk: Disk) -> bool:
+    """Return whether the settings let this kind of compaction run before its interval has passed."""
+    compaction = policy.compactions[kind]
+    is_fixed = compaction.is_interval_fixed or compaction.time_s_max > 0
+    return not is_fixed or _overrides_intervals(policy, disk)
+
+
+def urgent_ratio(disk: Disk) -> float:
+    """Return the live share below which the disk's pressure makes a log worth compacting."""
+    low, high = _LIVE_SHARE_MAX
+    return low + (high - low) * disk.pressure if disk.pressure else 0.0
+
+
+def ratio_of(policy: GcPolicy, kind: CompactionType, disk: Disk) -> float:
+    """Return the threshold of this kind of compaction. Pressure raises the default of major ones."""
+    compaction = policy.compactions[kind]
+    if kind is MINOR or compaction.is_ratio_fixed:
+        return compaction.ratio
+    return max(compaction.ratio, urgent_ratio(disk))
+
+
+def should_end_log(usage: LogUsage, goal: Goal | None, *, includes_all: bool) -> bool:
+    """Return whether to end a log that still receives entries, so that its garbage can be freed.
+
+    `includes_all` is for a forced collection, and for a full directory, whose log would never end otherwise.
+    """
+    if usage.live_bytes == usage.total_bytes:
+        return False
+    return includes_all or not usage.live_bytes or (goal is not None and usage.ratio < goal.ratio)
+
+
+# -- one compaction ----------------------------------------------------------------------------------
+
+
+class Candidate(NamedTuple):
+    """A log that may be compacted. `ratio` is its live share, as it is compared with a threshold."""
+
+    ratio: float
+    log_id: int
+    usage: LogUsage
+
+
+def rank(logs: Mapping[int, LogUsage], target_bytes: int = 0) -> list[Candidate]:
+    """Order the logs that have garbage by their live share.
+
+    The share of a log below `target_bytes` is computed against that size, so that small logs are merged.
+    """
+    return sorted(
+        Candidate(usage.live_bytes / max(usage.total_bytes, target_bytes, 1), log_id, usage)
+        for log_id, usage in logs.items()
+        if usage.ratio < 1
+    )
+
+
+def below(ranked: Iterable[Candidate], ratio: float) -> Iterable[Candidate]:
+    """Yield the leading candidates whose live share is below `ratio`."""
+    return takewhile(lambda candidate: candidate.ratio < ratio, ranked)
+
+
+def fits(policy: GcPolicy, disk: Disk, live_bytes: int) -> bool:
+    """Return whether the disk has space for a compaction that copies this much."""
+    usable_bytes = disk.usable_bytes // max(1, disk.ledger_directories)  # each one may be compacting
+    if disk.is_full and disk.usable_bytes <= policy.usable_bytes_min_when_full:
+        return False
+    return live_bytes + min(policy.margin_bytes, max(live_bytes, _MARGIN_BYTES_MIN)) <= usable_bytes
+
+
+def choose_sources(policy: GcPolicy, disk: Disk, ranked: Iterable[Candidate], ratio: float) -> list[int]:
+    """Return the logs of the next compaction, or an empty list."""
+    return next(group_sources(ranked, ratio, disk.log_bytes, partial(fits, policy, disk)), [])
+
+
+def group_sources(
+    ranked: Iterable[Candidate], ratio: float, log_bytes: int, has_space_for: Callable[[int], bool]
+) -> Iterator[list[int]]:
+    """Group the logs below `ratio` in their order, so that the live entries of a group fit into one log."""
+    group: list[Candidate] = []
+    live_bytes = total_bytes = 0
+    for candidate in below(ranked, ratio):
+        usage = candidate.usage
+        is_large = total_bytes >= _SOURCE_LOGS_MAX * log_bytes or len(group) == _SOURCES_MAX
+        if group and (is_large or live_bytes + usage.live_bytes > log_bytes):
+            if _is_worthwhile(group, ratio):
+                yield [each.log_id for each in group]
+            group, live_bytes, total_bytes = [], 0, 0
+        if has_space_for(live_bytes + usage.live_bytes):  # otherwise a smaller log may still fit
+            group.append(candidate)
+            live_bytes += usage.live_bytes
+            total_bytes += usage.total_bytes
+    if _is_worthwhile(group, ratio):
+        yield [each.log_id for each in group]
+
+
+def _is_worthwhile(chosen: Sequence[Candidate], ratio: float) -> bool:
+    """Reject a log that is only small and has nothing to merge with, because its copy would be as small."""
+    return len(chosen) > 1 or any(candidate.usage.ratio < ratio for candidate in chosen)
+
+
+def pause_after_s(policy: GcPolicy, disk: Disk, copied: Copied, took_s: float, *, has_clients: bool) -> float:
+    """Return how long a compaction waits after a batch that lasted `took_s`."""
+    if (rate := policy.rate) is not None:
+        return max(0.0, (copied.size_bytes if rate.by_bytes else copied.entries) / rate.per_second - took_s)
+    if not has_clients:
+        return 0.0
+    return min(took_s * (1 / _between(_TIME_SHARE, disk.pressure) - 1), _YIELD_S_MAX)
+
+
+def flush_delay_s(policy: GcPolicy, disk: Disk) -> float:
+    """Return by how long to delay the flush of a write cache while a compaction frees space on this disk.
+
+    The cache then fills up and causes backpressure, which lets the compaction catch up with the adds.
+    """
+    if disk.is_full or policy.rate is not None:  # a fixed rate would slow the adds down indefinitely
+        return 0.0
+    zone_bytes = min(_BACKPRESSURE_LOGS * disk.log_bytes, disk.relaxed_bytes // 3) or 1
+    return _FLUSH_DELAY_S_MAX * min(1.0, max(0.0, 1 - disk.headroom_bytes / zone_bytes))

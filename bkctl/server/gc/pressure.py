@@ -1,0 +1,102 @@
+"""Rates how urgently each file system of a bookie needs space, and sizes its files to fit. Performs no I/O.
+
+The *capacity* of a file system is what can be used before the bookie becomes read-only. Its *headroom* is the
+unused capacity, less what compactions need for their output. The *pressure* rises from 0 to 1 while the
+headroom falls from 15 % to 5 % of the capacity. With the default settings, that is from about 81 % to 90 % of
+a large disk.
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
+from bkctl.server.gc.policy import GcPolicy
+
+_RELAXED_HEADROOM = 0.15
+_URGENT_HEADROOM = 0.05
+
+# Space returns one file at a time, and never from the newest one, so a disk must hold many of them.
+_LOGS_PER_DISK_MIN = 64
+_JOURNAL_FILES_PER_DISK_MIN = 8  # if it has no ledger directory
+_FILE_BYTES_MIN = 64 << 10
+
+
+@dataclass(frozen=True, slots=True)
+class Disk:
+    """One file system of a bookie.
+
+    Attributes:
+        floor_bytes: With less free space, its directories are full.
+        ledger_directories: Their number on this file system.
+        log_bytes: The size at which its entry logs are rolled.
+        journal_bytes: The size at which its journal files are rolled.
+    """
+
+    total_bytes: int
+    usable_bytes: int
+    floor_bytes: int
+    is_full: bool
+    ledger_directories: int
+    log_bytes: int
+    journal_bytes: int
+
+    @property
+    def usage(self) -> float:
+        return 1 - self.usable_bytes / self.total_bytes
+
+    @property
+    def capacity_bytes(self) -> int:
+        return max(1, self.total_bytes - self.floor_bytes)
+
+    @property
+    def headroom_bytes(self) -> int:
+        return self.usable_bytes - self.floor_bytes - self.ledger_directories * self.log_bytes
+
+    @property
+    def relaxed_bytes(self) -> int:
+        """The headroom from which there is no pressure."""
+        return int(_RELAXED_HEADROOM * self.capacity_bytes)
+
+    @property
+    def pressure(self) -> float:
+        if self.is_full:
+            return 1.0
+        missing = _RELAXED_HEADROOM - self.headroom_bytes / self.capacity_bytes
+        return min(1.0, max(0.0, missing / (_RELAXED_HEADROOM - _URGENT_HEADROOM)))
+
+
+def file_systems(reports: Sequence[DirectoryReport]) -> list[list[DirectoryReport]]:
+    """Group the reports by file system, without the directories that could not be measured."""
+    by_device = defaultdict[int, list[DirectoryReport]](list)
+    for report in reports:
+        if report.total_bytes and report.state not in (DirectoryState.FAILED, DirectoryState.OFFLINE):
+            by_device[report.device].append(report)
+    return [*by_device.values()]
+
+
+def disks_by_path(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> dict[str, Disk]:
+    """Return the file system of each directory that could be measured."""
+    disks: dict[str, Disk] = {}
+    for group in file_systems(reports):
+        disks |= dict.fromkeys((report.path for report in group), _disk(policy, group))
+    return disks
+
+
+def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
+    roles = [report.role for report in reports]
+    journals, ledgers = roles.count(DirectoryRole.JOURNAL), roles.count(DirectoryRole.LEDGERS)
+    total_bytes, floor_bytes = reports[0].total_bytes, reports[0].reserve_bytes
+    if journals < len(roles):  # diskUsageThreshold does not apply to journals
+        floor_bytes = max(floor_bytes, int((1 - policy.usage_max) * total_bytes))
+    files_min = _LOGS_PER_DISK_MIN * ledgers or _JOURNAL_FILES_PER_DISK_MIN * len(roles)
+    file_bytes = max(_FILE_BYTES_MIN, (total_bytes - floor_bytes) // files_min)
+    return Disk(
+        total_bytes,
+        min(report.usable_bytes for report in reports),
+        floor_bytes,
+        is_full=any(report.state is DirectoryState.FULL for report in reports),
+        ledger_directories=ledgers,
+        log_bytes=min(policy.log_bytes_max, file_bytes),
+        journal_bytes=min(policy.journal_bytes_max, file_bytes),
+    )

@@ -1,0 +1,71 @@
+"""Summarizes the entry logs of one directory on its GC thread, so that the event loop can plan with them."""
+
+from collections.abc import Callable, Mapping, Sequence, Set
+from dataclasses import dataclass, field
+
+from bkctl.server.gc import planner
+from bkctl.server.gc.planner import Candidate
+from bkctl.server.gc.status import ClosedLogs
+from bkctl.storage.gc.directory import DirectoryCollector
+from bkctl.storage.gc.log_usage import LogUsage
+from bkctl.storage.ledger_bytes import LedgerBytes
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The entry logs of one directory after its dead logs were deleted.
+
+    Attributes:
+        ranked: The closed logs that may be compacted and have garbage; see `planner.rank`.
+        repaired: The corrupt logs that can be rewritten.
+        open_logs: The logs that still receive entries.
+        corrupt: The reason for each corrupt log.
+        corrupt_garbage_bytes: The garbage in those logs, as far as it is known.
+    """
+
+    closed: ClosedLogs = field(default_factory=ClosedLogs)
+    ranked: Sequence[Candidate] = ()
+    repaired: Mapping[int, LogUsage] = field(default_factory=dict)
+    open_logs: Sequence[LogUsage] = ()
+    corrupt: Mapping[int, str] = field(default_factory=dict)
+    corrupt_garbage_bytes: int = 0
+    moved_bytes: int = 0
+    retained_bytes: int = 0
+
+    @property
+    def garbage_bytes(self) -> int:
+        in_open_logs = sum(usage.garbage_bytes for usage in self.open_logs)
+        return self.closed.total_bytes - self.closed.live_bytes + in_open_logs
+
+
+def take_survey(
+    collector: DirectoryCollector, open_logs: Sequence[LedgerBytes], moved: Set[int], target_bytes: int
+) -> Survey:
+    """Survey a refreshed directory. `target_bytes` is passed to `planner.rank`. Raises OSError."""
+    usage, storage = collector.usage, collector.storage
+    assert usage is not None
+
+    def bytes_of(ledger_ids: Set[int]) -> int:
+        if not ledger_ids:
+            return 0
+        in_open_logs = sum(_bytes_of(each, ledger_ids.__contains__) for each in open_logs)
+        return usage.bytes_of(ledger_ids) + in_open_logs
+
+    return Survey(
+        ClosedLogs.of(usage.logs.values()),
+        planner.rank(collector.compactable_logs(), target_bytes),
+        collector.repaired_logs(),
+        usage_of_open_logs(open_logs, storage.is_stored),
+        dict(usage.damaged),
+        sum(usage.logs[log_id].garbage_bytes for log_id in usage.damaged.keys() & usage.logs.keys()),
+        moved_bytes=bytes_of({ledger_id for ledger_id in moved if ledger_id in storage.ledgers}),
+        retained_bytes=bytes_of(set(storage.retained)),
+    )
+
+
+def usage_of_open_logs(open_logs: Sequence[LedgerBytes], is_stored: Callable[[int], bool]) -> list[LogUsage]:
+    return [LogUsage(each.total, _bytes_of(each, is_stored)) for each in open_logs]
+
+
+def _bytes_of(ledger_bytes: LedgerBytes, is_chosen: Callable[[int], bool]) -> int:
+    return sum(size for ledger_id, size in ledger_bytes.items() if is_chosen(ledger_id))

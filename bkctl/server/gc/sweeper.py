@@ -1,0 +1,250 @@
+"""Deletes the dead entry logs of one ledger directory, which frees space without copying anything.
+
+A *sweep* ends the newest log if it is mostly garbage, recovers interrupted compactions, updates the usage of
+the closed logs, deletes the dead ones, and surveys the rest. Logs with records that the index cannot account
+for are deleted only after `clearance` has examined their ledgers, which can be slow and delays no sweep.
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+
+import numpy as np
+
+from bkctl.errors import BkctlError
+from bkctl.runtime.text import count_of
+from bkctl.server.bookie import Bookie
+from bkctl.server.gc.attempts import Attempts
+from bkctl.server.gc.clearance import ClearedLedgers
+from bkctl.server.gc.job import Job
+from bkctl.server.gc.ledger_deletion import LedgerDeletion
+from bkctl.server.gc.ledgers import GarbageLedgerFinder
+from bkctl.server.gc.load import ClientLoad
+from bkctl.server.gc.policy import CompactionType, GcPolicy
+from bkctl.server.gc.schedule import now_s
+from bkctl.server.gc.status import GcCounters, GcPhase
+from bkctl.server.gc.survey import Survey, take_survey, usage_of_open_logs
+from bkctl.server.gc.thread import GcThread
+from bkctl.server.tasks import Spawn
+from bkctl.storage.checkpoint import Checkpointer, VolumeLabels
+from bkctl.storage.gc.compaction import Copied
+from bkctl.storage.gc.directory import DirectoryCollector
+from bkctl.storage.gc.log_usage import LogUsage
+from bkctl.storage.pools import Cancel, run_in
+
+log = logging.getLogger(__name__)
+
+_CLEARANCE = "clearance"
+_EXAMINE_AGAIN_S = 60.0  # for a ledger that could not be cleared, because that may read all its replicas
+
+
+@dataclass(frozen=True, slots=True)
+class Shared:
+    """What all directories of a garbage collector share.
+
+    Attributes:
+        paused: The reasons for which an operator has paused each kind of compaction.
+        on_freed: Is called after entry logs were deleted.
+    """
+
+    policy: GcPolicy
+    bookie: Bookie
+    garbage: GarbageLedgerFinder
+    ledgers: LedgerDeletion
+    checkpointer: Checkpointer
+    labels: VolumeLabels
+    attempts: Attempts
+    counters: GcCounters
+    load: ClientLoad
+    paused: dict[CompactionType, set[str]]
+    spawn: Spawn
+    on_freed: Callable[[], None]
+
+
+class Sweeper:
+    """Sweeps one directory, on the event loop.
+
+    Args:
+        should_end_log: Returns whether to end a log that still receives entries.
+        target_bytes: Returns the size against which small logs are ranked; see `planner.rank`.
+
+    Attributes:
+        survey: The result of the last sweep, or None before the first.
+        failure: Why the last sweep or clearance did not finish, or "".
+        turn: A sweep holds this lock, and so does each step of a compaction.
+    """
+
+    def __init__(
+        self,
+        shared: Shared,
+        collector: DirectoryCollector,
+        thread: GcThread,
+        cleared: ClearedLedgers,
+        *,
+        should_end_log: Callable[[LogUsage], bool],
+        target_bytes: Callable[[], int],
+    ) -> None:
+        self.survey: Survey | None = None
+        self.failure = ""
+        self.phase = GcPhase.IDLE
+        self.turn = asyncio.Lock()
+        self._shared = shared
+        self._collector = collector
+        self._thread = thread
+        self._cleared = cleared
+        self._should_end_log = should_end_log
+        self._target_bytes = target_bytes
+        self._subject = str(collector.directory)
+        self._sweeps = Job(shared.spawn, partial(self._attempt, "sweep", self._sweep))
+        self._clearances = Job(shared.spawn, partial(self._attempt, _CLEARANCE, self._clear))
+        self._examined, self._examined_s = np.empty(0, np.int64), -math.inf
+        self._obstacle = ""  # of the first examined ledger that was not cleared
+        self._cleared_count = 0
+        self._retries_kept = False
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether a sweep is requested that has not begun yet."""
+        return self._sweeps.is_requested_again
+
+    def examine_again(self, *, corrupt_logs: bool) -> None:
+        """Let the next sweep retry the ledgers that were not cleared, and optionally the corrupt logs."""
+        self._examined_s = -math.inf
+        self._retries_kept |= corrupt_logs
+
+    async def run(self, *, awaits_clearance: bool) -> None:
+        """Sweep, and sweep again whenever ledgers have been cleared.
+
+        Without `awaits_clearance`, this returns early if another caller is already waiting for a clearance.
+        """
+        while True:
+            await self._sweeps.run()
+            if self.failure or not self._collector.unindexed.kept:
+                return
+            if self._clearances.is_running and not awaits_clearance:
+                return
+            before = self._cleared_count
+            await self._clearances.run()
+            if self._cleared_count == before:
+                return
+
+    async def _attempt(self, step: str, work: Callable[[], Awaitable[None]]) -> None:
+        self.failure = await self._shared.attempts.run(self._subject, step, work)
+
+    # -- sweeps ------------------------------------------------------------------------------------
+
+    async def _sweep(self) -> None:
+        collector, thread, storage = self._collector, self._thread, self._collector.storage
+        self.phase = GcPhase.READING_LOGS
+        try:
+            async with self.turn:
+                await self._refresh()
+                self.phase = GcPhase.DELETING_LOGS
+                for log_id in await thread.call(self._dead_logs):
+                    await self._delete(log_id)
+                open_logs = await thread.call(storage.open_ledger_bytes, storage.thread)
+                moved, target_bytes = self._shared.ledgers.moved, self._target_bytes()
+                self.survey = await thread.call(
+                    partial(take_survey, collector, open_logs, moved, target_bytes)
+                )
+        finally:
+            self.phase = GcPhase.IDLE
+        if not collector.unindexed.kept:
+            collector.unindexed.warning = ""
+            self._shared.attempts.errors.pop((self._subject, _CLEARANCE), None)
+
+    async def _refresh(self) -> None:
+        shared, thread, storage = self._shared, self._thread, self._collector.storage
+        await run_in(
+            shared.bookie.storage.shared_pool, shared.checkpointer.check_directories, on_cancel=Cancel.ABANDON
+        )
+        end_newest = await self._end_journal_logs()
+        closed = await thread.call(partial(storage.closed_log_ids, end_newest=end_newest), storage.thread)
+        if closed is None:  # the next checkpoint completes the index
+            raise BlockingIOError("it cannot be flushed; see 'bkctl bookie why-readonly'")
+        await self._commit_changes()  # the refresh may point the index to an interrupted compaction
+        retries_kept, self._retries_kept = self._retries_kept, False
+        await thread.call(partial(self._refresh_usage, closed, retries_kept=retries_kept))
+        await self._commit_changes()  # a log is dead because the index has deleted its ledgers
+
+    def _refresh_usage(self, closed: list[int], *, retries_kept: bool) -> None:
+        collector = self._collector
+        if retries_kept and collector.usage is not None:
+            collector.usage.retry_corrupt()
+            collector.unindexed.kept.clear()
+        collector.refresh(closed)
+
+    async def _end_journal_logs(self) -> bool:
+        """Return whether the open logs should end, and end those of them that are journal files."""
+        shared, thread, storage = self._shared, self._thread, self._collector.storage
+        open_logs = await thread.call(storage.open_ledger_bytes, storage.thread)
+        usages = (
+            await thread.call(partial(usage_of_open_logs, open_logs, storage.is_stored)) if open_logs else []
+        )
+        if not any(map(self._should_end_log, usages)):
+            return False
+        if storage.journal_logs is not None:
+            has_garbage = partial(storage.journal_logs.has_deleted_ledgers, storage.ledgers)
+            if await thread.call(has_garbage, storage.thread):
+                await shared.checkpointer.end_journal_logs(shared.bookie.resume_writers)
+        return True
+
+    async def _commit_changes(self) -> None:
+        if self._collector.separate_index:
+            await self._shared.labels.commit_changes()
+
+    def _dead_logs(self) -> list[int]:
+        # Check again, because the refresh may have been slow, and on another disk every log would look dead.
+        self._shared.checkpointer.check_directories()
+        return self._collector.dead_logs()
+
+    async def _delete(self, log_id: int) -> None:
+        shared, steps = self._shared, self._collector.delete_dead(log_id)
+        try:
+            while isinstance(size_bytes := await self._thread.advance(steps), Copied):
+                pass  # it reads a log whose map is in doubt
+        except (BkctlError, OSError):
+            await self._thread.abandon(steps)
+            raise
+        if size_bytes:
+            shared.labels.note_change()
+            shared.counters.deleted_logs += 1
+            shared.counters.reclaimed_bytes += size_bytes
+            shared.on_freed()
+
+    # -- clearances --------------------------------------------------------------------------------
+
+    async def _clear(self) -> None:
+        """Examine the ledgers for which logs are kept, unless that was done recently."""
+        shared, collector, thread = self._shared, self._collector, self._thread
+        if now_s() - self._examined_s >= min(_EXAMINE_AGAIN_S, shared.policy.interval_s):
+            self._examined, self._examined_s, self._obstacle = np.empty(0, np.int64), now_s(), ""
+        examined = self._examined
+        new = await thread.call(
+            lambda: np.setdiff1d(collector.unindexed.ledger_ids(), examined, assume_unique=True)
+        )
+        if not new.size:
+            return
+        shared.attempts.has_garbage = True  # deletions may have to be recorded
+        garbage, reason = await shared.garbage.clear(new)
+        self._examined = np.append(self._examined, np.setdiff1d(new, garbage, assume_unique=True))
+        self._cleared.update(garbage)
+        self._cleared_count += garbage.size
+        if reason:
+            self._obstacle = self._obstacle or reason
+            await thread.call(self._report_kept)
+
+    def _report_kept(self) -> None:
+        collector, unindexed = self._collector, self._collector.unindexed
+        kept = [log_id for log_id in [*unindexed.kept] if unindexed.is_kept(log_id)]
+        if kept and collector.usage is not None:
+            unindexed.warning = (
+                f"{collector.directory}: {count_of(len(kept), 'entry log is', 'entry logs are')} kept because"
+                f" the index does not account for all their entries ({self._obstacle}); if this persists,"
+                " check the mount of the index directory, or run 'bkctl index rebuild'"
+            )
+            log.warning("%s", unindexed.warning)
+            collector.usage.drop_records(kept)

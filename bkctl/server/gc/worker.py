@@ -1,0 +1,363 @@
+"""Collects the garbage of one ledger directory, independently of the other directories.
+
+A compaction runs one batch at a time, and waits on the event loop in between. The directory's sweeps run
+during these waits, so that dead logs are deleted however slow the compaction is.
+"""
+
+import asyncio
+import logging
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from bkctl.errors import BkctlError
+from bkctl.runtime.text import count_of, format_bytes
+from bkctl.server.gc import planner, space
+from bkctl.server.gc.clearance import ClearedLedgers
+from bkctl.server.gc.job import Job
+from bkctl.server.gc.planner import Candidate, DirectoryState, Goal
+from bkctl.server.gc.policy import CompactionType
+from bkctl.server.gc.pressure import Disk
+from bkctl.server.gc.schedule import Schedule, load_times, now_s, store_times
+from bkctl.server.gc.status import GcPhase
+from bkctl.server.gc.sweeper import Shared, Sweeper
+from bkctl.server.gc.thread import GcThread
+from bkctl.storage.fs import Fs
+from bkctl.storage.gc.compaction import CompactionResult, Copied, Steps
+from bkctl.storage.gc.directory import CompactionStoppedError, DirectoryCollector
+from bkctl.storage.gc.log_usage import LogUsage
+
+log = logging.getLogger(__name__)
+
+_MEASURE_INTERVAL_S_MIN = 1.0
+_MEASURE_IDLE_FACTOR = 100  # a measurement lists every file
+
+
+class DirectoryWorker:
+    """Sweeps and compacts one directory as `planner` decides. Use it on the event loop.
+
+    Attributes:
+        goal: That of the running compaction, or None.
+        entry_bytes: The mean size of the entries that were copied last, or 0.
+    """
+
+    def __init__(
+        self,
+        shared: Shared,
+        collector: DirectoryCollector,
+        cleared: ClearedLedgers,
+        schedule: Schedule,
+        fs: Fs,
+        index_current: Path,
+    ) -> None:
+        self.collector = collector
+        self.cleared = cleared
+        self.schedule = schedule
+        self.files = space.FileBytes()
+        self.goal: Goal | None = None
+        self.entry_bytes = 0.0
+        pool = shared.bookie.storage.new_pool(1, "gc")
+        self.thread = GcThread(collector, pool, shared.labels)
+        self.sweeper = Sweeper(
+            shared,
+            collector,
+            self.thread,
+            cleared,
+            should_end_log=self._should_end_log,
+            target_bytes=self._target_bytes,
+        )
+        self._shared = shared
+        self._fs = fs
+        self._index_current = index_current
+        self._disks: tuple[Disk, Disk] | None = None  # of the entry logs and of the index
+        self._compactions = Job(shared.spawn, self._attempt_compactions)
+        self._measurements = Job(shared.spawn, self._measure)
+        self._measure_again_s = now_s()
+        self._requested: Collection[CompactionType] = ()
+        self._is_forced = False
+        self._obstacle = ""  # of the last pass
+        self._has_failed = False  # since the last collection
+        self._failed_logs: set[int] = set()  # likewise; their compaction has left them in place
+        self._is_stepping = False  # the thread runs a batch of a compaction
+        self._aborted = asyncio.Event()
+
+    @property
+    def phase(self) -> GcPhase:
+        return self.sweeper.phase if self.goal is None else GcPhase.COMPACTING
+
+    @property
+    def state(self) -> DirectoryState | None:
+        """The input of the planner, or None while the disks cannot be measured."""
+        if self._disks is None:
+            return None
+        return DirectoryState(
+            *self._disks,
+            self.schedule.since_s,
+            paused=[kind for kind, reasons in self._shared.paused.items() if reasons],
+            requested=self._requested,
+            awaits_moved_replicas=self._shared.ledgers.is_verifying,
+        )
+
+    def _choose_goal(self) -> Goal | None:
+        state = self.state
+        return None if state is None else planner.choose_goal(self._shared.policy, state)
+
+    def _should_end_log(self, usage: LogUsage) -> bool:
+        includes_all = self._is_forced or not self.collector.storage.accepts_adds
+        return planner.should_end_log(usage, self._choose_goal(), includes_all=includes_all)
+
+    def _target_bytes(self) -> int:
+        return self._disks[0].log_bytes if self._disks and self._shared.policy.merges_small_logs else 0
+
+    # -- events ------------------------------------------------------------------------------------
+
+    async def continue_schedule(self) -> None:
+        """Continue the stored schedule, or store a new one."""
+        with suppress(CompactionStoppedError):
+            times = await self.thread.call(partial(load_times, self._fs, self.collector.directory))
+            if times is None:
+                await self._store_schedule()
+            else:
+                self.schedule.continue_from(times)
+
+    def update_disks(self, disk: Disk | None, index_disk: Disk | None) -> None:
+        """React to a disk check. None stands for a disk that could not be measured."""
+        self._disks = None if disk is None or index_disk is None else (disk, index_disk)
+        if disk is None or self.thread.is_stopped:
+            return
+        self.collector.storage.limit_logs(disk.log_bytes)
+        self.follow_pauses()
+        if disk.pressure and not (self._compactions.is_running or self._has_failed) and self._has_sources():
+            self._compactions.start()
+        if now_s() >= self._measure_again_s and not self._measurements.is_running:
+            self._measurements.start()
+
+    def _has_sources(self) -> bool:
+        goal = self._choose_goal()
+        return goal is not None and bool(self._choose_sources(goal))
+
+    def follow_pauses(self) -> None:
+        """Abort the running compaction if its kind has been paused or suspended. That loses no data."""
+        goal, state = self.goal, self.state
+        if goal is None or state is None:
+            return
+        is_suspended = planner.is_suspended(self._shared.policy, state, goal.kind)
+        if goal.kind in state.paused or (is_suspended and goal.kind not in state.requested):
+            self._aborted.set()
+            if self._is_stepping:
+                self.collector.stopped.set()
+
+    def stop(self) -> None:
+        """Abort all work, because the directory has gone offline or the bookie stops."""
+        self.thread.stop()
+        self._aborted.set()
+
+    def start_collection(self) -> None:
+        """Delete the dead logs after a search for garbage ledgers, and start the compactions that are due."""
+        if not self.sweeper.is_queued:
+            self._shared.spawn(self._collect())
+
+    async def _collect(self) -> None:
+        await self._sweep_after_search(awaits_clearance=False)
+        if not self._compactions.is_running:
+            self._compactions.start()
+
+    async def collect_on_request(self, kinds: Collection[CompactionType], *, force: bool) -> str:
+        """Collect, and wait for these `kinds` of compaction. Return why they were not completed, or "".
+
+        Without `kinds`, this waits only for due compactions that were not already running.
+        """
+        self._requested, self._is_forced = kinds, force
+        try:
+            self.sweeper.examine_again(corrupt_logs=force)
+            await self._sweep_after_search(awaits_clearance=True)
+            self._is_forced = False
+            if self.sweeper.failure or (self._compactions.is_running and not kinds):
+                return self.sweeper.failure
+            await self._compactions.run()
+            return self._obstacle or self.collector.unindexed.warning
+        finally:
+            self._requested, self._is_forced = (), False
+
+    async def _sweep_after_search(self, *, awaits_clearance: bool) -> None:
+        await self.sweeper.run(awaits_clearance=awaits_clearance)
+        self._has_failed = bool(self.sweeper.failure)
+        self._failed_logs.clear()
+        if not self._has_failed:
+            await self._store_schedule()
+            await self._measurements.run()
+
+    async def _store_schedule(self) -> None:
+        times = self.schedule.times()
+
+        def store() -> None:
+            with suppress(OSError):  # nothing may be written to a directory that was replaced
+                self._shared.checkpointer.check_directories()
+                store_times(self._fs, self.collector.directory, times)
+
+        with suppress(CompactionStoppedError):
+            await self.thread.call(store)
+
+    async def _measure(self) -> None:
+        began_s, journal_logs = now_s(), self.collector.storage.journal_logs
+        in_journals: Mapping[int, int] = journal_logs.entry_bytes if journal_logs else {}
+        with suppress(CompactionStoppedError):
+            measure = partial(space.measure, self.collector.directory, self._index_current, in_journals)
+            self.files = await self.thread.call(measure)
+        idle_s = max(_MEASURE_INTERVAL_S_MIN, _MEASURE_IDLE_FACTOR * (now_s() - began_s))
+        self._measure_again_s = now_s() + min(idle_s, self._shared.policy.interval_s)
+
+    # -- compactions -------------------------------------------------------------------------------
+
+    async def _attempt_compactions(self) -> None:
+        self._obstacle = ""
+        if self._has_failed or self.sweeper.survey is None:
+            self._obstacle = self.sweeper.failure
+            return
+        subject = str(self.collector.directory)
+        if failure := await self._shared.attempts.run(subject, "compaction", self._compact_while_due):
+            self._obstacle, self._has_failed = failure, True
+        with suppress(CompactionStoppedError):
+            await self.thread.call(self.cleared.trim)
+        await self._shared.attempts.replenish_reserve()
+
+    async def _compact_while_due(self) -> None:
+        """Rewrite the repaired logs, and run each pass that is due, until a new request arrives."""
+        if self._choose_goal() is not None:
+            await self._update_free_space()
+        if self.collector.storage.corruption.rewritable_logs:
+            await self._rewrite_repaired()
+        finished: set[CompactionType] = set()  # a pass may last longer than its interval
+        while (goal := self._choose_goal()) is not None and not (goal.is_scheduled and goal.kind in finished):
+            began_s = now_s()
+            if not (await self._run_pass(goal) and goal.is_scheduled):
+                return
+            finished.add(goal.kind)
+            self._requested = ()
+            self.schedule.note_compaction(goal.kind, began_s)
+            await self._store_schedule()
+
+    async def _run_pass(self, goal: Goal) -> bool:
+        """Compact the logs that the goal selects. Return False if another goal has replaced it."""
+        time_s_max = self._shared.policy.compactions[goal.kind].time_s_max
+        end_s = now_s() + time_s_max
+        while sources := self._choose_sources(goal):
+            await self._compact(goal, self.collector.compact(sources), sources)
+            current = self._choose_goal()
+            if self._compactions.is_requested_again or current is None:
+                return False
+            if (current.kind, current.is_scheduled) != (goal.kind, goal.is_scheduled):
+                self._compactions.start()
+                return False
+            if time_s_max > 0 and end_s < now_s():
+                return True
+            goal = current  # its threshold follows the pressure
+        if too_large := self._count_too_large(goal):
+            self._obstacle = (
+                f"{self.collector.directory} has too little free space to compact"
+                f" {count_of(too_large, 'entry log')}; delete ledgers, remove foreign files, or grow the disk"
+            )
+        return True
+
+    def _candidates(self) -> Iterator[Candidate]:
+        ranked = () if self.sweeper.survey is None else self.sweeper.survey.ranked
+        return (candidate for candidate in ranked if candidate.log_id not in self._failed_logs)
+
+    def _choose_sources(self, goal: Goal) -> list[int]:
+        if self._disks is None:
+            return []
+        return planner.choose_sources(self._shared.policy, self._disks[0], self._candidates(), goal.ratio)
+
+    def _count_too_large(self, goal: Goal) -> int:
+        return sum(not self._fits(each.usage) for each in planner.below(self._candidates(), goal.ratio))
+
+    def _fits(self, usage: LogUsage) -> bool:
+        return self._disks is not None and planner.fits(self._shared.policy, self._disks[0], usage.live_bytes)
+
+    async def _rewrite_repaired(self) -> None:
+        """Rewrite the logs that the scrubber has repaired, as a minor compaction that is always due."""
+        goal = Goal(CompactionType.MINOR, 0, is_scheduled=False)
+        while (state := self.state) is not None and goal.kind not in state.paused:
+            assert self.sweeper.survey is not None
+            repaired = self.sweeper.survey.repaired
+            wanted = [i for i in repaired if i not in self._failed_logs and self._fits(repaired[i])]
+            if not wanted or planner.is_suspended(self._shared.policy, state, goal.kind):
+                return
+            await self._compact(goal, self.collector.rewrite(wanted[0]), wanted[:1])
+
+    async def _compact(self, goal: Goal, steps: Steps[CompactionResult], sources: list[int]) -> None:
+        """Run one compaction, and bring the survey and the free space up to date."""
+        self.goal = goal
+        self._aborted.clear()
+        try:
+            done = await self._run_steps(steps)
+            self._count(done)
+            # A log that waits for a clearance is tried again, as soon as it is a candidate again.
+            self._failed_logs.update(
+                set(sources) - set(done.deleted_ids) - self.collector.unindexed.kept.keys()
+            )
+            await self.sweeper.run(awaits_clearance=bool(self._requested))
+        except (BkctlError, OSError, CompactionStoppedError):
+            await self.thread.abandon(steps)
+            await self.sweeper.run(awaits_clearance=False)  # which frees the space of the partial output
+            raise
+        finally:
+            self.goal = None
+        if self.sweeper.failure:
+            raise CompactionStoppedError
+        await self._update_free_space()
+        self._shared.on_freed()
+
+    async def _update_free_space(self) -> None:
+        """Measure the free space, because logs may have been written or deleted since the last disk check."""
+        usable_bytes = await self.thread.call(partial(self._fs.usable_bytes, self.collector.directory))
+        if self._disks is not None:
+            self._disks = replace(self._disks[0], usable_bytes=usable_bytes), self._disks[1]
+
+    async def _run_steps(self, steps: Steps[CompactionResult]) -> CompactionResult:
+        shared = self._shared
+        while True:
+            async with self.sweeper.turn:
+                began_s = now_s()
+                reached = await self._advance(steps)
+            if not isinstance(reached, Copied):
+                return reached
+            if reached.entries:
+                self.entry_bytes = reached.size_bytes / reached.entries
+            if self._disks is None:
+                raise CompactionStoppedError
+            pause_s = planner.pause_after_s(
+                shared.policy, self._disks[0], reached, now_s() - began_s, has_clients=shared.load.is_active()
+            )
+            if pause_s > 0:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause_s):
+                        await self._aborted.wait()
+
+    async def _advance(self, steps: Steps[CompactionResult]) -> Copied | CompactionResult:
+        if self._aborted.is_set():
+            raise CompactionStoppedError
+        self._is_stepping = True
+        try:
+            return await self.thread.advance(steps)
+        finally:
+            self._is_stepping = False
+            if not self.thread.is_stopped:  # a pause must not abort the sweeps
+                self.collector.stopped.clear()
+
+    def _count(self, done: CompactionResult) -> None:
+        counters = self._shared.counters
+        counters.compacted_logs += len(done.deleted_ids)
+        counters.copied_entries += done.copied_entries
+        counters.copied_bytes += done.copied_bytes
+        counters.reclaimed_bytes += done.reclaimed_bytes
+        counters.compaction_reclaimed_bytes += done.reclaimed_bytes
+        if done.deleted_ids:
+            self._shared.labels.note_change()
+            log.info(
+                "compacted %s of %s: copied %s, and freed %s",
+                count_of(len(done.deleted_ids), "entry log"), self.collector.directory,
+                format_bytes(done.copied_bytes), format_bytes(max(0, done.reclaimed_bytes)),
+            )  # fmt: skip
