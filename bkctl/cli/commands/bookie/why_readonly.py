@@ -98,7 +98,7 @@ async def _reported_reasons(store: "MetadataStore", bookie_id: BookieId) -> list
     """Return the reasons that the bookie reports, or None if it has no admin service."""
     from bkctl.admin.rpc.client import connect
     from bkctl.formats.service_info import ADMIN_GRPC
-    from bkctl.server.disk_monitor import remedy
+    from bkctl.server.read_only_remedies import remedy
 
     info = await store.registration.service_info(bookie_id)
     if info.address_of(ADMIN_GRPC) is None:
@@ -110,7 +110,7 @@ async def _reported_reasons(store: "MetadataStore", bookie_id: BookieId) -> list
 
 async def _guessed(uri: str, bookie_id: BookieId) -> list[dict[str, Any]]:
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.server.disk_monitor import remedy
+    from bkctl.server.read_only_remedies import remedy
 
     async with await BookKeeper.connect(uri) as client:
         total, free = await client.pool.channel(bookie_id).bookie_info()
@@ -130,7 +130,8 @@ async def _guessed(uri: str, bookie_id: BookieId) -> list[dict[str, Any]]:
 def _of_directories(settings: "BookieSettings") -> list[dict[str, Any]]:
     """Return the reasons that a starting bookie would find in its directories."""
     from bkctl.server.directories.startup import offline_paths, recorded_states
-    from bkctl.server.disk_monitor import DiskMonitor, remedy
+    from bkctl.server.disk_monitor import DiskMonitor
+    from bkctl.server.read_only_remedies import remedy
     from bkctl.storage.fs import OsFs
 
     offline = offline_paths(settings, recorded_states(settings, OsFs()))

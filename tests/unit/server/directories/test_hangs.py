@@ -15,8 +15,8 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.server.directories import isolation, labels
-from bkctl.server.disk_monitor import remedy
 from bkctl.server.event_reporter import EventReporter
+from bkctl.server.read_only_remedies import remedy
 from bkctl.server.requests import directory_reads
 from tests.support.bookie_health import problems_of
 from tests.support.embedded_bookie import OWN_DISK, Wire, add, entry, read
