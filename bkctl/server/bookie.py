@@ -16,6 +16,7 @@ Invariants:
 - A normal add never replaces an entry of its ledger with another payload (see `overwrite_check`).
 """
 
+import math
 from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
@@ -49,7 +50,7 @@ from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import LedgerId
 from bkctl.wire.add_run import end_of_same, first_add, rejected_responses, split_first_add, take_add_run
 
-_NO_CAPACITY = "no capacity"  # pause reason
+_NO_CAPACITY, _THROTTLED = "no capacity", "throttled"  # pause reasons
 _DIRECT_PEERS_MAX = 4  # sending to this many directly is cheaper than waking the event loop
 _RETAINED = "this bookie retains entries of a ledger {} that the metadata store does not know"
 _OFFLINE = "the directory of ledger {} is offline on this bookie"
@@ -147,6 +148,8 @@ class Bookie:
         self._request_checkpoint = request_checkpoint
         self._journal_version = journal_version
         self._paused: dict[Peer, None] = {}  # in the order in which they resume
+        self._throttled: dict[Peer, None] = {}  # likewise, for `limit_adds`
+        self._added_bytes_max = math.inf
         self.write_cache_waits = 0  # how often an add has paused its connection
         self._capacity_waiters: list[Callable[[], None]] = []
         self._unknown_ledgers = UnknownLedgerLimiter(storage, self._now_ns)
@@ -568,11 +571,22 @@ class Bookie:
             self._paused[peer] = None
             peer.pause(_NO_CAPACITY)
             journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
+        if self.statistics.adds.size_bytes > self._added_bytes_max:
+            self._throttled[peer] = None
+            peer.pause(_THROTTLED)
+
+    def limit_adds(self, added_bytes_max: float) -> None:
+        """Pause each peer after its next add while the total size of all adds exceeds this limit."""
+        self._added_bytes_max = added_bytes_max
+        if self.statistics.adds.size_bytes <= added_bytes_max:
+            throttled, self._throttled = self._throttled, {}
+            for peer in throttled:
+                peer.resume(_THROTTLED)
 
     @property
     def blocked_writers(self) -> int:
-        """The number of peers that wait for capacity in a write cache or a journal queue."""
-        return len(self._paused)
+        """The number of peers that wait for capacity in a write cache, in a journal queue or on a disk."""
+        return len(self._paused.keys() | self._throttled.keys())
 
     def resume_writers(self) -> None:
         """Resume the paused peers and callbacks, after a write cache rotated or a journal queue drained."""

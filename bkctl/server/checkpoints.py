@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
@@ -23,10 +22,7 @@ _SUBJECT = "checkpoint"
 
 
 class CheckpointSchedule:
-    """Takes a checkpoint every flushInterval, and whenever the event `wanted` is set.
-
-    It first waits for `delay_s`, with which the garbage collector slows down adds on an almost full disk.
-    """
+    """Takes a checkpoint every flushInterval, and whenever the event `wanted` is set."""
 
     def __init__(
         self,
@@ -39,7 +35,6 @@ class CheckpointSchedule:
         labels: LabelWriter,
         identifier: LedgerIdentifier,
         mode: BookieMode,
-        delay_s: Callable[[], float],
     ) -> None:
         self._interval_s = settings.flush_interval_ms / 1000
         self._checkpointer = checkpointer
@@ -49,7 +44,6 @@ class CheckpointSchedule:
         self._labels = labels
         self._identifier = identifier
         self._mode = mode
-        self._delay_s = delay_s
 
     async def take_first(self) -> None:
         """Advance the marks past the replayed records, so that repeated kills replay each record only once.
@@ -71,8 +65,6 @@ class CheckpointSchedule:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._interval_s):
                     await self._wanted.wait()
-            if delay_s := self._delay_s():
-                await asyncio.sleep(delay_s)
             self._wanted.clear()
             try:
                 await self.take()

@@ -241,7 +241,6 @@ class BookieServer:
             labels=labels,
             identifier=self.identifier,
             mode=self.mode,
-            delay_s=self.collector.flush_delay_s,
         )
         self.index_compaction = assembly.new_index_compaction(settings, storage)
         self.integrity = assembly.new_integrity_check(context, self.bookie, peers, self.flush)

@@ -28,6 +28,7 @@ from bkctl.formats.pause_reasons import DISK_FULL
 from bkctl.server.bookie import Bookie
 from bkctl.server.disk_monitor import DirectoryReport
 from bkctl.server.gc import planner
+from bkctl.server.gc.add_throttle import AddThrottle
 from bkctl.server.gc.attempts import Attempts
 from bkctl.server.gc.clearance import ClearedLedgers
 from bkctl.server.gc.job import Job
@@ -111,6 +112,8 @@ class GarbageCollector:
         self._changed = asyncio.Event()  # the next collection may be due earlier
         self._search_took_s = 0.0
         self._added_bytes = 0  # at the last search
+        self._throttle = AddThrottle(bookie, self._add_rate_max, spawn)
+        self._has_searched = False  # since the start
         self._has_deletions = False  # in the last search
         self._retry_at_s, self._retry_s = math.inf, _RETRY_S
         self._last_run_s: float | None = None
@@ -151,12 +154,21 @@ class GarbageCollector:
         self._shared.load.sample()
         for worker, paths in zip(self._workers, self._paths, strict=True):
             worker.update_disks(*map(self._disks.get, paths))
+        self._throttle.update()
         self._changed.set()
 
-    def flush_delay_s(self) -> float:
-        """Return by how long the next flush should wait for compactions; see `planner.flush_delay_s`."""
-        states = (worker.state for worker in self._workers if worker.goal is not None)
-        return max((planner.flush_delay_s(self.policy, state.disk) for state in states if state), default=0.0)
+    def _add_rate_max(self) -> float:
+        """Return the limit on adds, which applies only while space can be expected to return."""
+        # The first search follows the start at once, and one that has found deletions is soon repeated.
+        expects_deletions = not self.policy.is_interval_fixed and (
+            self._has_deletions or not self._has_searched
+        )
+        rates = (
+            planner.add_rate_max(self.policy, state.disk)
+            for worker in self._online_workers
+            if (state := worker.state) and (expects_deletions or worker.is_freeing)
+        )
+        return min(rates, default=math.inf) * len(self._workers)
 
     def directories_changed(self) -> None:
         """Follow directories that went offline or online. Their compaction stops, without losing data."""
@@ -210,8 +222,10 @@ class GarbageCollector:
         return [self._disks[path] for paths in self._paths for path in paths if path in self._disks]
 
     def _next_collection_s(self) -> float:
-        added_bytes = self._shared.load.added_bytes - self._added_bytes
+        added_bytes: float = self._shared.load.added_bytes - self._added_bytes
         disks = self._pressed_disks()
+        if not self._has_searched and any(disk.pressure for disk in disks):
+            added_bytes = math.inf  # the adds before the start are unknown
         interval_s = planner.collection_interval_s(self.policy, disks, added_bytes, self._search_took_s)
         last_s = min(schedule.collection_s for schedule in self._schedules)
         return max(0.0, min(last_s + interval_s, self._retry_at_s) - now_s())
@@ -244,7 +258,7 @@ class GarbageCollector:
         self._retry_at_s, shared.attempts.has_garbage = math.inf, True
         await shared.attempts.run(_LEDGERS, "deleted", shared.ledgers.delete_missing)
         self._has_deletions = shared.attempts.has_garbage = shared.counters.deleted_ledgers > before
-        self._search_took_s = now_s() - began_s
+        self._has_searched, self._search_took_s = True, now_s() - began_s
         for schedule in self._schedules:
             schedule.collection_s = now_s()
 

@@ -48,8 +48,8 @@ _SOURCE_LOGS_MAX = 4  # their size in full logs, because nothing is freed until 
 _MARGIN_BYTES_MIN = 1 << 20
 _YIELD_S_MAX = 2.0
 
-_BACKPRESSURE_LOGS = 4  # adds slow down within this many entry logs of a full disk
-_FLUSH_DELAY_S_MAX = 1.0  # far below the timeouts of clients
+_ADD_HORIZON_S_MIN = 1.0
+_COPIED_BYTES_PER_S = 100e6  # a cautious estimate for an unthrottled compaction
 
 
 def _between(values: tuple[float, float], pressure: float) -> float:
@@ -79,7 +79,7 @@ def should_roll_journal(policy: GcPolicy, disk: Disk, file_bytes: int) -> bool:
 
 
 def collection_interval_s(
-    policy: GcPolicy, disks: Collection[Disk], added_bytes: int, took_s: float
+    policy: GcPolicy, disks: Collection[Disk], added_bytes: float, took_s: float
 ) -> float:
     """Return the interval between the searches for deleted ledgers.
 
@@ -300,12 +300,12 @@ def pause_after_s(policy: GcPolicy, disk: Disk, copied: Copied, took_s: float, *
     return min(took_s * (1 / _between(_TIME_SHARE, disk.pressure) - 1), _YIELD_S_MAX)
 
 
-def flush_delay_s(policy: GcPolicy, disk: Disk) -> float:
-    """Return by how long to delay the flush of a write cache while a compaction frees space on this disk.
+def add_rate_max(policy: GcPolicy, disk: Disk) -> float:
+    """Return the bytes per second that adds may take from a disk whose garbage is still being freed.
 
-    The cache then fills up and causes backpressure, which lets the compaction catch up with the adds.
+    The rate is in proportion to the headroom, so it settles at the rate at which space returns.
     """
-    if disk.is_full or policy.rate is not None:  # a fixed rate would slow the adds down indefinitely
-        return 0.0
-    zone_bytes = min(_BACKPRESSURE_LOGS * disk.log_bytes, disk.relaxed_bytes // 3) or 1
-    return _FLUSH_DELAY_S_MAX * min(1.0, max(0.0, 1 - disk.headroom_bytes / zone_bytes))
+    if disk.is_full or disk.pressure < 1 or policy.rate is not None:  # a fixed rate may never catch up
+        return math.inf
+    horizon_s = max(_ADD_HORIZON_S_MIN, 2 * disk.log_bytes / _COPIED_BYTES_PER_S)  # two compactions
+    return max(disk.headroom_bytes, disk.log_bytes / 2) / horizon_s / disk.ledger_directories

@@ -134,6 +134,11 @@ class DirectoryWorker:
         if now_s() >= self._measure_again_s and not self._measurements.is_running:
             self._measurements.start()
 
+    @property
+    def is_freeing(self) -> bool:
+        """Whether a sweep or a compaction is running or about to start."""
+        return self.phase is not GcPhase.IDLE or (not self._has_failed and self._has_sources())
+
     def _has_sources(self) -> bool:
         goal = self._choose_goal()
         return goal is not None and bool(self._choose_sources(goal))
@@ -356,7 +361,7 @@ class DirectoryWorker:
         counters.compaction_reclaimed_bytes += done.reclaimed_bytes
         if done.deleted_ids:
             self._shared.labels.note_change()
-            log.info(
+            log.debug(
                 "compacted %s of %s: copied %s, and freed %s",
                 count_of(len(done.deleted_ids), "entry log"), self.collector.directory,
                 format_bytes(done.copied_bytes), format_bytes(max(0, done.reclaimed_bytes)),

@@ -1,0 +1,324 @@
+"""Space returns by itself: sweeps and directories do not wait for each other, and effort follows pressure."""
+
+import asyncio
+import time
+from contextlib import asynccontextmanager
+from unittest.mock import patch
+
+import pytest
+
+from bkctl.formats import gc_schedule
+from bkctl.formats import request_v2 as v2
+from bkctl.server.gc.policy import CompactionType
+from bkctl.server.gc.status import GcPhase
+from tests.support.embedded_bookie import KEY, OWN_DISK, read
+from tests.support.polling import eventually_async
+from tests.support.small_disks import MIB, SMALL_RESERVES, small_disks
+from tests.unit.server.gc_world import DIGESTER, ME, described, world
+
+pytestmark = pytest.mark.simulated
+
+ENTRY_BYTES = 64 << 10
+SLOW = {"compactionRate": "1"}
+LIVE, DEAD, OTHER = 2, 4, 6  # all in the first of two directories
+
+
+def entry_of(ledger_id, entry_id):
+    (packed,), _ = DIGESTER.pack_entries(ledger_id, entry_id, entry_id - 1, 0, [bytes(ENTRY_BYTES)])
+    return packed
+
+
+@asynccontextmanager
+async def bookie_on_small_disks(tmp_path, *, journal_mib=64, directories=1, **settings):
+    """Yield a world with a volume for its journal, and one of 64 MiB for each ledger directory."""
+    with small_disks() as fs:
+        volumes = [fs.mount(tmp_path / f"ledgers-{number}", 64 * MIB) for number in range(directories)]
+        journal_volume = fs.mount(tmp_path / "journal", journal_mib * MIB)
+        settings = {
+            **SMALL_RESERVES,
+            **OWN_DISK,
+            "fs": fs,
+            "ledgerDirectories": ",".join(str(each.root) for each in volumes),
+            "gcOverreplicatedLedgerWaitTime": None,
+            **settings,
+        }
+        async with world(tmp_path, **settings) as w:
+            w.volumes, w.journal_volume, w.settings, w.counts = volumes, journal_volume, settings, {}
+            yield w
+
+
+async def write(w, rounds, *ledger_ids):
+    """Add one entry to each of these ledgers per round, and flush so often that they share their logs."""
+    for ledger_id in set(ledger_ids) - w.counts.keys():
+        await w.create(described([ME]), ledger_id)
+        w.counts[ledger_id] = 0
+    for _ in range(rounds):
+        for ledger_id in ledger_ids:
+            response = await w.wire.ask(v2.AddRequest(0, KEY, entry_of(ledger_id, w.counts[ledger_id])))
+            assert response.rc == 0, w.server.view.read_only_reasons
+            w.counts[ledger_id] += 1
+        await w.server.flush()
+
+
+async def delete(w, ledger_id):
+    await w.store.ledgers.delete(ledger_id)
+    del w.counts[ledger_id]
+
+
+async def assert_all_readable(w):
+    for ledger_id, count in w.counts.items():
+        for entry_id in range(count):
+            assert (await w.wire.ask(read(ledger_id, entry_id))).entry == entry_of(ledger_id, entry_id)
+
+
+def stored_entries(w, number=0):
+    """Return how many entries the size of a directory's entry logs corresponds to."""
+    logs = (w.volumes[number].root / "current").glob("*.log")
+    return sum(path.stat().st_size for path in logs) // ENTRY_BYTES
+
+
+async def start_compaction(w):
+    """Leave logs that are half garbage, and return the task of a request that is compacting them."""
+    await write(w, 40, LIVE, DEAD)
+    await delete(w, DEAD)
+    request = asyncio.create_task(w.server.collector.run_now(major=True))
+    await eventually_async(lambda: w.server.collector.status().current_log is not None)
+    return request
+
+
+async def test_dead_logs_are_deleted_while_a_throttled_compaction_runs(tmp_path):
+    async with bookie_on_small_disks(tmp_path, gcWaitTime="1000", **SLOW) as w:
+        await write(w, 100, OTHER)
+        request = await start_compaction(w)
+        await delete(w, OTHER)
+        await asyncio.sleep(2)
+        assert stored_entries(w) < 100
+        assert (w.server.collector.phase, request.done()) == (GcPhase.COMPACTING, False)
+        await request
+        assert (stored_entries(w), w.server.collector.status().error) == (40, None)
+        await assert_all_readable(w)
+
+
+@pytest.mark.parametrize("after_s", [0.1, 9, 20])
+async def test_a_ledger_may_be_deleted_while_its_entries_are_being_copied(tmp_path, after_s):
+    async with bookie_on_small_disks(tmp_path, gcWaitTime="1000", **SLOW) as w:
+        request = await start_compaction(w)
+        await asyncio.sleep(after_s)
+        await delete(w, LIVE)
+        await request
+        await asyncio.sleep(2)
+        status = w.server.collector.status()
+        assert (stored_entries(w), status.error, status.damaged, status.skipped) == (0, None, {}, None)
+
+
+async def test_directories_compact_at_the_same_time(tmp_path):
+    async with bookie_on_small_disks(tmp_path, directories=2, **SLOW) as w:
+        await write(w, 40, LIVE + 1, DEAD + 1)
+        await delete(w, DEAD + 1)
+        request, began_s = await start_compaction(w), time.monotonic()
+        await request
+        assert 39 < time.monotonic() - began_s < 45
+        assert (stored_entries(w, 0), stored_entries(w, 1)) == (40, 40)
+
+
+async def test_a_slow_verification_of_moved_replicas_delays_no_deletion(tmp_path):
+    async with bookie_on_small_disks(tmp_path, gcWaitTime="1000", gcOverreplicatedLedgerWaitTime="1000") as w:
+        released = asyncio.Event()
+        w.others.during_read = released.wait
+        moved = await w.written(described(["a"], last=2), ledger_id=1)
+        await eventually_async(lambda: w.others.during_read is None)
+        await write(w, 40, DEAD)
+        await delete(w, DEAD)
+        await asyncio.sleep(2)
+        assert (w.held(), stored_entries(w) < 16) == ({moved}, True)
+        released.set()
+        await eventually_async(lambda: not w.held())
+
+
+@pytest.mark.parametrize("cause", ["nothing", "request", "pressure"])
+async def test_moved_replicas_go_before_their_daily_search_if_there_is_a_cause(tmp_path, cause):
+    async with bookie_on_small_disks(tmp_path) as w:
+        moved = await w.written(described(["a"], last=2))
+        if cause == "request":
+            await w.server.collector.run_now()
+        elif cause == "pressure":
+            w.volumes[0].fill_to(0.92)
+        await asyncio.sleep(90)
+        assert w.held() == ({moved} if cause == "nothing" else set())
+
+
+@pytest.mark.parametrize(
+    ("settings", "usage", "is_compacted"),
+    [
+        ({}, 0.7, False),
+        ({}, 0.88, True),
+        ({}, 0.96, True),
+        ({"gcWaitTime": "600000"}, 0.96, False),
+        ({"majorCompactionInterval": "86400"}, 0.96, False),
+        ({"isForceGCAllowWhenNoSpace": "false"}, 0.96, False),
+        ({"isForceGCAllowWhenNoSpace": "true", "gcWaitTime": "600000"}, 0.96, True),
+    ],
+)
+async def test_a_filling_disk_is_compacted_at_once_unless_a_setting_forbids_it(
+    tmp_path, settings, usage, is_compacted
+):
+    async with bookie_on_small_disks(tmp_path, **settings) as w:
+        await write(w, 40, LIVE, DEAD)
+        await delete(w, DEAD)
+        w.volumes[0].fill_to(usage)
+        await asyncio.sleep(60)
+        assert (stored_entries(w) < 80) == is_compacted
+        assert w.server.bookie.read_only == (usage > 0.95 and not is_compacted)
+        await assert_all_readable(w)
+
+
+@pytest.mark.parametrize("is_requested", [False, True])
+async def test_a_configured_suspension_stops_only_a_periodic_compaction(tmp_path, is_requested):
+    schedules = {"gcWaitTime": "1000", "minorCompactionInterval": "0", "majorCompactionInterval": "100"}
+    async with bookie_on_small_disks(tmp_path, isForceGCAllowWhenNoSpace="false", **schedules, **SLOW) as w:
+        collector = w.server.collector
+        await write(w, 40, LIVE, DEAD)
+        await delete(w, DEAD)
+        request = asyncio.create_task(collector.run_now(major=is_requested))
+        await eventually_async(lambda: collector.status().current_log is not None, timeout_s=200)
+        w.volumes[0].fill_to(0.92)
+        await asyncio.sleep(2)
+        assert collector.status().paused == {CompactionType.MAJOR: ["disk full"]}
+        assert (collector.phase is GcPhase.COMPACTING) == is_requested
+        await request
+        assert (stored_entries(w), collector.status().error) == (40 if is_requested else 80, None)
+        assert not [*tmp_path.rglob("*.compacting")]
+        await assert_all_readable(w)
+
+
+async def test_a_paused_compaction_is_not_started_by_pressure_or_by_a_request(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        await write(w, 40, LIVE, DEAD)
+        await delete(w, DEAD)
+        w.server.collector.pause()
+        w.volumes[0].fill_to(0.92)
+        await w.server.collector.run_now(force=True)
+        await asyncio.sleep(60)
+        assert (stored_entries(w), "gc resume" in w.server.collector.status().skipped) == (80, True)
+        w.server.collector.resume()
+        await eventually_async(lambda: stored_entries(w) < 80)
+
+
+@pytest.mark.parametrize("journal_piece_bytes_min", ["0", "1"])
+@pytest.mark.parametrize(("live", "options"), [(0, {}), (2, {"major": True}), (9, {"force": True})])
+async def test_a_request_includes_the_newest_log(tmp_path, journal_piece_bytes_min, live, options):
+    async with bookie_on_small_disks(
+        tmp_path, **{"bkctl.journalPieceBytesMin": journal_piece_bytes_min}
+    ) as w:
+        await write(w, live, LIVE)
+        await write(w, 3, DEAD)
+        await delete(w, DEAD)
+        await w.server.collector.run_now(**options)
+        assert stored_entries(w) == live
+        await assert_all_readable(w)
+
+
+@pytest.mark.parametrize(
+    ("usage", "has_garbage", "is_slowed"), [(0.8, True, False), (0.92, False, False), (0.92, True, True)]
+)
+async def test_adds_are_slowed_down_only_while_an_almost_full_disk_is_being_freed(
+    tmp_path, usage, has_garbage, is_slowed
+):
+    async with bookie_on_small_disks(tmp_path, diskCheckInterval="100") as w:
+        with patch("bkctl.server.gc.planner.pause_after_s", return_value=100):
+            await write(w, 40, LIVE, DEAD)
+            if has_garbage:
+                await delete(w, DEAD)
+            w.volumes[0].fill_to(usage)
+            await asyncio.sleep(30)
+            began_s = time.monotonic()
+            await write(w, 16, OTHER)
+            assert (time.monotonic() - began_s > 0.5) == is_slowed
+            assert time.monotonic() - began_s < 3
+
+
+async def test_a_bookie_that_starts_under_pressure_collects_at_once(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        await write(w, 100, DEAD)
+        await w.stop()
+        await delete(w, DEAD)
+        w.volumes[0].fill_to(0.85)
+        await w.start(**w.settings)
+        await asyncio.sleep(1)
+        assert stored_entries(w) == 0
+
+
+# -- schedules ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("stored", ["intact", "corrupt", "from the future"])
+async def test_the_schedules_survive_restarts(tmp_path, stored):
+    schedules = {"gcWaitTime": "60000", "minorCompactionInterval": "0", "majorCompactionInterval": "100"}
+    async with bookie_on_small_disks(tmp_path, **schedules) as w:
+        await write(w, 40, LIVE, DEAD)
+        await delete(w, DEAD)
+        path = w.volumes[0].root / "current" / gc_schedule.NAME
+        for _ in range(4):  # each shorter than both intervals
+            await asyncio.sleep(40)
+            await w.stop()
+            if stored == "corrupt":
+                path.write_bytes(path.read_bytes()[::-1])
+            elif stored == "from the future":
+                path.write_bytes(gc_schedule.encode(gc_schedule.ScheduleTimes(*[1 << 60] * 4)))
+            await w.start(**w.settings)
+        assert stored_entries(w) == (40 if stored == "intact" else 80)
+        await asyncio.sleep(130)
+        assert stored_entries(w) == 40
+
+
+# -- journals ----------------------------------------------------------------------------------------
+
+
+def journal_files(w):
+    return len([*w.journal_volume.root.glob("current/*.txn")])
+
+
+@asynccontextmanager
+async def never_read_only(w):
+    modes = []
+    w.server.mode.observers.append(lambda: modes.append(w.server.bookie.read_only))
+    yield
+    assert modes
+    assert not any(modes)
+
+
+@pytest.mark.parametrize("journal_mib_max", ["2", None])
+async def test_a_journal_fits_a_volume_that_is_smaller_than_its_settings(tmp_path, journal_mib_max):
+    async with bookie_on_small_disks(tmp_path, journal_mib=10, journalMaxSizeMB=journal_mib_max) as w:
+        async with never_read_only(w):
+            for _ in range(30):
+                await write(w, 16, LIVE)
+                await asyncio.sleep(0.1)
+                assert w.journal_volume.used_bytes < 8 * MIB
+        assert journal_files(w) > 1, "the backups that fit are kept"
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_backups_go_before_foreign_files_make_the_bookie_read_only(tmp_path, is_running):
+    async with bookie_on_small_disks(tmp_path, journalMaxSizeMB="2") as w:
+        await write(w, 250, LIVE)
+        assert journal_files(w) == 6
+        if not is_running:
+            await w.stop()
+        w.journal_volume.fill_to(0.99)
+        if not is_running:
+            await w.start(**w.settings)
+        assert not w.server.bookie.read_only
+        async with never_read_only(w):
+            await asyncio.sleep(11)
+        assert journal_files(w) == 1
+
+
+async def test_a_large_journal_file_is_ended_when_its_disk_fills_up(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w, never_read_only(w):
+        await write(w, 100, LIVE)
+        assert journal_files(w) == 1
+        w.journal_volume.fill_to(0.93)
+        await asyncio.sleep(11)
+        assert w.journal_volume.used_bytes - w.journal_volume.foreign_bytes < 2 * MIB
+        await assert_all_readable(w)
