@@ -18,9 +18,9 @@ from bkctl.server.disk_monitor import (
     DirectoryRole,
     DirectoryState,
     DiskMonitor,
-    remedy,
     reserve_bytes,
 )
+from bkctl.server.read_only_remedies import remedy
 from bkctl.storage.fs import OsFs
 
 _SYNCS = 12
