@@ -145,11 +145,11 @@ class BookieSettings(SecuritySettings):
     """The window in seconds that latency percentiles cover."""
 
     journal_size_mib_max: int = _setting("journalMaxSizeMB", 2048, low=1)
-    """The size in MiB at which a journal file is rolled."""
+    """The size in MiB at which a journal file is rolled. It is rolled earlier on a small or filling disk."""
     journal_preallocate_mib: int = _setting("journalPreAllocSizeMB", 16, low=1, high=1024)
     """The step in MiB by which journal files are preallocated."""
     journal_backups_max: int = _setting("journalMaxBackups", 5, low=0)
-    """The number of old journal files that are kept after they are no longer needed."""
+    """The number of old journal files that are kept after they are no longer needed, if there is space."""
     journal_alignment_bytes: int = _setting("journalAlignmentSize", 512, low=512, high=1 << 20)
     """Group commits are padded to a multiple of this many bytes. It must be a multiple of 512."""
     journal_format: int = _setting("journalFormatVersionToWrite", 6, low=4, high=6)
@@ -186,7 +186,7 @@ class BookieSettings(SecuritySettings):
     throttle_ms_max: int = _setting("dbStorage_maxThrottleTimeMs", 10_000, low=0)
     """Has no effect: an add waits until the write cache has capacity."""
     entry_log_bytes_max: int = _setting("logSizeLimit", 1 << 30, low=4096, high=1 << 30)
-    """The size in bytes at which an entry log is rolled."""
+    """The size in bytes at which an entry log is rolled; at most 1/64 of its disk."""
     flush_interval_ms: int = _setting("flushInterval", 10_000, low=1)
     """The maximum interval in ms between flushes of the write cache."""
 
@@ -238,9 +238,7 @@ class BookieSettings(SecuritySettings):
     disk_usage_max: float = _setting("diskUsageThreshold", 0.95, low=0.01, high=0.9999)
     """A directory whose disk usage exceeds this fraction accepts no adds."""
     disk_usage_warn: float = _setting("diskUsageWarnThreshold", 0.90, low=0.01, high=0.9999)
-    """The disk usage above which a directory is almost full and major compactions pause. Minor compactions
-    pause at `diskUsageThreshold`.
-    """
+    """The disk usage above which a directory is almost full."""
     disk_usage_low: float = _setting("diskUsageLwmThreshold", -1.0, high=0.9999)
     """After all directories were full, their combined usage must drop below this fraction before adds are
     accepted again. -1: `diskUsageThreshold`.
@@ -268,19 +266,23 @@ class BookieSettings(SecuritySettings):
     """A full directory with more free bytes than this still accepts recovery adds."""
 
     gc_wait_ms: int = _setting("gcWaitTime", 600_000, low=1)
-    """The interval in ms between garbage collections."""
+    """The interval in ms between garbage collections. Unless this key is set, it shortens
+    [as a disk fills up](../internals/storage.md#what-is-reclaimed-when).
+    """
     gc_metadata_reads_per_s: int = _setting("gcMetadataOpRateLimit", 1000, low=1)
     """The maximum number of metadata reads per second by the garbage collector and by the startup scan."""
     gc_over_replicated_wait_ms: int = _setting("gcOverreplicatedLedgerWaitTime", 86_400_000)
     """The interval in ms between deletions of over-replicated ledgers, whose metadata no longer includes this
-    bookie. 0 or less: never.
+    bookie. 0 or less: never. Unless this key is set, it shortens as a disk fills up.
     """
     gc_over_replicated_at_once: int = _setting("gcOverreplicatedLedgerMaxConcurrentRequests", 1000, low=1)
     """The maximum number of concurrent metadata reads by the garbage collector."""
     oxia_delete_ledgers: bool = _setting("bkctl.oxiaDeleteLedgers", True)
     """Delete the entries of unused ledgers if the metadata is in Oxia. `false`: never free their space."""
     gc_forced_when_full: bool = _setting("isForceGCAllowWhenNoSpace", False)
-    """Force garbage collection on disks above `diskUsageWarnThreshold`, instead of pausing compactions."""
+    """If this key is set to `false`, major compactions pause above `diskUsageWarnThreshold`, and minor ones
+    above `diskUsageThreshold`. `true`: above the former, ignore `gcWaitTime` and the compaction intervals.
+    """
     minor_compaction_ratio: float = _setting("minorCompactionThreshold", 0.2, high=1)
     """Minor compactions rewrite entry logs with a smaller fraction of live data. 0 or less disables them."""
     minor_compaction_interval_s: int = _setting("minorCompactionInterval", 3600)
@@ -288,9 +290,13 @@ class BookieSettings(SecuritySettings):
     minor_compaction_ms_max: int = _setting("minorCompactionMaxTimeMillis", -1)
     """The maximum duration of a minor compaction in ms. -1: unlimited."""
     major_compaction_ratio: float = _setting("majorCompactionThreshold", 0.8, high=1)
-    """The threshold for major compactions, which must be above `minorCompactionThreshold`."""
+    """The threshold for major compactions, which must be above `minorCompactionThreshold`. Unless this key is
+    set, it rises to 0.95 as a disk fills up.
+    """
     major_compaction_interval_s: int = _setting("majorCompactionInterval", 86_400)
-    """The interval in seconds between major compactions, which must be above `minorCompactionInterval`."""
+    """The interval in seconds between major compactions, which must be above `minorCompactionInterval`.
+    Unless this key or the next is set, a filling disk is compacted at once.
+    """
     major_compaction_ms_max: int = _setting("majorCompactionMaxTimeMillis", -1)
     """The maximum duration of a major compaction in ms. -1: unlimited."""
     compaction_forced_allowed: bool = _setting("forceAllowCompaction", False)
@@ -298,7 +304,9 @@ class BookieSettings(SecuritySettings):
     compaction_of_small_logs: bool = _setting("useTargetEntryLogSizeForGc", False)
     """Also merge small entry logs, by computing their usage as a fraction of `logSizeLimit`."""
     compaction_rate: int = _setting("compactionRate", 1000, low=1)
-    """The number of entries per second that a compaction copies."""
+    """The number of entries per second that a compaction copies. It applies only if this key is set.
+    Otherwise, a compaction yields to clients, and speeds up as its disk fills.
+    """
     compaction_entries_per_s: int = _setting("compactionRateByEntries", 0, low=0)
     """Overrides `compactionRate`, unless it is 0."""
     compaction_bytes_per_s: int = _setting("compactionRateByBytes", 1_000_000, low=1)

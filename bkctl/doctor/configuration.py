@@ -13,6 +13,7 @@ from bkctl.errors import BadInputError
 from bkctl.formats import service_uri
 from bkctl.runtime.text import count_of
 from bkctl.security.oxia_access import oxia_access
+from bkctl.server.gc.policy import fixed_keys
 from bkctl.server.requests.auth_setup import create_authenticator
 
 _USAGE_MAX = 0.98
@@ -236,6 +237,12 @@ def _thresholds(settings: BookieSettings) -> list[Check]:
         found.append(
             Check(CheckArea.CONF, "threshold", CheckState.WARNING, "minorCompactionThreshold", detail, fix)
         )
+    elif keys := fixed_keys(settings):
+        detail = (
+            "obeyed even on a filling disk, so the bookie may become read-only before it frees its garbage"
+        )
+        fix = "remove these keys, unless the limit is intended"
+        found.append(Check(CheckArea.CONF, "threshold", CheckState.WARNING, ", ".join(keys), detail, fix))
     return found
 
 

@@ -210,12 +210,16 @@ class GarbageCollector:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(wait_s):
                         await self._changed.wait()
-                continue
-            await self._searches.run()
-            self._start_sweeps()
-            if self._is_moved_search_due():
-                self._moved_searches.start()
-            self._count_run()
+            else:
+                await self.collect()
+
+    async def collect(self) -> None:
+        """Delete the ledgers that the store does not have, and start the work that follows from that."""
+        await self._searches.run()
+        self._start_sweeps()
+        if self._is_moved_search_due():
+            self._moved_searches.start()
+        self._count_run()
 
     def _pressed_disks(self) -> list[Disk]:
         """Return the disks on which the deletion of ledgers frees space."""

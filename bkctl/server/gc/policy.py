@@ -117,6 +117,26 @@ class GcPolicy:
         )
 
 
+def fixed_keys(settings: BookieSettings) -> list[str]:
+    """Return the keys that are set, and that keep the bookie from reclaiming faster under pressure."""
+    keys = [
+        "gcWaitTime",
+        "gcOverreplicatedLedgerWaitTime",
+        "minorCompactionInterval",
+        "majorCompactionInterval",
+        "majorCompactionThreshold",
+        "compactionRate",
+    ]
+    limits = {
+        "compactionRateByEntries": settings.compaction_entries_per_s > 0,
+        "isThrottleByBytes": settings.compaction_by_bytes,
+        "minorCompactionMaxTimeMillis": settings.minor_compaction_ms_max > 0,
+        "majorCompactionMaxTimeMillis": settings.major_compaction_ms_max > 0,
+        "isForceGCAllowWhenNoSpace": not settings.gc_forced_when_full,
+    }
+    return [key for key in (*keys, *limits) if is_set(settings, key) and limits.get(key, True)]
+
+
 def _fixed_rate(settings: BookieSettings) -> CompactionRate | None:
     if settings.compaction_by_bytes:
         return CompactionRate("compactionRateByBytes", settings.compaction_bytes_per_s, by_bytes=True)

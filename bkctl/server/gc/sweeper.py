@@ -244,7 +244,8 @@ class Sweeper:
             unindexed.warning = (
                 f"{collector.directory}: {count_of(len(kept), 'entry log is', 'entry logs are')} kept because"
                 f" the index does not account for all their entries ({self._obstacle}); if this persists,"
-                " check the mount of the index directory, or run 'bkctl index rebuild'"
+                " check the mount of the index directory, or stop the bookie and run"
+                " 'bkctl index rebuild ledgers' and 'bkctl index rebuild locations'"
             )
             log.warning("%s", unindexed.warning)
             collector.usage.drop_records(kept)

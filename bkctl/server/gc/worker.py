@@ -221,11 +221,13 @@ class DirectoryWorker:
         if self._has_failed or self.sweeper.survey is None:
             self._obstacle = self.sweeper.failure
             return
-        subject = str(self.collector.directory)
+        subject, compacted = str(self.collector.directory), self._shared.counters.compacted_logs
         if failure := await self._shared.attempts.run(subject, "compaction", self._compact_while_due):
             self._obstacle, self._has_failed = failure, True
         with suppress(CompactionStoppedError):
             await self.thread.call(self.cleared.trim)
+        if self._shared.counters.compacted_logs > compacted:
+            await self._measurements.run()
         await self._shared.attempts.replenish_reserve()
 
     async def _compact_while_due(self) -> None:

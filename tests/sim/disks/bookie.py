@@ -201,6 +201,9 @@ class Machine:
             disk_check_interval_ms=_NEVER_MS,
             gc_wait_ms=_NEVER_MS,
             major_compaction_ratio=0.99,
+            compaction_entries_per_s=100
+            if name == "b1"
+            else 0,  # so that other work overtakes its compactions
         )
         self.create_directories()
 

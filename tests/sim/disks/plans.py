@@ -170,6 +170,13 @@ class _Generator:
     def faults_during_compactions(self) -> list[str]:
         return [*self._sparse_log(), self.fault(Phase.COMPACTION), "gc A.0", *self.aftermath()]
 
+    def deletions_during_compactions(self) -> list[str]:
+        before = [self.write(), self.write("D", "A"), "close A", self.write("C", "A"), "close D", "flush all"]
+        before += ["delete C", *self.some(0.5, self.fault(Phase.COMPACTION))]
+        overlapping = ["gc all", f"delete {self.one('A', 'D', 'D')}", "sweep all"]
+        overlapping = [f"{step} overlap={self.random.randrange(40)}" for step in overlapping]
+        return [*before, *overlapping, *self.aftermath()]
+
     def faults_during_repairs(self) -> list[str]:
         closed = self.some(0.7, "close A")
         fault = self.fault(self.one(Phase.REPAIR, Phase.REPAIR, Phase.SCRUB))
@@ -384,6 +391,7 @@ PROFILES: dict[str, Callable[[_Generator], list[str]]] = {
         _Generator.restored_stores,
         _Generator.undone_deletions,
         _Generator.second_writers,
+        _Generator.deletions_during_compactions,
     )
 }
 _NEED_SEVERAL_DIRECTORIES = (

@@ -319,6 +319,12 @@ class Simulation:
             self._collected.add(machine)
             self._request(machine, machine.server.collector.run_now(force=True))
 
+    def do_sweep(self, word: str) -> None:
+        """Run a periodic collection, which does not wait for a compaction."""
+        for machine in self._serving(word):
+            self._collected.add(machine)
+            self._request(machine, machine.server.collector.collect())
+
     def do_scrub(self, word: str) -> None:
         for machine in self._serving(word):
             self._request(machine, self._scrub(machine))

@@ -12,7 +12,7 @@ from bkctl.config.bookie import load_bookie_settings
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
 from bkctl.server.gc import planner
 from bkctl.server.gc.planner import MAJOR, MINOR, Goal
-from bkctl.server.gc.policy import GcPolicy
+from bkctl.server.gc.policy import GcPolicy, fixed_keys
 from bkctl.server.gc.pressure import disks_by_path
 from bkctl.storage.gc.compaction import Copied
 from bkctl.storage.gc.log_usage import LogUsage
@@ -95,6 +95,7 @@ def test_the_effort_follows_the_pressure_unless_an_operator_has_fixed_it(name):
     assert all(lower <= higher for lower, higher in pairwise(efforts))
     assert efforts[0] == effort(DEFAULT, 0.1) < efforts[-1]
     for settings in fixing:
+        assert fixed_keys(load_bookie_settings(None, settings)) == [*settings], "doctor names the key"
         assert len({effort(policy_of(**settings), usage) for usage in USAGES}) == 1, settings
 
 
