@@ -53,6 +53,7 @@ from bkctl.storage.gc.log_usage import EntryLogMetadataStore
 log = logging.getLogger(__name__)
 
 _RETRY_S = 5.0  # first retry delay after a metadata store failure or a full disk; doubles each time
+_SLOW_SEARCH_S = 1.0
 _LEDGERS = "ledgers"  # the subject of the errors that concern no single directory
 
 
@@ -300,7 +301,7 @@ class GarbageCollector:
                 self._skipped = None
             await self._searches.run()
             if not self._shared.attempts.errors.get((_LEDGERS, "deleted")):
-                await self._moved_searches.run()
+                await self._await_moved_search()
             self._shared.attempts.has_garbage |= force
             requests = (worker.collect_on_request(kinds, force=force) for worker in self._online_workers)
             obstacles = await asyncio.gather(*requests)
@@ -310,6 +311,15 @@ class GarbageCollector:
                 self._skipped = reason
                 log.warning("a requested compaction is skipped: %s", reason)
             self._count_run()
+
+    async def _await_moved_search(self) -> None:
+        """Search for moved replicas before a requested compaction copies them. Dead logs do not wait."""
+        ended = self._moved_searches.start()
+        try:
+            await asyncio.wait_for(ended.wait(), _SLOW_SEARCH_S)
+        except TimeoutError:
+            self._start_sweeps()
+            await ended.wait()
 
     def pause(self, *, minor: bool = True, major: bool = True, reason: str = "asked to") -> None:
         """Suspend these kinds of compaction until `resume`. A running one stops soon, without losing data."""

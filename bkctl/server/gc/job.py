@@ -13,6 +13,7 @@ class Job:
         self._spawn = spawn
         self._work = work
         self._next: asyncio.Event | None = None
+        self._is_closed = False
         self.is_running = False
 
     @property
@@ -24,7 +25,9 @@ class Job:
         if self._next is None:
             self._next = asyncio.Event()
         ended = self._next
-        if not self.is_running:
+        if self._is_closed:
+            ended.set()
+        elif not self.is_running:
             self.is_running = True
             self._spawn(self._run_requested()).add_done_callback(self._release_waiters)
         return ended
@@ -44,5 +47,6 @@ class Job:
 
     def _release_waiters(self, task: asyncio.Task[None]) -> None:
         """Let nobody wait for a run that will never come, because the bookie is stopping."""
-        if self._next is not None and (task.cancelled() or task.exception() is not None):
+        self._is_closed = task.cancelled() or task.exception() is not None
+        if self._is_closed and self._next is not None:
             self._next.set()

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
+from bkctl.errors import CorruptDataError
 from bkctl.server.gc import planner
 from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.pressure import Disk
@@ -42,7 +43,8 @@ class JournalSpace:
             journal.free_bytes_min = planner.journal_free_bytes_min(self._policy, disk)
             if disk.usable_bytes < journal.free_bytes_min:
                 short.append(journal)
-            if not journal.ending and planner.should_roll_journal(self._policy, disk, journal.mark().offset):
+            can_roll = not (journal.ending or journal.waits_for_space)
+            if can_roll and planner.should_roll_journal(self._policy, disk, journal.mark().offset):
                 journal.end_file()
             if disk.pressure and journal.has_unreleased_files:
                 self._request_checkpoint()
@@ -53,7 +55,7 @@ def trim_backups(journals: Sequence[Journal]) -> bool:
     """Delete the backups for which there is no space, and return whether there were any. Blocks."""
     count = 0
     for journal in journals:
-        with suppress(OSError):  # a failed disk is reported elsewhere
+        with suppress(OSError, CorruptDataError):  # the next checkpoint reports it
             count += len(journal.trim_backups())
     if count:
         log.info("deleted %d old journal files to make space", count)

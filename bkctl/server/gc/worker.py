@@ -77,6 +77,7 @@ class DirectoryWorker:
         self._measure_again_s = now_s()
         self._requested: Collection[CompactionType] = ()
         self._is_forced = False
+        self._is_request_swept = False  # so that the next pass sees the garbage that the request has found
         self._obstacle = ""  # of the last pass
         self._has_failed = False  # since the last collection
         self._failed_logs: set[int] = set()  # likewise; their compaction has left them in place
@@ -181,10 +182,11 @@ class DirectoryWorker:
             self._is_forced = False
             if self.sweeper.failure or (self._compactions.is_running and not kinds):
                 return self.sweeper.failure
+            self._is_request_swept = True
             await self._compactions.run()
             return self._obstacle or self.collector.unindexed.warning
         finally:
-            self._requested, self._is_forced = (), False
+            self._requested, self._is_forced, self._is_request_swept = (), False, False
 
     async def _sweep_after_search(self, *, awaits_clearance: bool) -> None:
         await self.sweeper.run(awaits_clearance=awaits_clearance)
@@ -232,6 +234,7 @@ class DirectoryWorker:
 
     async def _compact_while_due(self) -> None:
         """Rewrite the repaired logs, and run each pass that is due, until a new request arrives."""
+        serves_request = self._is_request_swept
         if self._choose_goal() is not None:
             await self._update_free_space()
         if self.collector.storage.corruption.rewritable_logs:
@@ -242,7 +245,8 @@ class DirectoryWorker:
             if not (await self._run_pass(goal) and goal.is_scheduled):
                 return
             finished.add(goal.kind)
-            self._requested = ()
+            if serves_request:
+                self._requested = ()
             self.schedule.note_compaction(goal.kind, began_s)
             await self._store_schedule()
 

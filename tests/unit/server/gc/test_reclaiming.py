@@ -135,6 +135,19 @@ async def test_a_slow_verification_of_moved_replicas_delays_no_deletion(tmp_path
         await eventually_async(lambda: not w.held())
 
 
+async def test_a_request_frees_dead_logs_before_it_has_verified_the_moved_replicas(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        w.others.during_read = asyncio.Event().wait
+        await write(w, 40, DEAD)
+        await w.written(described(["a"], last=2), ledger_id=1)
+        await delete(w, DEAD)
+        request = asyncio.create_task(w.server.collector.run_now())
+        await asyncio.sleep(2)
+        assert (stored_entries(w) < 16, request.done()) == (True, False)  # the newest log remains
+        await w.stop()
+        await request
+
+
 @pytest.mark.parametrize("cause", ["nothing", "request", "pressure"])
 async def test_moved_replicas_go_before_their_daily_search_if_there_is_a_cause(tmp_path, cause):
     async with bookie_on_small_disks(tmp_path) as w:
