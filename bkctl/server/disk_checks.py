@@ -123,7 +123,7 @@ class DiskChecks:
     async def make_space_for_journals(
         self, reports: Sequence[DirectoryReport], marks: Sequence[LogMark]
     ) -> None:
-        """Before the journals start, delete the backups for which there is no space."""
+        """Delete the backups for which there is no space, before the journals start."""
         short = self._adapt_journals(reports)
 
         def release() -> None:

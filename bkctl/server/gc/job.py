@@ -46,7 +46,7 @@ class Job:
         self.is_running = False
 
     def _release_waiters(self, task: asyncio.Task[None]) -> None:
-        """Let nobody wait for a run that will never come, because the bookie is stopping."""
+        """End the waits for a run that will never start, because the bookie is stopping."""
         self._is_closed = task.cancelled() or task.exception() is not None
         if self._is_closed and self._next is not None:
             self._next.set()
