@@ -29,12 +29,12 @@ SETTINGS = [
 
 
 @contextlib.contextmanager
-def mounted(where: Path) -> Iterator[None]:
-    """Mount a tmpfs of DISK_MIB at `where` for the duration of the block."""
+def mounted(where: Path, size_mib: int = DISK_MIB) -> Iterator[None]:
+    """Mount a tmpfs at `where` for the duration of the block."""
     if os.geteuid() != 0:
         pytest.skip("a full disk is tested on a tmpfs of its own, which only root may mount")
     where.mkdir(exist_ok=True)
-    command = ["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", str(where)]
+    command = ["mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "tmpfs", str(where)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         pytest.fail(f"root may not mount a tmpfs here, so no full disk is tested: {done.stderr.strip()}")

@@ -47,10 +47,12 @@ class BookieProcess:
         port: int = 0,
         prefix: Sequence[str] = (),
         log: Path | None = None,
+        small: bool = True,
     ) -> None:
         """Prepare the command line without starting the bookie.
 
-        `prefix` is a wrapper command for the bookie. `log` defaults to a file in `directory`.
+        `prefix` is a wrapper command for the bookie. `log` defaults to a file in `directory`. Unless it
+        is `small`, the bookie has the default sizes of its files and caches.
         """
         self.name = name
         self._uri = uri
@@ -69,12 +71,12 @@ class BookieProcess:
             self.arguments += ["-l", str(ledger_directory)]
         # SQLite ends a killed bookie's session at once, so a long timeout only protects against stalls.
         long_session = ["zkTimeout=120000"] if uri.startswith("sqlite:") else []
-        small = (
+        sizes = (
             "journalPreAllocSizeMB=4",
             "dbStorage_writeCacheMaxSizeMb=64",
             "bkctl.reserveFileBytes=65536",
         )
-        for setting in (*small, *long_session, *settings):
+        for setting in (*(sizes if small else ()), *long_session, *settings):
             self.arguments += ["--set", setting]
         self.process: subprocess.Popen[bytes] | None = None
         self.address = ""

@@ -40,6 +40,7 @@ LONG: Features = {
         "integration/test_full_disk.py": [
             "test_a_disk_that_others_fill_to_the_last_byte_refuses_adds_until_there_is_space"
         ],
+        "integration/test_small_volume.py": [],
     },
     "Crashes and restarts": {
         "integration/test_crashes.py": ["test_no_acknowledged_entry_is_lost_when_all_bookies_are_killed"],
