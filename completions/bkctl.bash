@@ -17,7 +17,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' cluster status') options='-w --watch --refresh= --no-headers --query= -h --help' ;;
     ' cluster df') options='--by=bookie|rack|cluster --baseline=@files --no-headers --query= -w --watch --refresh= -h --help' ;;
     ' cluster self-test') options='--within= --dry-run --no-headers --query= -h --help' ;;
-    ' cluster rebalance') options='--max-skew= --rate= --max-bytes= --dry-run --no-headers --query= -h --help' ;;
+    ' cluster rebalance') options='--max-skew= --rate= --max-bytes= --no-gc --dry-run --no-headers --query= -h --help' ;;
     ' cluster rolling-restart') options='--exec= --bookie-timeout= --pause= --ignore= --resume --start-over --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' cluster wait-healthy') options='--code= --fail-on= --bookie=@bookies --allow-warnings --refresh= --no-headers --query= -h --help' ;;
     ' cluster certificates') options='--client= --dir=@directories --renew --dry-run --no-headers --query= -h --help' places='-...' ;;
@@ -47,7 +47,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' bookie ok-to-stop') options='--for-restart --explain -E= --ensemble= --trust-registration --no-headers --query= -h --help' places='@bookies...' ;;
     ' bookie readonly') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='on|off|status @bookies...' ;;
     ' bookie decommission') options='--rate= --grace= --accept-loss=@files --if-down --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
-    ' bookie recover') options='--ledger=@ledgers --skip-open --rate= --grace= --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
+    ' bookie recover') options='--ledger=@ledgers --skip-open --rate= --grace= --no-gc --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' bookie expand') options='-c=@files --conf=@files -p= --port= -j=@directories --journal=@directories -l=@directories --ledgers=@directories -i=@directories --index=@directories --bookie-id= --advertised-address= --set= --dry-run --no-headers --query= -h --help' ;;
     ' bookie log-level') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='debug|info|warning|error @bookies...' ;;
     ' bookie flush') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='@bookies...' ;;

@@ -30,7 +30,7 @@ def test_a_replica_that_moved_to_an_apache_bookie_is_deleted_once_that_responds(
     with running([ours]):
         done("ledger", "write", "--id", "7", stdin=ENTRIES)
         with running([theirs]):
-            done("bookie", "recover", "b1", "--yes")
+            done("bookie", "recover", "b1", "--yes", "--no-gc")
             theirs.stop()
             assert deleted_by_gc() == 0
             theirs.start()

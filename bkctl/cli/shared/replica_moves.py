@@ -37,6 +37,14 @@ Grace = Annotated[
         help="How long the writer of an open ledger may be idle before the ledger is closed.",
     ),
 ]
+NoGc = Annotated[
+    bool,
+    typer.Option(
+        "--no-gc",
+        help="Start no garbage collection on the old bookies, so that `undo` can still revert the moves.",
+    ),
+]
+COLLECTS_GARBAGE = "; then the old bookies collect their garbage, which cannot be undone"
 
 MOVE_RESULT_COLUMNS = [
     Column("ledger_id"),
@@ -85,6 +93,10 @@ class MoveRows:
         self._writer.end()
         counts = ", ".join(f"{count:,} {state}" for state, count in sorted(self._states.items()))
         note(f"{count_of(self._states.total(), 'ledger')}{': ' if counts else ''}{counts}")
+        if collecting := self.result.collecting:
+            note(
+                f"a garbage collection now frees the space on {', '.join(collecting)}; see 'bkctl gc status'"
+            )
 
     def _write(self, ledger_id: LedgerId, state: str, size: int | None, error: str | None) -> None:
         from bkctl.operations.bookies.recover import format_lost_ranges

@@ -210,6 +210,7 @@ class ReplicaOperations(AdminBase):
         *,
         bytes_per_second: float = 0,
         grace_s: float = DEFAULT_GRACE_S,
+        collect_garbage: bool = False,
         on_ledger: "OnLedgerDone | None" = None,
         result: "MoveResult | None" = None,
         progress: ProgressCallback | None = None,
@@ -223,6 +224,8 @@ class ReplicaOperations(AdminBase):
             plan: A result of `plan_recovery`.
             bytes_per_second: The limit for copying, or 0 for none.
             grace_s: How long the writer of an unclosed ledger may be idle before the ledger is fenced.
+            collect_garbage: Whether to start a garbage collection on the running old bookies afterwards, if
+                they permit it. It frees their space, so that `undo` can no longer move the replicas back.
             on_ledger: Called with the id, the outcome and any error when a ledger is finished.
             result: A new result to fill, so that the caller also has it after an error or a cancellation.
             progress: Receives progress events.
@@ -234,10 +237,16 @@ class ReplicaOperations(AdminBase):
             RefusedError: The placement settings cannot be honoured.
             NotRecordedError: The undo log cannot be written.
         """
+        from bkctl.operations.bookies.evacuation import EvacuationOutcome
+        from bkctl.operations.bookies.gc import free_moved_replicas
         from bkctl.operations.bookies.recover import MoveResult, RecoveryOptions, recover_bookies
 
         options, result = RecoveryOptions(bytes_per_second, grace_s, plan.skip_open), result or MoveResult()
         await recover_bookies(self._client, plan, options, result, on_ledger, progress)
+        if collect_garbage and EvacuationOutcome.OK in result.outcomes.values():
+            result.collecting = await free_moved_replicas(
+                self._store, plan.bookies, self._admin_access, progress
+            )
         return result
 
     async def plan_replication(self, ledgers: Iterable[int]) -> "ReplicationPlan":
@@ -373,6 +382,7 @@ class ReplicaOperations(AdminBase):
         plan: "RebalancePlan",
         *,
         bytes_per_second: float = 0,
+        collect_garbage: bool = False,
         on_ledger: "OnLedgerDone | None" = None,
         result: "MoveResult | None" = None,
         progress: ProgressCallback | None = None,
@@ -385,6 +395,8 @@ class ReplicaOperations(AdminBase):
         Args:
             plan: A result of `plan_rebalance`.
             bytes_per_second: The limit for copying, or 0 for none.
+            collect_garbage: Whether to start a garbage collection on the running old bookies afterwards, if
+                they permit it. It frees their space, so that `undo` can no longer move the replicas back.
             on_ledger: Called with the id, the outcome and any error when a ledger is finished.
             result: A new result to fill, so that the caller also has it after an error or a cancellation.
             progress: Receives progress events.
@@ -396,9 +408,17 @@ class ReplicaOperations(AdminBase):
             RefusedError: The placement settings cannot be honoured.
             NotRecordedError: The undo log cannot be written.
         """
+        from bkctl.operations.bookies.evacuation import EvacuationOutcome
+        from bkctl.operations.bookies.gc import free_moved_replicas
         from bkctl.operations.bookies.rebalance import rebalance
         from bkctl.operations.bookies.recover import MoveResult, RecoveryOptions
 
         result = result or MoveResult()
         await rebalance(self._client, plan, RecoveryOptions(bytes_per_second), result, on_ledger, progress)
+        moved = (move.replicas for move in plan.balance.moves)
+        sources = {
+            each.bookie_id for each in moved if result.outcomes.get(each.ledger_id) is EvacuationOutcome.OK
+        }
+        if collect_garbage and sources:
+            result.collecting = await free_moved_replicas(self._store, sources, self._admin_access, progress)
         return result

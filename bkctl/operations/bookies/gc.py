@@ -1,17 +1,20 @@
 """Controls the garbage collection of running bookies, also after a rollback of the metadata store."""
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from bkctl.errors import BkctlError
 from bkctl.operations.bookies.control import call_bookie, call_own_bookie
+from bkctl.operations.progress import ProgressCallback, notify
 from bkctl.operations.status.gc import GcStatus, decode_status, read_http_status
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.rpc.client import AdminClient
+    from bkctl.config.security import AccessSettings
     from bkctl.metadata.store import MetadataStore
 
 OnWait = Callable[[GcStatus], None]
@@ -46,6 +49,46 @@ async def run_gc(
         return True, await read_http_status(http)
 
     return await call_bookie(store, bookie_id, call_grpc, call_http)
+
+
+async def free_moved_replicas(
+    store: "MetadataStore",
+    sources: Collection[BookieId],
+    access: "AccessSettings | None",
+    progress: ProgressCallback | None,
+) -> list[BookieId]:
+    """Start a collection with a major compaction on the running sources of a move, and return where it began.
+
+    A failure is only reported, because the move is complete and a scheduled collection follows anyway. Apache
+    bookies receive no request, because they delete moved replicas only on their schedule.
+    """
+    import asyncio
+
+    from bkctl.formats.service_info import ADMIN_GRPC
+
+    async def start(bookie_id: BookieId) -> bool:
+        try:
+            if (await store.registration.service_info(bookie_id)).address_of(ADMIN_GRPC) is None:
+                notify(
+                    progress, f"{bookie_id} deletes moved replicas only every gcOverreplicatedLedgerWaitTime"
+                )
+                return False
+            if await call_own_bookie(store, bookie_id, lambda admin: admin.trigger_gc(major=True), access):
+                return True
+            reason = "another one is running"
+        except BkctlError as error:
+            reason = str(error)
+        command = f"bkctl gc run {bookie_id} --major --wait"
+        notify(progress, f"cannot start a garbage collection on {bookie_id}: {reason}; run '{command}' there")
+        return False
+
+    try:
+        running = sorted((await store.registration.sets()).registered.intersection(sources))
+    except BkctlError as error:
+        notify(progress, f"cannot start a garbage collection on the old bookies: {error}")
+        return []
+    started = await asyncio.gather(*map(start, running))
+    return [bookie_id for bookie_id, has_started in zip(running, started, strict=True) if has_started]
 
 
 async def set_paused(store: "MetadataStore", bookie_id: BookieId, paused: bool, **kinds: bool) -> GcStatus:

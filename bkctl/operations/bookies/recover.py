@@ -143,6 +143,7 @@ class MoveResult:
         waits: Why a ledger is still waiting. It has entries only during a run or after a cancelled one.
         lost: The entries that have no intact replica, and therefore keep their bookie.
         given_up: The entries whose loss was accepted and recorded.
+        collecting: The old bookies on which a garbage collection was started to free the moved replicas.
     """
 
     outcomes: dict[LedgerId, EvacuationOutcome] = field(default_factory=dict)
@@ -150,6 +151,7 @@ class MoveResult:
     waits: dict[LedgerId, str] = field(default_factory=dict)
     lost: dict[LedgerId, list[LostRange]] = field(default_factory=dict)
     given_up: dict[LedgerId, list[LostRange]] = field(default_factory=dict)
+    collecting: list[BookieId] = field(default_factory=list, kw_only=True)
 
     @property
     def failed(self) -> list[LedgerId]:

@@ -28,6 +28,7 @@ LEDGERS = Undo("the ledgers, until bookies collect their entries")
 COOKIE = Undo("the cookie, but not the files")
 CLOSED = Undo("nothing: a ledger stays closed", "cannot be reverted")
 GIVEN_UP = Undo("nothing: an accepted loss is final", "cannot be reverted")
+UNCOLLECTED = Undo("everything, until the old bookies have collected their garbage")
 NAMED = Undo("the old bookie, if it is running and still has the replicas", "is not registered")
 
 
@@ -124,7 +125,7 @@ ROWS = {
     "cluster nuke": Row(
         "--confirm {instance_id}", "--dry-run", ALL, _NO_START, all_stopped, 3, between=_GONE
     ),
-    "cluster rebalance": Row("--yes", "--dry-run", ALL, _PART, full_disk),
+    "cluster rebalance": Row("--yes", "--dry-run", UNCOLLECTED, _PART, full_disk),
     "cluster self-test": Row(left=TRIED, makes=True, over=9),
     "bookie config set": Row("gcWaitTime=600000 -c {work}/f.conf"),
     "bookie layout upgrade": Row("-c {work}/o.conf --yes", ASKS, left=_PART),

@@ -12,20 +12,22 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, RowWriter
-from bkctl.cli.run_admin import run_admin
+from bkctl.cli.run_admin import run_admin, run_on_store
 from bkctl.cli.shared.empty_lists import selected_ledgers
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.shared.replica_moves import (
+    COLLECTS_GARBAGE,
     MOVE_RESULT_COLUMNS,
     Grace,
     MoveRows,
+    NoGc,
     Rate,
     describe_fencing,
     live_row_writer,
 )
 from bkctl.cli.traits import Traits
 from bkctl.filters.quantities import parse_duration_s
-from bkctl.operations.bookies.common import parse_bookie_ids
+from bkctl.operations.bookies.common import parse_bookie_ids, registered_bookies
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId
 
@@ -60,15 +62,16 @@ def recover(
     skip_open: Annotated[bool, typer.Option("--skip-open", help="Skip ledgers that are not closed.")] = False,
     rate: Rate = None,
     grace: Grace = "30s",
+    no_gc: NoGc = False,
 ) -> None:
     """Move the replicas of bookies to other bookies, in every ledger that names them.
 
     `bkctl bookie recover b1:3181 --dry-run`
     `bkctl bookie recover b1:3181 b2:3181 --rate 50M --yes`
 
-    It works with or without autorecovery. Running bookies serve as sources, and keep their data until their
-    next garbage collection. New ledgers may use them again; 'bkctl bookie decommission' removes a bookie
-    permanently.
+    It works with or without autorecovery. Running bookies serve as sources. At the end, it starts a garbage
+    collection on them, which verifies and deletes the moved replicas. Without it, and on Apache bookies, that
+    can take a day. New ledgers may use them again; 'bkctl bookie decommission' removes a bookie permanently.
 
     A ledger is closed first if its last ensemble includes these bookies and its writer is idle for --grace.
     An active writer is not disturbed: its ledger is reported as `written`. Run the command again to finish
@@ -101,7 +104,7 @@ def recover(
             raise typer.Exit(ExitCode.PARTIAL)
         return
     if planned.ledgers.sizes:
-        confirm_recovery(uri, planned)
+        confirm_recovery(uri, planned, collects=not no_gc)
     rows = MoveRows("BookieRecoveryList", planned.ledgers.sizes, planned.ledgers.corrupt)
     try:
         result = run_admin(
@@ -110,6 +113,7 @@ def recover(
                 planned,
                 bytes_per_second=bytes_per_s,
                 grace_s=grace_s,
+                collect_garbage=not no_gc,
                 on_ledger=rows.write,
                 result=rows.result,
                 progress=progress,
@@ -141,10 +145,14 @@ def plan_recovery(
     )
 
 
-def confirm_recovery(uri: str, plan: "RecoveryPlan") -> None:
+def confirm_recovery(uri: str, plan: "RecoveryPlan", *, collects: bool = False) -> None:
     """Ask for confirmation before replicas are moved. Raises RefusedError."""
     change = f"moves the replicas on {', '.join(sorted(plan.bookies))} of {plan.ledgers}, to other bookies"
-    confirm_change(change if plan.skip_open else change + describe_fencing(uri, plan.ledgers))
+    if not plan.skip_open:
+        change += describe_fencing(uri, plan.ledgers)
+    if collects and not plan.bookies.isdisjoint(run_on_store(uri, registered_bookies)):
+        change += COLLECTS_GARBAGE
+    confirm_change(change)
 
 
 def plan_writer() -> RowWriter:

@@ -14,7 +14,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, Output, global_options, is_dry_run
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
-from bkctl.cli.shared.replica_moves import MOVE_RESULT_COLUMNS, MoveRows, Rate
+from bkctl.cli.shared.replica_moves import COLLECTS_GARBAGE, MOVE_RESULT_COLUMNS, MoveRows, NoGc, Rate
 from bkctl.cli.traits import Traits
 from bkctl.placement.balance import Disk, ReplicaMove
 from bkctl.runtime.text import count_of, format_bytes
@@ -74,6 +74,7 @@ def rebalance(
             help="Move at most this many bytes in total, such as 500G.",
         ),
     ] = None,
+    no_gc: NoGc = False,
 ) -> None:
     """Move replicas of closed ledgers from full bookies to emptier ones.
 
@@ -85,7 +86,8 @@ def rebalance(
     the ledger. Replicas stay in as many racks and regions as they are in now. Open and under-replicated
     ledgers are skipped.
 
-    By default the old bookies delete moved replicas once a day. Until then this command counts them as
+    At the end, it starts a garbage collection on the old bookies, which verifies and deletes the moved
+    replicas. Without it, and on Apache bookies, that can take a day. Meanwhile this command counts them as
     deleted. If the command is interrupted, run it again to resume.
 
     Exit code 9: some ledgers did not move, and the output says why; 124: --timeout expired.
@@ -107,6 +109,7 @@ def rebalance(
             f"moves replicas of {count_of(len(sizes), 'ledger')},"
             f" about {format_bytes(found.balance.size_bytes)};"
             f" the disks are {_percent(found.skew)} apart, then {_percent(found.expected_skew)}"
+            + ("" if no_gc else COLLECTS_GARBAGE)
         )
     rows = MoveRows("ClusterRebalanceList", sizes)
     try:
@@ -116,6 +119,7 @@ def rebalance(
                 lambda admin, progress: admin.rebalance(
                     found,
                     bytes_per_second=bytes_per_s,
+                    collect_garbage=not no_gc,
                     on_ledger=rows.write,
                     result=rows.result,
                     progress=progress,
@@ -124,7 +128,8 @@ def rebalance(
             )
     finally:
         rows.end()
-    _report_imbalance(found, found.balance.disks, max_skew / 100)
+    waiting = {b: disk for b, disk in found.balance.disks.items() if b not in rows.result.collecting}
+    _report_imbalance(found, waiting, max_skew / 100)
     if rows.result.failed:
         raise typer.Exit(ExitCode.PARTIAL)
 
