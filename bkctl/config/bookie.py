@@ -263,7 +263,10 @@ class BookieSettings(SecuritySettings):
     index_room_bytes: int = _setting("minUsableSizeForIndexFileCreation", 100 * MIB, low=0)
     """The free bytes that a separate index directory keeps in reserve."""
     high_priority_bytes_min: int = _setting("minUsableSizeForHighPriorityWrites", 1 << 30, low=0)
-    """A full directory with more free bytes than this still accepts recovery adds."""
+    """A full directory with more free bytes than this still accepts recovery adds. If it is not set, it is at
+    most half of the space that `diskUsageThreshold` leaves free. Below it, a recovery add succeeds only if
+    the bookie already stores its entry.
+    """
 
     gc_wait_ms: int = _setting("gcWaitTime", 600_000, low=1)
     """The interval in ms between garbage collections. Unless this key is set, it shortens

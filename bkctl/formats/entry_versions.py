@@ -37,6 +37,21 @@ def is_version_of(stored: bytes, added: bytes, digester: Digester | None = None)
     return _has_same_content(stored, added, digest_bytes)
 
 
+def is_intact_version_of(stored: bytes, added: bytes, digester: Digester | None = None) -> bool | None:
+    """Return whether both are intact versions of one entry, or None if only the `digester` could decide."""
+    if stored == added:
+        return True
+    if digester is not None:
+        are_intact = _is_intact(stored, digester) and _is_intact(added, digester)
+        return are_intact and _has_same_content(stored, added, digester.digest_bytes)
+    stored_type, added_type = keyless_digests([stored, added])
+    if stored_type != added_type:
+        return False
+    if added_type is None:
+        return None
+    return _has_same_content(stored, added, DIGEST_BYTES[added_type])
+
+
 def _has_same_content(stored: bytes, added: bytes, digest_bytes: int) -> bool:
     payload = slice(HEADER_BYTES + digest_bytes, None)
     return (

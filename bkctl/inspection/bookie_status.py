@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable
+from dataclasses import replace
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.config.security import admin_access
@@ -13,6 +14,7 @@ from bkctl.errors import (
     UnauthorizedAccessError,
 )
 from bkctl.formats.entry import Digester
+from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.inspection.facts import BookieStatus, LacResponse, validate_metadata
 from bkctl.quorum.lac import NEGATIVE
@@ -55,10 +57,10 @@ async def query_bookies(
     async def ask(bookie_id: BookieId) -> BookieStatus:
         async with gate:
             answer, lac, last, error = await query_lac(client, ledger_id, bookie_id, digester)
-            fenced = None
+            status = BookieStatus(bookie_id, sets.state_of(bookie_id), answer, lac, last, error=error)
             if fences and answer is not LacResponse.SILENT:
-                fenced = await _fenced(client, ledger_id, bookie_id)
-            return BookieStatus(bookie_id, sets.state_of(bookie_id), answer, lac, last, fenced, error)
+                return await _with_admin_state(client, ledger_id, status)
+            return status
 
     found = await asyncio.gather(*map(ask, dict.fromkeys(bookie_ids)))
     return {answer.bookie_id: answer for answer in found}
@@ -88,19 +90,21 @@ async def query_lac(
         return LacResponse.ERROR, None, None, str(error)
 
 
-async def _fenced(client: BookKeeper, ledger_id: LedgerId, bookie_id: BookieId) -> bool | None:
-    """Return whether the ledger is fenced there, or None if no admin service responds."""
+async def _with_admin_state(client: BookKeeper, ledger_id: LedgerId, status: BookieStatus) -> BookieStatus:
+    """Add what only the bookie's admin service reports, if that responds."""
     try:
-        info = await client.metadata.registration.service_info(bookie_id)
+        info = await client.metadata.registration.service_info(status.bookie_id)
         if info.address_of(ADMIN_GRPC) is None:
-            return None
+            return status
         from bkctl.admin.rpc.client import connect
 
         access = admin_access(client.settings)
-        async with await connect(client.metadata.registration, bookie_id, access=access) as admin:
+        async with await connect(client.metadata.registration, status.bookie_id, access=access) as admin:
             try:
-                return (await admin.ledger(ledger_id)).fenced
+                ledger = await admin.ledger(ledger_id)
             except NotFoundError:
-                return False
+                return replace(status, fenced=False)
     except BkctlError:
-        return None
+        return status
+    recovery_adds = next((each for each in RecoveryAdds if each == ledger.recovery_adds), None)
+    return replace(status, fenced=ledger.fenced, recovery_adds=recovery_adds, directory=ledger.directory)

@@ -11,8 +11,9 @@ from itertools import combinations, islice
 from math import comb
 
 from bkctl.formats.loss_record import LossRecord
-from bkctl.inspection.facts import LacResponse, LedgerFacts, Replica, ReplicaSurvey
-from bkctl.quorum.gaps import Unreadable, find_unreadable
+from bkctl.formats.recovery_adds import RecoveryAdds
+from bkctl.inspection.facts import BookieStatus, LacResponse, LedgerFacts, Replica, ReplicaSurvey
+from bkctl.quorum.gaps import Stripe, Unreadable, find_unreadable
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.lost_entries import bookies_holding, entries_placed_on
 from bkctl.runtime.connection_errors import describe_unresponsive, names
@@ -111,12 +112,14 @@ def diagnose(facts: LedgerFacts) -> Diagnosis:
         found.insert(0, DiagnosisFinding(DiagnosisCode.HEALTHY, _healthy(case)))
     codes = {finding.code for finding in found}
     state = case.survey.metadata.state
-    down = sorted({b for each in found if each.code in _LOSSES for b in each.bookies if case.is_down(b)})
+    lack_of_space = _without_space(case)  # which loses nothing
+    losses = [each for each in found if each.code in _LOSSES and each != lack_of_space]
+    down = sorted({b for each in losses for b in each.bookies if case.is_down(b)})
     loss_command = None
-    if not codes.isdisjoint(_LOSSES):
+    if losses:
         options = "".join(f" --lost-bookie {bookie_id}" for bookie_id in down)
         loss_command = f"bkctl ledger accept-loss {facts.ledger_id}{options} --dry-run"
-    is_final = found[0].code in _LOSSES and not any(map(case.is_down, found[0].bookies))
+    is_final = found[0] in losses and not any(map(case.is_down, found[0].bookies))
     return Diagnosis(
         verdict=found[0].code,
         summary=found[0].text,
@@ -132,6 +135,12 @@ def diagnose(facts: LedgerFacts) -> Diagnosis:
         findings=tuple(found),
         loss_command=loss_command,
     )
+
+
+def explain_lack_of_space(facts: LedgerFacts) -> str | None:
+    """Return the cause and the remedy if full bookies block the ledger's recovery."""
+    finding = None if facts.survey is None else _without_space(_Case(facts, facts.survey))
+    return None if finding is None else finding.text
 
 
 @dataclass(slots=True)
@@ -254,7 +263,7 @@ def _recovery(case: _Case) -> Iterator[DiagnosisFinding]:
         return
     if metadata.state is MetadataState.OPEN and moved:
         return
-    blocked = _blocked(case)
+    blocked = _blocked(case) or _without_space(case)
     if blocked is not None:
         yield blocked
     elif metadata.state is MetadataState.IN_RECOVERY and moved:
@@ -286,7 +295,7 @@ def _blocked(case: _Case) -> DiagnosisFinding | None:
             f"too few bookies of its last ensemble respond to fence it: {_shortage_text(case, count, named)}"
         )
         return DiagnosisFinding(DiagnosisCode.RECOVERY_BLOCKED, text, named)
-    if _may_have_tail(case):
+    if _last_stored(case) > case.survey.last_entry_id:
         quorum = schedule.ack_quorum_size
         unavailable = [i for i in case.indexes(lambda b: True) if i not in deciding]
         if unavailable and not schedule.every_write_set_has(quorum, deciding):
@@ -302,10 +311,57 @@ def _blocked(case: _Case) -> DiagnosisFinding | None:
     return _unreadable_end(case)
 
 
-def _may_have_tail(case: _Case) -> bool:
-    """Return whether there may be entries after the last confirmed one."""
-    statuses = [case.survey.statuses[bookie_id] for bookie_id in case.ensemble]
-    return any(a.last_entry_id is not None and a.last_entry_id > case.survey.last_entry_id for a in statuses)
+def _without_space(case: _Case) -> DiagnosisFinding | None:
+    """Report the running bookies that reject the tail of the ledger, if a recovery depends on them."""
+    if case.survey.metadata.closed:
+        return None
+    rejecting = [index for index in case.deciding if _rejects_tail(case, index)]
+    usable = [index for index in case.deciding if index not in rejecting]
+
+    def suffice(others: Collection[BookieIndex]) -> bool:
+        return case.schedule.every_write_set_has(case.schedule.ack_quorum_size, [*usable, *others])
+
+    if not rejecting or suffice([]):
+        return None
+    unusable = [index for index in case.indexes(lambda b: True) if index not in usable]
+    missing = _bookies_required(unusable, suffice)[0] - case.replacements
+    if missing <= 0:
+        return None
+    named = tuple(sorted(case.ensemble[index] for index in rejecting))
+    reasons = ", ".join(_rejection_text(case.survey.statuses[bookie_id]) for bookie_id in named)
+    text = (
+        f"too few bookies accept its last entries: {reasons}; add {count_of(missing, 'bookie')}, or delete"
+        f" ledgers and run 'bkctl gc run {' '.join(named)} --major --wait', or lower"
+        " minUsableSizeForHighPriorityWrites if it exceeds the free space; then repeat the recovery"
+    )
+    return DiagnosisFinding(DiagnosisCode.RECOVERY_BLOCKED, text, named)
+
+
+def _rejects_tail(case: _Case, index: BookieIndex) -> bool:
+    """Return whether a bookie rejects a recovery add of an entry after the last confirmed one."""
+    survey = case.survey
+    status = survey.statuses[case.ensemble[index]]
+    tail_count = Stripe(case.schedule, index, survey.last_entry_id + 1, _last_stored(case)).entry_count
+    if status.recovery_adds is None:  # a read-only bookie may still have space, unless a recovery has stalled
+        has_stalled = survey.metadata.state is MetadataState.IN_RECOVERY and not case.facts.moved
+        return has_stalled and status.registered == "ro" and tail_count > 0
+    if status.recovery_adds is RecoveryAdds.STORED:
+        return tail_count > sum(each.beyond for each in survey.replicas if each.bookie_id == status.bookie_id)
+    return status.recovery_adds is RecoveryAdds.NONE and tail_count > 0
+
+
+def _rejection_text(status: BookieStatus) -> str:
+    if status.recovery_adds is RecoveryAdds.STORED:
+        return f"the disk of {status.directory} on {status.bookie_id} is full"
+    if status.recovery_adds is RecoveryAdds.NONE:
+        return f"a disk of {status.bookie_id} is completely full or failing"
+    return f"{status.bookie_id} is read-only, probably because a disk is full"
+
+
+def _last_stored(case: _Case) -> int:
+    """Return the highest entry id that a bookie of the last ensemble has reported, or -1."""
+    last_ids = (case.survey.statuses[bookie_id].last_entry_id for bookie_id in case.ensemble)
+    return max((last for last in last_ids if last is not None), default=-1)
 
 
 def _unreadable_end(case: _Case) -> DiagnosisFinding | None:
@@ -472,9 +528,7 @@ def _entries_text(entries: int, ranges: tuple[tuple[int, int], ...]) -> str:
 
 def _confirmed(case: _Case) -> str:
     """Describe which entries of an unclosed ledger a reader sees."""
-    end = case.survey.last_entry_id
-    last_ids = (case.survey.statuses[bookie_id].last_entry_id for bookie_id in case.ensemble)
-    stored = max((last for last in last_ids if last is not None), default=-1)
+    end, stored = case.survey.last_entry_id, _last_stored(case)
     text = f"readers see entries up to {end}" if end >= 0 else "readers see no entry yet"
     return text + (f", the bookies have some up to {stored}" if stored > end else "")
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.errors import MetadataSerializationError
 from bkctl.formats.entry_set import EntrySet
+from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.quorum.gaps import Gap, GapFinder, Stripe
 from bkctl.runtime.connection_errors import strip_bookie_prefix
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
@@ -30,7 +31,8 @@ class BookieStatus:
     """What one bookie reports about a ledger.
 
     `registered` is rw, ro or lost. `lac` and `last_entry_id` are the bookie's own values: -1 for none, and
-    None if unknown. `fenced` is None if unknown, because only bkctl's admin service reports it.
+    None if unknown. `fenced`, `recovery_adds` and the ledger's `directory` are None if unknown, because only
+    bkctl's admin service reports them.
     """
 
     bookie_id: BookieId
@@ -40,6 +42,8 @@ class BookieStatus:
     last_entry_id: int | None = None
     fenced: bool | None = None
     error: str | None = None
+    recovery_adds: RecoveryAdds | None = None
+    directory: str | None = None
 
     @property
     def reason(self) -> str:

@@ -14,6 +14,7 @@ Invariants:
 - A ledger's first normal add after startup waits for the metadata store (see `fence_check`). So does every
   add to a fenced ledger, because some of its entries must still be stored.
 - A normal add never replaces an entry of its ledger with another payload (see `overwrite_check`).
+- Without space, a recovery add still succeeds if its entry is already stored (see `redundant_adds`).
 """
 
 import math
@@ -36,15 +37,17 @@ from bkctl.errors import (
 from bkctl.formats import journal as journal_format
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
 from bkctl.formats.ledger_identity import is_same, updated_identity
+from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
 from bkctl.server.lac_waiters import LacWaiters
 from bkctl.server.overwrite_check import HeldAdd, Lookup, OverwriteCheck
 from bkctl.server.recent_deletions import RecentDeletions
+from bkctl.server.redundant_adds import RedundantAdds
 from bkctl.server.statistics import BookieStatistics
 from bkctl.server.unknown_ledgers import UnknownLedgerLimiter
-from bkctl.storage.directory_storage import LedgerDescriptor
+from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import LedgerId
@@ -52,6 +55,7 @@ from bkctl.wire.add_run import end_of_same, first_add, rejected_responses, split
 
 _NO_CAPACITY, _THROTTLED = "no capacity", "throttled"  # pause reasons
 _DIRECT_PEERS_MAX = 4  # sending to this many directly is cheaper than waking the event loop
+_READ_ONLY = "this bookie is read-only"
 _RETAINED = "this bookie retains entries of a ledger {} that the metadata store does not know"
 _OFFLINE = "the directory of ledger {} is offline on this bookie"
 _UNRESPONSIVE = "the directory of ledger {} does not respond on this bookie"
@@ -129,6 +133,7 @@ class Bookie:
             when_capacity_available=self.when_capacity_available,
             on_released=self._resume_if_drained,
         )
+        self._redundant_adds = RedundantAdds(overwrite_lookup, self._is_leaving)
         self.lac_waiters = LacWaiters()
         self.recent_deletions = RecentDeletions(self._now_ns)
         self.received_adds = 0  # by `process_adds`
@@ -225,9 +230,9 @@ class Bookie:
         _check_ledger_id(ledger_id)
         self.require_online(ledger_id)
         directory = self.storage.directory_for(ledger_id)
-        urgent = high_priority and self.high_priority_writes and directory.accepts_recovery_adds
+        urgent = high_priority and self.recovery_adds(directory) is RecoveryAdds.ALL
         if (self.read_only or not directory.accepts_adds) and not urgent:
-            raise WriteOnReadOnlyBookieError("this bookie is read-only")
+            raise WriteOnReadOnlyBookieError(_READ_ONLY)
         if recovery or (descriptor is not None and descriptor.writer_checked):
             return self._open_or_create(ledger_id, master_key)
         if descriptor is None and self.storage.fenced_and_deleted(ledger_id):
@@ -254,6 +259,26 @@ class Bookie:
                 directory.set_identity(descriptor, identity)
                 descriptor.key_journaled = False  # so that the identity is durable with this entry
         return descriptor
+
+    def recovery_adds(self, directory: DirectoryStorage) -> RecoveryAdds:
+        """Return which high-priority recovery adds succeed for the ledgers of a directory."""
+        if directory.accepts_adds and not self.read_only:
+            return RecoveryAdds.ALL
+        if not self.high_priority_writes:
+            return RecoveryAdds.NONE
+        if directory.accepts_recovery_adds:
+            return RecoveryAdds.ALL
+        return RecoveryAdds.STORED if directory.confirms_recovery_adds else RecoveryAdds.NONE
+
+    def _ledger_without_space(self, ledger_id: int) -> LedgerDescriptor | None:
+        """Return the ledger if it is stored here, and only its redundant recovery adds succeed."""
+        descriptor = self.storage.ledger(ledger_id)
+        if descriptor is None or self.recovery_adds(descriptor.directory) is not RecoveryAdds.STORED:
+            return None
+        return descriptor
+
+    def _is_leaving(self, ledger_id: int) -> bool:
+        return ledger_id in self.pending_deletion or ledger_id in self.pending_hand_off
 
     def delete_ledger(self, ledger_id: int) -> None:
         """Delete a ledger that is no longer placed on this bookie, and wake its long polls."""
@@ -284,6 +309,8 @@ class Bookie:
             raise IncorrectParameterError("negative entry id")
         record_bytes, flags, master_key, ledger_id, entry_id = first
         recovery = flags & RECOVERY_ADD != 0
+        if recovery and self._ledger_without_space(ledger_id) is not None:
+            return self._add_first(peer, buffer, position, end, flags, master_key)
         descriptor = self._ledger_for_add(
             ledger_id, master_key, entry_id, recovery=recovery, high_priority=flags & HIGH_PRIORITY != 0
         )
@@ -291,17 +318,7 @@ class Bookie:
         if may_replace or (
             descriptor.watched and (recovery or self.overwrites.is_watching(peer, descriptor))
         ):
-            entry, response, stop = split_first_add(buffer, position, end)
-            taken = self.add_entry(
-                peer,
-                master_key,
-                entry,
-                response,
-                recovery=recovery,
-                high_priority=flags & HIGH_PRIORITY != 0,
-                deferred_sync=False,
-            )
-            return stop if taken else position
+            return self._add_first(peer, buffer, position, end, flags, master_key)
         if not (descriptor.writer_checked or recovery):  # the ledger accepts only some entries
             assert self.fence_check is not None
             belongs_here = self.fence_check.check(LedgerId(ledger_id)).belongs_here
@@ -344,6 +361,22 @@ class Bookie:
         self._apply_backpressure(peer, descriptor)
         return stop
 
+    def _add_first(
+        self, peer: Peer, buffer: bytearray, position: int, end: int, flags: int, master_key: bytes
+    ) -> int:
+        """Process only the first add of a run, and return the position as `process_adds` does."""
+        entry, response, stop = split_first_add(buffer, position, end)
+        taken = self.add_entry(
+            peer,
+            master_key,
+            entry,
+            response,
+            recovery=flags & RECOVERY_ADD != 0,
+            high_priority=flags & HIGH_PRIORITY != 0,
+            deferred_sync=False,
+        )
+        return stop if taken else position
+
     def add_entry(
         self,
         peer: Peer,
@@ -365,6 +398,11 @@ class Bookie:
         ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
         if entry_id < 0:
             raise IncorrectParameterError(f"negative entry id {entry_id}")
+        if recovery and high_priority and (full := self._ledger_without_space(ledger_id)) is not None:
+            self._acknowledge_if_redundant(
+                full, master_key, entry_id, entry, (peer, response, self._now_ns(), 1)
+            )
+            return True
         descriptor = self._ledger_for_add(
             ledger_id, master_key, entry_id, recovery=recovery, high_priority=high_priority
         )
@@ -385,6 +423,29 @@ class Bookie:
         self.statistics.adds.size_bytes += record_bytes
         self._apply_backpressure(peer, descriptor)
         return True
+
+    def _acknowledge_if_redundant(
+        self,
+        descriptor: LedgerDescriptor,
+        master_key: bytes,
+        entry_id: int,
+        entry: bytes,
+        token: AddResponses,
+    ) -> None:
+        """Respond to a recovery add for which there is no space. Raises BookKeeperError."""
+        self._open_or_create(descriptor.ledger_id, master_key)
+        if self._redundant_adds.held_bytes > self._queued_bytes_max:
+            raise WriteOnReadOnlyBookieError(_READ_ONLY)
+
+        def respond(is_redundant: bool) -> None:
+            if is_redundant and self.high_priority_writes:
+                self._single_adds += 1
+                self.statistics.recovery_adds += 1
+                self._journal_of(descriptor.ledger_id).append((), token)  # the entry may not be synced yet
+            else:
+                self._reject(token, WriteOnReadOnlyBookieError(_READ_ONLY))
+
+        self._redundant_adds.check(descriptor, entry_id, entry, respond)
 
     def _hold(
         self, descriptor: LedgerDescriptor, entry_id: int, entry: bytes, token: AddResponses, deferred: bool
@@ -419,7 +480,7 @@ class Bookie:
         elif descriptor.limbo and not belongs_here:
             self._reject(token, WriteError(f"entries of ledger {ledger_id} may have been lost here"))
         elif not (directory.accepts_adds or directory.accepts_recovery_adds):
-            self._reject(token, WriteOnReadOnlyBookieError("this bookie is read-only"))
+            self._reject(token, WriteOnReadOnlyBookieError(_READ_ONLY))
         elif directory.has_capacity(record_bytes):
             self._put(descriptor, entry_id, lac, entry, token, deferred)
             self._single_adds += 1
@@ -719,7 +780,7 @@ class Bookie:
         Raises WriteOnReadOnlyBookieError, UnauthorizedAccessError or TooManyRequestsError.
         """
         if self.read_only:
-            raise WriteOnReadOnlyBookieError("this bookie is read-only")
+            raise WriteOnReadOnlyBookieError(_READ_ONLY)
         self.require_online(ledger_id)
         self._unknown_ledgers.admit(ledger_id)
         descriptor = self._open_or_create(ledger_id, master_key)

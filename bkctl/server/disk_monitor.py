@@ -13,6 +13,10 @@ Acknowledged entries therefore always fit into the entry logs, and a restart has
 directory becomes writable again when its usage is below diskUsageThreshold and 1.25 times the reserve is
 free. If all ledger directories were full, their combined usage must also be below diskUsageLwmThreshold.
 
+A full ledger directory accepts recovery adds above minUsableSizeForHighPriorityWrites, whose default shrinks
+with the disk. They may also use half of the 64 MiB for index compactions, because a small disk is full only
+at its reserve. The rest of the reserve still holds everything that is in memory.
+
 With bkctl.sharedDisk, the size of a file system is the bookie's own files plus the free space. Other files
 then matter only through the bytes that they leave free, here and for everything that reads the reports.
 
@@ -34,7 +38,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
-from bkctl.config.bookie import MIB, BookieSettings
+from bkctl.config.bookie import MIB, BookieSettings, is_set
 from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
 from bkctl.server.directories.threads import DirectoryThreads
@@ -271,7 +275,7 @@ class DiskMonitor:
             state = DirectoryState.ALMOST_FULL
         else:
             state = DirectoryState.WRITABLE
-        recovery_adds = measured.usable_bytes > max(reserve, settings.high_priority_bytes_min)
+        recovery_adds = measured.usable_bytes > _recovery_floor_bytes(settings, measured)
         recovery_adds = recovery_adds or measured.role is not DirectoryRole.LEDGERS
         return replace(measured, state=state, reason=why, recovery_adds=recovery_adds)
 
@@ -317,6 +321,15 @@ def reserve_bytes(settings: BookieSettings, role: DirectoryRole) -> int:
     if settings.frame_bytes_max > share // 2:  # each half may grow by one entry
         share += 2 * min(settings.frame_bytes_max, RECORD_BYTES_MAX)
     return share + _INDEX_RESERVE_BYTES
+
+
+def _recovery_floor_bytes(settings: BookieSettings, report: DirectoryReport) -> float:
+    """Return the free space above which a full ledger directory accepts recovery adds."""
+    floor_bytes: float = settings.high_priority_bytes_min
+    if not is_set(settings, "minUsableSizeForHighPriorityWrites"):
+        floor_bytes = min(floor_bytes, (1 - settings.disk_usage_max) * report.total_bytes / 2)
+    spare_bytes = _INDEX_RESERVE_BYTES // 2 if settings.entry_log_room_bytes < 0 else 0
+    return max(floor_bytes, report.reserve_bytes - spare_bytes)
 
 
 def _directories(settings: BookieSettings) -> list[tuple[str, DirectoryRole]]:

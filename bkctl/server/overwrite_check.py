@@ -41,7 +41,7 @@ from bkctl.types import LedgerId, LedgerMetadata, MetadataState
 
 log = logging.getLogger(__name__)
 
-_ADD_OVERHEAD_BYTES = 1024  # memory charged per held add
+ADD_OVERHEAD_BYTES = 1024  # memory charged per held add
 _WRITER_BYTES_MAX = 4 << 20  # also bounds the adds that one iteration of the event loop releases
 _LOAD_COUNT_MAX = 256
 _LOAD_BYTES_MAX = 1 << 20
@@ -181,7 +181,7 @@ class OverwriteCheck(Generic[_P]):
             ledger.watched = True
         writer = writers[peer]
         writer.adds.append(add)
-        self._charge(writer, len(add.entry) + _ADD_OVERHEAD_BYTES)
+        self._charge(writer, len(add.entry) + ADD_OVERHEAD_BYTES)
         if len(writer.adds) == 1:
             self._process(writer, {})
 
@@ -206,12 +206,12 @@ class OverwriteCheck(Generic[_P]):
 
     def _remove_first(self, writer: _Writer[_P]) -> None:
         """Remove an add after it has completed, because its response can lead to a call of `hold`."""
-        self._charge(writer, -len(writer.adds.popleft().entry) - _ADD_OVERHEAD_BYTES)
+        self._charge(writer, -len(writer.adds.popleft().entry) - ADD_OVERHEAD_BYTES)
 
     def _remove_if_finished(self, writer: _Writer[_P]) -> None:
         ledger = writer.ledger
         has_verdict = writer.is_rejected or (writer.reuses_id and bool(ledger.leftovers))
-        if writer.adds or (has_verdict and not writer.peer.closed and _is_in_service(ledger)):
+        if writer.adds or (has_verdict and not writer.peer.closed and is_in_service(ledger)):
             return
         writers = self._writers.get(ledger, {})
         if writers.get(writer.peer) is writer:
@@ -225,7 +225,7 @@ class OverwriteCheck(Generic[_P]):
     def _process(self, writer: _Writer[_P], loaded: dict[int, bytes | None]) -> None:
         """Complete adds until one has to wait. `loaded` has the entries that were just read from disk."""
         ledger = writer.ledger
-        if not _is_in_service(ledger):
+        if not is_in_service(ledger):
             self._reject_all(writer, WriteError(f"ledger {ledger.ledger_id} is no longer served here"))
         elif ledger.initial_entry_id is None:
             load = partial(ledger.directory.load_last_entry_id, ledger.ledger_id)
@@ -304,7 +304,7 @@ class OverwriteCheck(Generic[_P]):
         if isinstance(result, WriteError):
             self._fail(writer, result)
             return
-        if _is_in_service(writer.ledger):
+        if is_in_service(writer.ledger):
             writer.ledger.directory.set_initial_entry_id(writer.ledger, result)
         self._resume(writer, {})
 
@@ -340,7 +340,7 @@ class OverwriteCheck(Generic[_P]):
         ledger = writer.ledger
         for add in islice(writer.adds, count):
             add.current = current
-        if current.metadata is not None and not current.restored and _is_in_service(ledger):
+        if current.metadata is not None and not current.restored and is_in_service(ledger):
             identity = updated_identity(ledger.identity, identity_of(current.metadata))
             if is_from_metadata(ledger.identity) and identity != ledger.identity:
                 ledger.directory.set_identity(ledger, identity)
@@ -361,13 +361,14 @@ class OverwriteCheck(Generic[_P]):
 
     def _on_confirmation(self, writer: _Writer[_P], is_confirmed: bool) -> None:
         ledger = writer.ledger
-        if is_confirmed and _is_in_service(ledger):
+        if is_confirmed and is_in_service(ledger):
             ledger.directory.declare_leftovers(ledger, writer.adds[0].entry_id)
             writer.reuses_id = True
         self._resume(writer, {})
 
 
-def _is_in_service(ledger: LedgerDescriptor) -> bool:
+def is_in_service(ledger: LedgerDescriptor) -> bool:
+    """Return whether the ledger has neither been deleted nor gone offline."""
     return not ledger.directory.offline and ledger.directory.ledgers.get(ledger.ledger_id) is ledger
 
 

@@ -37,7 +37,7 @@ class OfflineDirectory(DirectoryStorage):
     """
 
     offline = True
-    accepts_adds = accepts_recovery_adds = False
+    accepts_adds = accepts_recovery_adds = confirms_recovery_adds = False
 
     def __init__(self, current: Path, new_pool: NewPool) -> None:
         settings = DirectorySettings(

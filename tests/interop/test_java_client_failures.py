@@ -12,7 +12,7 @@ import pytest
 from tests.interop.apache import SESSION_MS, Apache, JavaBookie, JavaClient, JavaDriver, forget, running
 from tests.interop.bkctl_bookies import assert_no_traceback, bkctl_bookies
 from tests.interop.payload import expected
-from tests.support.bookie_process import BookieProcess
+from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.polling import eventually
 
 SIZE = 200
@@ -274,3 +274,19 @@ def test_entry_over_the_frame_limit_fails_as_with_a_java_bookie(
         assert found == outcome_of_an_entry_too_large(driver, theirs, protocol, limit)
     assert found == [None, "BKNotEnoughBookiesException", "BKLedgerClosedException", None, 0]
     assert_no_traceback([mine])
+
+
+@pytest.mark.parametrize("digest", ["CRC32C", "MAC"])
+def test_a_ledger_is_recovered_and_deleted_on_a_bookie_without_space_for_recovery_adds(
+    driver: JavaDriver, new_cluster: Callable[..., str], tmp_path: Path, protocol: str, digest: str
+) -> None:
+    uri, settings = new_cluster(), [f"minUsableSizeForHighPriorityWrites={1 << 62}"]
+    with bkctl_bookies(uri, tmp_path, 1, settings), connected(driver, uri, protocol) as client:
+        client.wait_bookies(1)
+        ledger_id = client.call("create", handle="w", ensemble=1, write=1, ack=1, digest=digest)["id"]
+        client.call("start_adds", handle="w", count=100, size=SIZE, outstanding=100)
+        assert client.call("wait_adds", handle="w")["acked"] == 100
+        for words in (["flush", "b1"], ["readonly", "on", "b1", "--yes"]):
+            assert bkctl("bookie", *words, "-u", uri).returncode == 0
+        assert_readable(client, ledger_id, 99, digest=digest)
+        client.call("delete", id=ledger_id)

@@ -49,7 +49,14 @@ def test_no_constructor_declares_an_attribute_without_setting_it():
 
 
 def test_only_its_slot_changes_the_state_of_a_directory():
-    flags = ("offline", "accepts_adds", "accepts_recovery_adds", "unresponsive", "rejects_when_full")
+    flags = (
+        "offline",
+        "accepts_adds",
+        "accepts_recovery_adds",
+        "confirms_recovery_adds",
+        "unresponsive",
+        "rejects_when_full",
+    )
 
     def writes_flag(node):
         return isinstance(node, ast.Attribute) and node.attr in flags and isinstance(node.ctx, ast.Store)

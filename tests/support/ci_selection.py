@@ -40,6 +40,9 @@ LONG: Features = {
         "integration/test_full_disk.py": [
             "test_a_disk_that_others_fill_to_the_last_byte_refuses_adds_until_there_is_space"
         ],
+        "integration/test_full_cluster.py": [
+            "test_a_blocked_recovery_names_the_full_disk_and_remedies_that_work[delete]"
+        ],
         "integration/test_small_volume.py": [],
     },
     "Crashes and restarts": {

@@ -156,6 +156,7 @@ class AdminService:
         if descriptor is None:
             raise NotFoundError(f"bookie {server.bookie_id} does not store ledger {request.ledger_id}")
         ledger = _ledger(descriptor)
+        ledger.recovery_adds = server.bookie.recovery_adds(descriptor.directory)
         try:
             entry = await server.reads.entry(descriptor, LAST_ENTRY)
         except NoSuchEntryError:

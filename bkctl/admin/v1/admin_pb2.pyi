@@ -380,7 +380,7 @@ class LedgerPage(_message.Message):
     def __init__(self, ledgers: _Optional[_Iterable[_Union[Ledger, _Mapping]]] = ...) -> None: ...
 
 class Ledger(_message.Message):
-    __slots__ = ("ledger_id", "last_entry_id", "last_add_confirmed", "fenced", "limbo", "explicit_lac", "directory", "size_bytes")
+    __slots__ = ("ledger_id", "last_entry_id", "last_add_confirmed", "fenced", "limbo", "explicit_lac", "directory", "size_bytes", "recovery_adds")
     LEDGER_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_ENTRY_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_ADD_CONFIRMED_FIELD_NUMBER: _ClassVar[int]
@@ -389,6 +389,7 @@ class Ledger(_message.Message):
     EXPLICIT_LAC_FIELD_NUMBER: _ClassVar[int]
     DIRECTORY_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RECOVERY_ADDS_FIELD_NUMBER: _ClassVar[int]
     ledger_id: int
     last_entry_id: int
     last_add_confirmed: int
@@ -397,7 +398,8 @@ class Ledger(_message.Message):
     explicit_lac: bool
     directory: str
     size_bytes: int
-    def __init__(self, ledger_id: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., last_add_confirmed: _Optional[int] = ..., fenced: _Optional[bool] = ..., limbo: _Optional[bool] = ..., explicit_lac: _Optional[bool] = ..., directory: _Optional[str] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    recovery_adds: str
+    def __init__(self, ledger_id: _Optional[int] = ..., last_entry_id: _Optional[int] = ..., last_add_confirmed: _Optional[int] = ..., fenced: _Optional[bool] = ..., limbo: _Optional[bool] = ..., explicit_lac: _Optional[bool] = ..., directory: _Optional[str] = ..., size_bytes: _Optional[int] = ..., recovery_adds: _Optional[str] = ...) -> None: ...
 
 class GetLedgerRequest(_message.Message):
     __slots__ = ("ledger_id",)

@@ -222,6 +222,7 @@ class DirectorySlot:
         storage.offline = not self.in_service
         storage.accepts_adds = accepting and (space is None or space.accepts_adds)
         storage.accepts_recovery_adds = accepting and (space is None or space.recovery_adds)
+        storage.confirms_recovery_adds = accepting
 
     # -- the disks ---------------------------------------------------------------------------------
 

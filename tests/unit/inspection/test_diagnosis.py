@@ -1,12 +1,13 @@
 """Each verdict of a diagnosis, from the facts that lead to it."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 
 import pytest
 
 from bkctl.formats.availability import Availability
+from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.inspection.diagnosis import Diagnosis, DiagnosisCode, diagnose
 from bkctl.inspection.facts import (
     BookieStatus,
@@ -252,6 +253,40 @@ def test_every_verdict_is_in_the_table() -> None:
         DiagnosisCode.NOT_LISTED,
         DiagnosisCode.GIVEN_UP,
     }
+
+
+ALL, STORED, NONE = RecoveryAdds.ALL, RecoveryAdds.STORED, RecoveryAdds.NONE
+
+
+@pytest.mark.parametrize(
+    ("state", "recovery_adds", "tail_entries", "spare", "cause"),
+    [
+        (IN_RECOVERY, ALL, 0, 0, None),
+        (IN_RECOVERY, STORED, 2, 0, None),
+        (IN_RECOVERY, STORED, 1, 0, "the disk of /data on b is full"),
+        (OPEN, STORED, 1, 0, "the disk of /data on b is full"),
+        (IN_RECOVERY, STORED, 1, 1, None),
+        (IN_RECOVERY, NONE, 2, 0, "a disk of b is completely full or failing"),
+        (IN_RECOVERY, None, 2, 0, "b is read-only, probably because a disk is full"),
+        (OPEN, None, 2, 0, None),
+    ],
+)
+def test_a_recovery_is_blocked_if_it_needs_a_bookie_that_rejects_the_tail(
+    state: MetadataState, recovery_adds: RecoveryAdds | None, tail_entries: int, spare: int, cause: str | None
+) -> None:
+    facts = Case(state, (2, 2, 2), {0: "ab"}, readonly="b", stored=101, spare=spare).facts()
+    survey, b = facts.survey, BookieId("b")
+    assert survey is not None
+    statuses = {
+        **survey.statuses,
+        b: replace(survey.statuses[b], recovery_adds=recovery_adds, directory="/data"),
+    }
+    replicas = [survey.replicas[0], replace(survey.replicas[1], beyond=tail_entries)]
+    found = diagnose(replace(facts, survey=replace(survey, statuses=statuses, replicas=replicas)))
+    assert (found.can_recover, found.loss_command) == (cause is None, None)
+    if cause is not None:
+        assert (found.verdict, found.next_command) == (DiagnosisCode.RECOVERY_BLOCKED, "bkctl bookie show b")
+        assert f"{cause}; add 1 bookie" in found.summary
 
 
 def test_corrupt_metadata_is_a_verdict_with_its_reason() -> None:

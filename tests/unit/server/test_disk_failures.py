@@ -13,16 +13,19 @@ from unittest.mock import patch
 
 import pytest
 
+from bkctl.config.bookie import load_bookie_settings
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server import disk_checks
+from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index import open_log_metadata
 from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
+from tests.support.small_disks import small_disks
 
 pytestmark = pytest.mark.simulated
 
@@ -445,6 +448,31 @@ async def test_a_full_bookie_accepts_recovery_adds_down_to_their_own_limit(tmp_p
         fs.usage["ledgers"] = 0.97
         await eventually_async(lambda: not server.storage.directories[0].accepts_recovery_adds)
         assert (await wire.ask(add(7, 1, flags=6))).rc == EREADONLY
+
+
+@pytest.mark.parametrize(
+    ("total_mib", "settings", "floor_mib"),
+    [
+        (1 << 20, {}, 1024),
+        (16 << 10, {}, 410),  # half of the 5 % that the threshold leaves
+        (1 << 10, {}, 136),  # the reserve, less half of its share for the index
+        (1 << 10, {"minUsableSizeForHighPriorityWrites": str(1 << 30)}, 1024),
+        (1 << 10, {"minUsableSizeForHighPriorityWrites": "0"}, 136),
+        (1 << 10, {"bkctl.ledgerReserveBytes": str(100 * MIB)}, 180),
+    ],
+)
+def test_the_limit_of_recovery_adds_fits_the_disk_unless_it_is_set(
+    tmp_path: Path, total_mib: int, settings: dict[str, str], floor_mib: int
+) -> None:
+    (tmp_path / "current").mkdir()
+    (tmp_path / "current/VERSION").touch()
+    directories = dict.fromkeys(("journalDirectories", "ledgerDirectories"), str(tmp_path))
+    with small_disks() as fs:
+        volume = fs.mount(tmp_path, total_mib * MIB)
+        monitor = DiskMonitor(load_bookie_settings(None, directories | settings), fs)
+        for free_mib in (floor_mib + 1, floor_mib - 1):
+            volume.foreign_bytes = (total_mib - free_mib) * MIB
+            assert monitor.check()[-1].recovery_adds == (free_mib > floor_mib)
 
 
 # -- directories that fail ------------------------------------------------------------------------

@@ -22,7 +22,16 @@ from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.storage.entry_log import EntryLogReader
 from bkctl.storage.index import LocationsIndex
 from bkctl.types import DigestType
-from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, fence, peers_of, read, running_bookie
+from tests.support.embedded_bookie import (
+    KEY,
+    OTHER_KEY,
+    OWN_DISK,
+    Wire,
+    fence,
+    peers_of,
+    read,
+    running_bookie,
+)
 from tests.support.reference_cycles import cyclic_garbage
 from tests.support.sweeps import sweep
 from tests.unit.server.gc_world import ME, described, world
@@ -380,3 +389,78 @@ async def test_the_other_replicas_decide_about_the_late_adds_of_a_deleted_ledger
         assert await adding == [expected] * 3
         stored = [(await slow.ask(read(7, entry_id))).entry for entry_id in (0, 1)]
         assert stored == entries("new0 new1" if expected == OK else "old0 old1")
+
+
+# -- recovery adds without space (B5, B10, B11) ---------------------------------------------------
+
+RECOVERY, READ_ONLY = v2.RECOVERY_ADD | v2.HIGH_PRIORITY, "EREADONLY"
+
+
+async def use_up_space(w):
+    """Make the bookie read-only, with less free space than recovery adds need."""
+    monitor = w.server.directories.disks.monitor
+    monitor._settings = replace(monitor._settings, high_priority_bytes_min=1 << 62)
+    await w.server.mode.set_read_only(True)
+    await w.server.disk_checks.check()
+    assert not w.server.storage.directories[0].accepts_recovery_adds
+
+
+@pytest.mark.parametrize("digest", DigestType)
+@pytest.mark.parametrize("place", ["active cache", "flushing cache", "entry log", "replay"])
+async def test_without_space_exactly_the_recovery_adds_of_stored_entries_succeed(tmp_path, place, digest):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w, digest=digest)
+        await move_entries(w, place)
+        await use_up_space(w)
+        cache = w.server.storage.directories[0].active
+        used = cache.used
+        adds = entries("old0 old1* old2 new3 old4* old5", digest=digest)
+        assert await add_all(w.wire, adds, flags=RECOVERY) == [OK, OK, READ_ONLY, READ_ONLY, OK, READ_ONLY]
+        for flags in (0, v2.RECOVERY_ADD, v2.HIGH_PRIORITY):
+            assert await add_all(w.wire, adds[:1], flags=flags) == [READ_ONLY]
+        assert (await w.wire.ask(v2.AddRequest(RECOVERY, OTHER_KEY, adds[0]))).rc == ResultCode.EUA.rc
+        assert (cache.used, w.server.bookie.adds_in_progress) == (used, 0)
+        assert await content(w, digest=digest) == STORED
+
+
+@pytest.mark.parametrize("digest", [DigestType.CRC32C, DigestType.MAC])
+@pytest.mark.parametrize("position", [16, 33, -1], ids=["lac", "digest", "payload"])
+async def test_without_space_a_corrupt_replica_does_not_stand_for_a_recovery_add(tmp_path, position, digest):
+    async with world(tmp_path, **CHECKED) as w:
+        await create(w, digest=digest)
+        (intact,) = entries("old0", digest=digest)
+        corrupt = bytearray(intact)
+        corrupt[position] ^= 1
+        assert await add_all(w.wire, [bytes(corrupt)]) == [OK]
+        await use_up_space(w)
+        assert await add_all(w.wire, [intact], flags=RECOVERY) == [READ_ONLY]
+
+
+@pytest.mark.parametrize("doubt", ["pending_deletion", "pending_hand_off", "leftover", "failing disk"])
+async def test_without_space_a_replica_that_may_not_last_does_not_stand_for_a_recovery_add(tmp_path, doubt):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await use_up_space(w)
+        if doubt == "leftover":
+            ledger = w.server.storage.ledger(7)
+            ledger.directory.declare_leftovers(ledger, 0)
+        elif doubt == "failing disk":
+            w.server.mode.policy.set_reason("checkpoints", "checkpoints fail")
+            w.server.mode.apply()
+        else:
+            getattr(w.server.bookie, doubt).add(7)
+        assert await add_all(w.wire, entries("old0"), flags=RECOVERY) == [READ_ONLY]
+
+
+async def test_without_space_a_recovery_add_waits_for_the_sync_of_its_entry(tmp_path):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await use_up_space(w)
+        journal = w.server.journals[0]
+        with patch.object(journal, "append") as append:
+            w.wire.send(v2.AddRequest(RECOVERY, KEY, entries("old0")[0]).encode())
+            with pytest.raises(TimeoutError):
+                await w.wire.frame(5)
+        assert not append.call_args.kwargs, "the token is not deferred"
+        journal.append(*append.call_args.args)
+        assert v2.decode_response(await w.wire.frame()).rc == 0

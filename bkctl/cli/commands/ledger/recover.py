@@ -1,6 +1,7 @@
 """`bkctl ledger fence` and `recover`: stop the writers of ledgers."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
 import typer
@@ -22,11 +23,12 @@ from bkctl.cli.shared import ledger_sentences
 from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import with_stream
 from bkctl.cli.traits import Traits
-from bkctl.errors import BkctlError, ConflictError, UnauthorizedAccessError
+from bkctl.errors import BkctlError, ConflictError, NotEnoughBookiesError, UnauthorizedAccessError
 from bkctl.runtime.text import count_of
 from bkctl.types import LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
+    from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.recovery import RecoveryReport
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations.ledgers.impact import LedgerImpact
@@ -169,7 +171,7 @@ def _password_error(
 
 
 async def _recover(uri: str, ledger_id: LedgerId, password: bytes | None, *, fence_only: bool) -> Row:
-    async with client_to_change(uri) as client:
+    async with client_to_change(uri) as client, _explain_shortage(client, ledger_id, password):
         recover = client.fence_ledger if fence_only else client.recover_ledger
         with progress(f"ledger {ledger_id}", None) as update:
             report = await recover(
@@ -180,6 +182,23 @@ async def _recover(uri: str, ledger_id: LedgerId, password: bytes | None, *, fen
                 ),
             )
     return _recovery_row(ledger_id, report)
+
+
+@asynccontextmanager
+async def _explain_shortage(
+    client: "BookKeeper", ledger_id: LedgerId, password: bytes | None
+) -> AsyncIterator[None]:
+    """Add the cause and its remedy if a recovery fails because running bookies have no space."""
+    try:
+        yield
+    except NotEnoughBookiesError as error:
+        from bkctl.inspection.diagnosis import explain_lack_of_space
+        from bkctl.inspection.gather import gather_facts
+
+        with suppress(BkctlError):
+            if text := explain_lack_of_space(await gather_facts(client, ledger_id, password=password)):
+                error.add_note(text)
+        raise
 
 
 async def _recover_all(
