@@ -30,9 +30,11 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from dataclasses import dataclass
 from struct import Struct
+from typing import NamedTuple
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import journal
+from bkctl.native import loop
 from bkctl.runtime.batches import batched
 
 HEADER_BYTES = 1024
@@ -63,6 +65,7 @@ ENTRY_HEAD = Struct(">iqq")  # size, ledger id, entry id
 MAP_HEAD = Struct(">iqqi")  # size, MAP_IDS, number of pairs
 MAP_PAIR = Struct(">qq")  # ledger id, bytes of its entries
 _FILLER = Struct(">iqqq")
+ENTRY_ROW = Struct("=qqqq")  # in memory only: offset of the entry, its size, ledger id, entry id
 assert _HEADER.size == 20
 assert ENTRY_HEAD.size == SIZE_BYTES + ENTRY_BYTES_MIN
 assert MAP_HEAD.size == 24
@@ -71,6 +74,7 @@ _NAME = re.compile(r"([0-9a-f]{1,8})\.log")
 _COMPACTED_NAME = re.compile(r"([0-9a-f]{1,8})\.log\.[0-9a-f]{1,8}\.compacted")
 _NOT_ZERO = re.compile(rb"[^\0]")
 _SCAN_WINDOW_BYTES = 1 << 20
+_SCAN_BATCH_ENTRIES = 4096
 
 Read = Callable[[int, int], bytes]
 """`read(position, size_bytes)` returns the bytes there, and fewer only at the end of the file."""
@@ -99,6 +103,14 @@ class ScannedEntry:
     entry_id: int
     position: int
     entry: bytes
+
+
+class ScannedBatch(NamedTuple):
+    """Entries found by `scan_batches`: an `ENTRY_ROW` for each, and bytes of the log from `position` on."""
+
+    rows: bytes
+    position: int
+    data: bytes
 
 
 def pack_header() -> bytes:
@@ -283,7 +295,14 @@ def unpack_entry_size(window: bytes, at: int, ledger_id: int, entry_id: int) -> 
 
 
 def scan(read: Read, file_bytes: int, *, entry_bytes_max: int = LOG_ID_MAX) -> Iterator[ScannedEntry]:
-    """Yield every entry of a log in file order, skipping padding.
+    """Yield the entries of `scan_batches` one at a time."""
+    for rows, position, data in scan_batches(read, file_bytes, entry_bytes_max=entry_bytes_max):
+        for at, size, ledger_id, entry_id in ENTRY_ROW.iter_unpack(rows):
+            yield ScannedEntry(ledger_id, entry_id, position + at, data[at : at + size])
+
+
+def scan_batches(read: Read, file_bytes: int, *, entry_bytes_max: int = LOG_ID_MAX) -> Iterator[ScannedBatch]:
+    """Yield every entry of a log in file order, skipping padding. No batch is empty.
 
     The scan ends before a torn last entry of an unsealed log. An empty file has no entries. Memory use is
     bounded by `entry_bytes_max`.
@@ -299,9 +318,15 @@ def scan(read: Read, file_bytes: int, *, entry_bytes_max: int = LOG_ID_MAX) -> I
     while file_bytes - position >= ENTRY_HEAD.size:
         at = position - start
         if len(window) - at < ENTRY_HEAD.size:
-            start, window, at = position, read(position, _SCAN_WINDOW_BYTES), 0
+            start, window, at = position, read(position, min(_SCAN_WINDOW_BYTES, file_bytes - position)), 0
             if len(window) < ENTRY_HEAD.size:
                 return
+        rows, end = split_entries(window, at, _SCAN_BATCH_ENTRIES, entry_bytes_max)
+        if rows:
+            yield ScannedBatch(rows, start, window)
+        if end > at:
+            position = start + end
+            continue
         size, ledger_id, entry_id = ENTRY_HEAD.unpack_from(window, at)
         if size < ENTRY_BYTES_MIN:
             position = start + _after_padding(window, at, start)
@@ -312,15 +337,35 @@ def scan(read: Read, file_bytes: int, *, entry_bytes_max: int = LOG_ID_MAX) -> I
             return
         if size > entry_bytes_max:
             raise CorruptDataError(f"entry log position {position}: an entry of {size} bytes")
-        end = at + SIZE_BYTES + size
+        if ledger_id < 0 or entry_id < 0:
+            position += SIZE_BYTES + size
+            continue
+        window_bytes = min(max(SIZE_BYTES + size, _SCAN_WINDOW_BYTES), file_bytes - position)
+        start, window = position, read(position, window_bytes)
+        if len(window) < SIZE_BYTES + size:
+            return
+
+
+@loop
+def split_entries(data: bytes, at: int, count_max: int, entry_bytes_max: int, /) -> tuple[bytes, int]:
+    """Follow the size fields from `at` through up to `count_max` records that lie completely in `data`.
+
+    Returns:
+        An `ENTRY_ROW` for each record without a negative id, and the offset after the last record.
+    """
+    if not 0 <= at <= len(data) or count_max < 0:
+        raise ValueError("split_entries: outside the data, or a negative count")
+    rows = []
+    for _ in range(count_max):
+        if len(data) - at < ENTRY_HEAD.size:
+            break
+        size, ledger_id, entry_id = ENTRY_HEAD.unpack_from(data, at)
+        if not ENTRY_BYTES_MIN <= size <= min(entry_bytes_max, len(data) - at - SIZE_BYTES):
+            break
         if ledger_id >= 0 and entry_id >= 0:
-            if end > len(window):
-                start, window = position, read(position, max(SIZE_BYTES + size, _SCAN_WINDOW_BYTES))
-                at, end = 0, SIZE_BYTES + size
-                if end > len(window):
-                    return
-            yield ScannedEntry(ledger_id, entry_id, position + SIZE_BYTES, window[at + SIZE_BYTES : end])
-        position += SIZE_BYTES + size
+            rows.append(ENTRY_ROW.pack(at + SIZE_BYTES, size, ledger_id, entry_id))
+        at += SIZE_BYTES + size
+    return b"".join(rows), at
 
 
 def _after_padding(window: bytes, at: int, start: int) -> int:

@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 from bkctl.formats.entry import HEADER, HEADER_BYTES, keyless_digests
 from bkctl.formats.entry_log import ENTRY_BYTES_MAX, ENTRY_BYTES_MIN, ENTRY_HEAD, PADDING_BYTE, SIZE_BYTES
 from bkctl.native import loop
+from bkctl.types import DigestType
 
 RECORD_BYTES_MAX = (8 << 20) - 8192  # a larger record counts as a gap
 HEAD_BYTES = SIZE_BYTES + HEADER_BYTES
@@ -26,6 +27,8 @@ ROW = np.dtype([(name, np.int64) for name in ("offset", "size", "ledger_id", "en
 
 HAS_CRC = 1  # the entry matches a CRC32C or CRC32 digest
 AFTER_GAP = 2  # unrecognized bytes lie between the previous record and this one
+
+CRC_TYPES = (None, DigestType.CRC32, DigestType.CRC32C)
 
 _RESERVED_ID_MIN = -0x20000  # fillers, ledgers maps and a journal's other records have small negative ids
 _LONG_HEAD = Struct(">iqqqq")
@@ -41,6 +44,15 @@ def has_crc(entry: bytes, /) -> bool:
 def without_crc(entries: Iterable[bytes], /) -> list[bytes]:
     """Return the entries that match no CRC. The compiled loop releases the GIL if they are large."""
     return list(filterfalse(has_crc, entries))
+
+
+@loop
+def match_crcs(data: bytes, offsets: NDArray[np.int64], sizes: NDArray[np.int64], /) -> bytes:
+    """Return a byte for each entry in `data`: the index in `CRC_TYPES` of the digest that it matches."""
+    spans = list(zip(offsets.tolist(), sizes.tolist(), strict=True))
+    if any(at < 0 or size < 0 or at + size > len(data) for at, size in spans):
+        raise ValueError("match_crcs: outside the data")
+    return bytes(map(CRC_TYPES.index, keyless_digests([data[at : at + size] for at, size in spans])))
 
 
 @loop

@@ -2,9 +2,8 @@
 
 #include "loops.h"
 
-/* Return whether all records are inside the arena, and set `total` to their size. */
-static int inside(const Py_buffer *arena, const int64_t *positions, const int64_t *sizes, Py_ssize_t count,
-                  Py_ssize_t *total)
+int records_inside(const Py_buffer *arena, const int64_t *positions, const int64_t *sizes, Py_ssize_t count,
+                   Py_ssize_t *total)
 {
     *total = 0;
     for (Py_ssize_t n = 0; n < count; n++) {
@@ -27,7 +26,7 @@ PyObject *gather_records(PyObject *module, PyObject *arguments)
     const int64_t *positions = position_view.buf, *sizes = size_view.buf;
     Py_ssize_t count = position_view.len / (Py_ssize_t)sizeof *positions, total;
     if (position_view.itemsize != sizeof *positions || size_view.itemsize != sizeof *sizes
-        || size_view.len != position_view.len || !inside(&arena, positions, sizes, count, &total))
+        || size_view.len != position_view.len || !records_inside(&arena, positions, sizes, count, &total))
         PyErr_SetString(PyExc_ValueError, "gather_records: outside the arena");
     else
         result = PyBytes_FromStringAndSize(NULL, total);

@@ -223,6 +223,9 @@ int entry_matches_crc32(const unsigned char *entry, Py_ssize_t size);
 int entry_matches_crc32c(const unsigned char *entry, Py_ssize_t size);
 int entry_matches_crc(const unsigned char *entry, Py_ssize_t size);
 
+/* Return whether all records are inside the arena, and set `total` to their size. */
+int records_inside(const Py_buffer *arena, const int64_t *positions, const int64_t *sizes, Py_ssize_t count, Py_ssize_t *total);
+
 extern PyType_Spec append_queue_spec, bucket_counts_spec, record_buffer_spec, ledger_state_spec, outcome_spec,
     read_cache_spec, record_index_spec;
 
@@ -237,6 +240,7 @@ PyObject *gather_records(PyObject *module, PyObject *arguments);
 PyObject *has_crc(PyObject *module, PyObject *entry);
 PyObject *json_objects(PyObject *module, PyObject *arguments);
 PyObject *json_value(PyObject *module, PyObject *arguments);
+PyObject *match_crcs(PyObject *module, PyObject *arguments);
 PyObject *new_outcome(PyObject *module, PyObject *loop);
 PyObject *note_stored(PyObject *module, PyObject *arguments);
 PyObject *open_response(PyObject *module, PyObject *arguments);
@@ -253,6 +257,7 @@ PyObject *scan_records(PyObject *module, PyObject *arguments);
 PyObject *serve_reads(PyObject *module, PyObject *arguments);
 PyObject *settle_appends(PyObject *module, PyObject *arguments);
 PyObject *settle_records(PyObject *module, PyObject *arguments);
+PyObject *split_entries(PyObject *module, PyObject *arguments);
 PyObject *split_records(PyObject *module, PyObject *arguments);
 PyObject *stored_runs(PyObject *module, PyObject *arguments);
 PyObject *take_add_run(PyObject *module, PyObject *arguments);

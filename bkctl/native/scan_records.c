@@ -31,6 +31,7 @@ static inline uint32_t crc32cx(uint32_t crc, uint64_t word)
 enum { SIZE_BYTES = 4, IDS_BYTES = 16, HEADER_BYTES = 32, CRC32C_BYTES = 4, CRC32_BYTES = 8 };
 enum { RECORD_BYTES_MAX = (8 << 20) - 8192, RESERVED_ID_MIN = -0x20000, PADDING_BYTE = 0xF0 };
 enum { HAS_CRC = 1, AFTER_GAP = 2 };
+enum { TYPE_NONE, TYPE_CRC32, TYPE_CRC32C }; /* CRC_TYPES */
 static const int64_t ENTRY_ID_MAX = INT64_C(1) << 48;
 
 typedef uint32_t Table[8][256];
@@ -187,6 +188,36 @@ PyObject *without_crc(PyObject *module, PyObject *entries)
 done:
     PyMem_Free(each);
     Py_DECREF(held);
+    return result;
+}
+
+PyObject *match_crcs(PyObject *module, PyObject *arguments)
+{
+    (void)module;
+    Py_buffer data, offset_view, size_view;
+    if (!PyArg_ParseTuple(arguments, "y*y*y*:match_crcs", &data, &offset_view, &size_view))
+        return NULL;
+    const int64_t *offsets = offset_view.buf, *sizes = size_view.buf;
+    Py_ssize_t count = offset_view.len / (Py_ssize_t)sizeof *offsets, total;
+    PyObject *result = NULL;
+    if (offset_view.itemsize != sizeof *offsets || size_view.itemsize != sizeof *sizes || size_view.len != offset_view.len
+        || !records_inside(&data, offsets, sizes, count, &total))
+        PyErr_SetString(PyExc_ValueError, "match_crcs: outside the data");
+    else
+        result = PyBytes_FromStringAndSize(NULL, count);
+    if (result) {
+        char *types = PyBytes_AsString(result);
+        PyThreadState *released = release_gil_for((size_t)total);
+        for (Py_ssize_t n = 0; n < count; n++) {
+            const unsigned char *entry = (const unsigned char *)data.buf + offsets[n];
+            Py_ssize_t size = (Py_ssize_t)sizes[n];
+            types[n] = entry_matches_crc32c(entry, size) ? TYPE_CRC32C : entry_matches_crc32(entry, size) ? TYPE_CRC32 : TYPE_NONE;
+        }
+        regain_gil(released);
+    }
+    PyBuffer_Release(&data);
+    PyBuffer_Release(&offset_view);
+    PyBuffer_Release(&size_view);
     return result;
 }
 

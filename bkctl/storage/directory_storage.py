@@ -13,7 +13,8 @@ Invariants:
 4. An entry moves from the active cache to the flushing cache and then to the index. A reader that checks them
    in this order cannot miss it.
 5. Only the storage thread changes locations, so no flush or deletion can come between the two steps of a
-   compaction: comparing the copied entries with the index, and updating the index.
+   compaction: comparing the copied entries with the index, and updating the index. A flush reports the
+   ledgers that it has changed to `watch_locations`, so that only their entries need that comparison.
 6. The write batch that deletes a fenced ledger also writes its tombstone (see `tombstones`).
 
 Source: upstream SingleDirectoryDbLedgerStorage.
@@ -22,7 +23,7 @@ Source: upstream SingleDirectoryDbLedgerStorage.
 import errno
 import threading
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass
 from itertools import pairwise, repeat, takewhile, zip_longest
@@ -45,11 +46,13 @@ from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.flush_throttle import FlushThrottle
 from bkctl.storage.fs import Fs, NativeFs
 from bkctl.storage.index import LedgersIndex, LocationsIndex
+from bkctl.storage.index.keys import entry_keys
 from bkctl.storage.journal.entry_logs import JournalLogs
 from bkctl.storage.ledger_bytes import LedgerBytes
 from bkctl.storage.ledger_descriptor import Descriptor
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_states import LedgerChanges, LedgerStates
+from bkctl.storage.location_changes import LocationChanges
 from bkctl.storage.read_ahead import ReadAhead, consecutive_locations
 from bkctl.storage.read_cache import ReadCache
 from bkctl.storage.write_cache import WriteCache
@@ -184,6 +187,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self.flushing: WriteCache | None = None
         self._spare = WriteCache(arena_bytes)
         self._frozen: _Frozen | None = None
+        self._watchers: list[LocationChanges] = []
         self.corruption = CorruptionReports()
         self.flush_errors: list[BaseException] = []  # the last two, since a flush succeeded
         self.write_cache_hits = 0  # in entries
@@ -527,10 +531,15 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             progress()
         keys, locations = frozen.entries
         deleted = frozen.ledgers.deleted
-        if deleted:
-            # Delete first, so that a ledger that was deleted and recreated keeps its new entries.
-            self._locations.delete_ledgers(deleted, progress)
-        self._locations.put(keys, locations, progress)
+        try:
+            if deleted:
+                # Delete first, so that a ledger that was deleted and recreated keeps its new entries.
+                self._locations.delete_ledgers(deleted, progress)
+            self._locations.put(keys, locations, progress)
+        finally:  # afterwards, because a watcher that starts during these writes may read older locations
+            for watcher in self._watchers.copy():
+                watcher.add(deleted)
+                watcher.add(frozen.cache.last_entry)
         self.read_cache.discard(keys, deleted)
         self.read_cache.add_locations(keys, locations)
         if keys or deleted:
@@ -632,31 +641,48 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         """Return the indexed locations of these entries (any thread). Raises OSError, CorruptDataError."""
         return self._locations.get(keys)
 
-    def iter_locations(self, ledger_id: int) -> Iterator[tuple[list[bytes], NDArray[np.int64]]]:
-        """Yield the ledger's indexed entries; see `LocationsIndex.iter_locations` (any thread)."""
-        return self._locations.iter_locations(ledger_id)
+    def locate(self, ledger_ids: NDArray[np.int64], entry_ids: NDArray[np.int64]) -> NDArray[np.int64]:
+        """Return the indexed locations of many entries; see `LocationsIndex.locate` (any thread)."""
+        return self._locations.locate(ledger_ids, entry_ids)
 
     def packed_locations(self, first: bytes, end: bytes | None, count_max: int) -> bytes:
         """Return consecutive records of the index; see `LocationsIndex.packed_records` (any thread)."""
         return self._locations.packed_records(first, end, count_max)
 
+    @contextmanager
+    def watch_locations(self) -> Iterator[LocationChanges]:
+        """Record the changes that flushes make from now on, for `move_entries` (any thread)."""
+        changes = LocationChanges()
+        self._watchers.append(changes)
+        try:
+            yield changes
+        finally:
+            self._watchers.remove(changes)
+
     def move_entries(
-        self, keys: Sequence[bytes], locations: Sequence[int], source_ids: Collection[int]
-    ) -> int:
-        """Point the index to new locations, and return the number of entries moved (storage thread).
+        self,
+        ledger_ids: NDArray[np.int64],
+        entry_ids: NDArray[np.int64],
+        locations: NDArray[np.int64],
+        source_ids: Collection[int],
+        changes: LocationChanges,
+    ) -> None:
+        """Point the index to new locations, which are durable after `sync_locations` (storage thread).
 
         An entry is skipped if the index no longer points into one of `source_ids`, which means that it was
-        deleted or added again. The new locations are durable only after `sync_locations`. Raises OSError,
-        CorruptDataError.
+        deleted or added again. `changes` must cover the time since the caller found the entries there. Raises
+        OSError, CorruptDataError.
         """
-        found = self._locations.get(keys)
-        unchanged = [i for i, old in enumerate(found) if old is not None and old >> 32 in source_ids]
-        moved = [keys[i] for i in unchanged]
+        in_doubt = changes.may_affect(ledger_ids)
+        is_moved = ~in_doubt
+        if in_doubt.any():
+            found = self._locations.locate(ledger_ids[in_doubt], entry_ids[in_doubt])
+            is_moved[in_doubt] = np.isin(found >> 32, [*source_ids])
+        keys = entry_keys(ledger_ids[is_moved], entry_ids[is_moved])
         try:
-            self._locations.put(moved, [locations[i] for i in unchanged])
+            self._locations.put(keys, locations[is_moved])
         finally:  # a failed write may have moved some
-            self.read_cache.discard(moved, ())
-        return len(unchanged)
+            self.read_cache.discard(keys, ())
 
     def sync_locations(self) -> None:
         """Make the new locations of moved entries durable (storage thread). Raises OSError."""

@@ -24,6 +24,7 @@ from bkctl.formats import entry_log_metadata as log_metadata
 from bkctl.formats import index as fmt
 from bkctl.formats.entry_log_metadata import EntryLogMetadata
 from bkctl.storage.fs import Buffer, SyncFailedError
+from bkctl.storage.index.keys import NOT_INDEXED, entry_keys
 
 _SECTOR = 512
 _DISK_BYTES = 1 << 40
@@ -352,6 +353,10 @@ class SimLocationsIndex:
         values = map(self._table.values.get, keys)
         return [None if value is None else fmt.unpack_location_value(value) for value in values]
 
+    def locate(self, ledger_ids: NDArray[np.int64], entry_ids: NDArray[np.int64]) -> NDArray[np.int64]:
+        found = self.get(entry_keys(ledger_ids, entry_ids))
+        return np.array([NOT_INDEXED if location is None else location for location in found], np.int64)
+
     def put(self, keys: Sequence[bytes], locations: Sequence[int], on_batch: object = None) -> None:
         if keys:
             rows = dict(zip(keys, map(fmt.pack_location_value, locations), strict=True))
@@ -378,11 +383,6 @@ class SimLocationsIndex:
 
     def entry_ids(self, ledger_id: int) -> NDArray[np.int64]:
         return np.array(fmt.entry_ids_of_keys(self._keys(ledger_id)), np.int64)
-
-    def iter_locations(self, ledger_id: int) -> Iterator[tuple[list[bytes], NDArray[np.int64]]]:
-        keys = self._keys(ledger_id)
-        if keys:
-            yield keys, np.array([fmt.unpack_location_value(self._table.values[key]) for key in keys])
 
     def packed_records(self, first: bytes, end: bytes | None, count_max: int) -> bytes:
         stored = self._table.values.items()

@@ -13,7 +13,7 @@ from bkctl.formats import entry_log as fmt
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.entry_log import log_ids
-from bkctl.storage.gc.compaction import Compactor, _OutputLog
+from bkctl.storage.gc.output_log import OutputLog
 from tests.sim.disk import Disk, Loss, SimFs
 from tests.sim.storage_node import StorageNode
 from tests.sim.storage_workloads import (
@@ -116,24 +116,15 @@ def test_an_old_writer_finds_its_ledger_fenced_after_deletion_and_power_loss() -
     after.close()
 
 
-def _source_first(self: Compactor, log_id: int, *arguments: Any) -> None:
-    """M20 (1534): the sources are deleted before the index is durable."""
-    with patch.object(DirectoryStorage, "sync_locations", lambda _self: None):
-        _MOVE(self, log_id, *arguments)
-
-
 def _unsynced_copy(self: Any) -> None:
     self._fs.write(self._fd, *fmt.pack_seal(self.position, len(self._ledger_bytes)))
-
-
-_MOVE = Compactor._move
 
 
 @pytest.mark.parametrize(
     ("target", "name", "defect"),
     [
-        (Compactor, "_move", _source_first),
-        (_OutputLog, "finish", _unsynced_copy),
+        (DirectoryStorage, "sync_locations", lambda _self: None),  # upstream issue 1534
+        (OutputLog, "finish", _unsynced_copy),
         (DirectoryStorage, "closed_log_ids", lambda self, **_: log_ids(self.directory, self._fs)),
     ],
     ids=["M20", "copy not synced", "open logs"],

@@ -52,6 +52,9 @@ class FileEngine:
     def scan_packed(self, first: bytes, end: bytes | None, count_max: int) -> bytes:
         return b"".join(chain.from_iterable(self.scan(first, end, count_max)[0]))
 
+    def scan_ranges(self, ranges: Sequence[tuple[bytes, bytes, int]]) -> list[bytes]:
+        return [self.scan_packed(*each) for each in ranges]
+
     def put(self, key: bytes, value: bytes) -> None:
         self.write([("put", key, value)])
 

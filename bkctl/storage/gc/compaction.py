@@ -16,7 +16,7 @@ Invariants:
 2. An entry is live if the index points to exactly its location. The index is updated only for entries that it
    still locates in a source, so an entry that was added again or deleted in the meantime is not touched.
 3. A source is corrupt if it cannot be read to its end, or if digests or the index contradict it (see
-   `source_check`). It is then kept, and none of its entries is moved.
+   `source_check`). It is then kept, and the new log holds none of its entries.
 4. A log is deleted unread only if its ledgers map has a checksum and lists no stored ledger.
 5. A corrupt log is rewritten after the scrubber has repaired its entries. Its records cannot be trusted to
    lead to each other, so the index alone decides what is copied, and one corrupt entry keeps the log.
@@ -41,7 +41,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import filterfalse
@@ -53,10 +53,7 @@ from bkctl.formats import entry_log as fmt
 from bkctl.formats import index as index_format
 from bkctl.formats.entry_log import ScannedEntry
 from bkctl.formats.record_scan import has_crc
-from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.storage.directory_storage import DirectoryStorage
-from bkctl.storage.entry_log import seal
-from bkctl.storage.flush_throttle import STEP_BYTES_MAX
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc.log_usage import (
     EntryLogUsage,
@@ -67,16 +64,19 @@ from bkctl.storage.gc.log_usage import (
     scan_log,
     trusted_ledgers_map,
 )
-from bkctl.storage.gc.source_check import SourceCheck, accounts_for, detect_digest, find_stray_entry
+from bkctl.storage.gc.output_log import OutputLog, Placed, drop_behind
+from bkctl.storage.gc.records import Records
+from bkctl.storage.gc.source_check import Search, SourceCheck, accounts_for, detect_digest, find_stray_entry
 from bkctl.storage.gc.unindexed import UnindexedRecords
+from bkctl.storage.index.keys import entry_keys
+from bkctl.storage.location_changes import LocationChanges
 from bkctl.storage.scrub.index_search import pages_of
 from bkctl.storage.scrub.uncached import UncachedEntryReader
 
 log = logging.getLogger(__name__)
 
-_SLICE_ENTRIES = 1024  # entries looked up, written and moved per batch; bounds the storage thread's stall
-_SLICE_BYTES = 1 << 20
-_CACHED_BYTES = 8 << 20  # page cache allowance for these files, which are read or written only once
+_REWRITTEN_ENTRIES_MAX = 256  # per batch; a rewrite reads each of them from the disk
+_REWRITTEN_BYTES_MAX = 1 << 20
 
 _NO_LINKS = frozenset((errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK))
 
@@ -114,7 +114,7 @@ class CompactionResult:
 class Compactor:
     """Compacts the entry logs of one directory, on the GC thread.
 
-    `check` is called between the batches of searches that do not yield, and may raise to abort them.
+    `check` is called between the batches of searches and recoveries, and may raise to abort them.
     `outputs` holds the ids of the new logs of unfinished compactions.
     """
 
@@ -154,7 +154,8 @@ class Compactor:
             if not self._fs.exists(path):
                 self._link_or_rename(self._directory / fmt.compacted_name(log_id, source_ids[0]), path)
             self._fs.fsync_dir(self._directory)
-            for _ in self._move(log_id, source_ids, self._readable_slices(log_id)):
+            unknown = LocationChanges(is_complete=False)
+            for _ in self._move(log_id, source_ids, self._readable_entries(log_id), unknown):
                 self._check()
             self._on_storage_thread(self._storage.sync_locations)
             self._unlink_markers(log_id, source_ids)
@@ -181,26 +182,38 @@ class Compactor:
 
     def rewrite(self, source: int) -> Steps[CompactionResult]:
         """Replace a corrupt closed log by a log of its indexed entries. Raises as `compact`."""
-        if self._keep_after_full_search(source):
+        if (yield from self._keep_after_full_search(source)):
             return CompactionResult()
         return (yield from self._replace([source], self._copy_indexed_entries))
 
-    def _keep_after_full_search(self, log_id: int) -> bool:
+    def _keep_after_full_search(self, log_id: int) -> Steps[bool]:
         """Search a log whose size fields may be corrupt for unindexed records. Return whether it is kept."""
-        found = self._unindexed.ledgers_in_corrupt_log(log_id, self._check)
-        return self._unindexed.keep_for(log_id, set(found))
+        found = yield from self._search(self._unindexed.ledgers_in_corrupt_log(log_id))
+        return self._unindexed.keep_for(log_id, found)
+
+    def _search(self, search: Search[_Result]) -> Steps[_Result]:
+        with closing(search):
+            while True:
+                self._check()
+                try:
+                    next(search)
+                except StopIteration as end:
+                    result: _Result = end.value
+                    return result
+                yield Copied()
 
     def _replace(self, source_ids: Sequence[int], copy_from: "_CopyFrom") -> Steps[CompactionResult]:
         done = CompactionResult()
         log_id: int = self._on_storage_thread(self._storage.allocate_log_id)
         self.outputs.add(log_id)
         try:
-            sources = yield from self._write_output(log_id, source_ids, copy_from, done)
-            if done.log_id is not None:
-                if self._separate_index:
-                    yield None
-                output = _slices_of(self._fs, self._directory / fmt.file_name(log_id))
-                yield from self._move(log_id, sources, output)
+            with self._storage.watch_locations() as changes:
+                with closing(OutputLog(self._fs, self._directory / fmt.compacting_name(log_id))) as copy:
+                    sources = yield from self._write_output(log_id, copy, source_ids, copy_from, done)
+                if done.log_id is not None:
+                    if self._separate_index:
+                        yield None
+                    yield from self._move(log_id, sources, copy.placed(), changes)
             # Also without a move, because a concurrent deletion may have made the sources dead.
             self._on_storage_thread(self._storage.sync_locations)
             if done.log_id is not None:
@@ -217,24 +230,27 @@ class Compactor:
         return done
 
     def _write_output(
-        self, log_id: int, source_ids: Sequence[int], copy_from: "_CopyFrom", done: CompactionResult
+        self,
+        log_id: int,
+        copy: OutputLog,
+        source_ids: Sequence[int],
+        copy_from: "_CopyFrom",
+        done: CompactionResult,
     ) -> Steps[list[int]]:
         """Write and publish the new log, unless it is empty. Return the sources that it replaces."""
-        copy = _OutputLog(self._fs, self._directory / fmt.compacting_name(log_id), log_id)
         sources = []
-        try:
-            for source in source_ids:
-                is_replaced = yield from copy_from(source, copy, done)
-                if is_replaced:
-                    sources.append(source)
-            if sources and copy.entries:
-                copy.finish()
-                self._publish(log_id, sources)
-                self._storage.corruption.note_compaction(sources, log_id)
-                done.log_id = log_id
-                done.copied_entries, done.copied_bytes = copy.entries, copy.position - fmt.FIRST_POSITION
-        finally:
-            copy.close()
+        for source in source_ids:
+            start = copy.position
+            if (yield from copy_from(source, copy, done)):
+                sources.append(source)
+            else:
+                copy.discard_from(start)
+        if copy.entries:
+            copy.finish()
+            self._publish(log_id, sources)
+            self._storage.corruption.note_compaction(sources, log_id)
+            done.log_id = log_id
+            done.copied_entries, done.copied_bytes = copy.entries, copy.position - fmt.FIRST_POSITION
         return sources
 
     def delete_dead(self, log_id: int) -> Steps[int]:
@@ -242,13 +258,13 @@ class Compactor:
 
         Raises as `compact`.
         """
-        if self._is_dead(log_id):
+        if (yield from self._is_dead(log_id)):
             return self._delete(log_id)
         if log_id in self._usage.damaged or log_id in self._unindexed.kept:
             return 0
         return (yield from self.compact([log_id])).reclaimed_bytes
 
-    def _is_dead(self, log_id: int) -> bool:
+    def _is_dead(self, log_id: int) -> Steps[bool]:
         """Return whether the log's map, confirmed by a checksum, a scan or the index, shows no live entry."""
         path, is_stored = self._directory / fmt.file_name(log_id), self._storage.is_stored
         mapped = trusted_ledgers_map(self._fs, path)
@@ -256,18 +272,18 @@ class Compactor:
             return False
         if has_map_checksum(self._fs, path):
             return True
-        check, scanned_bytes = self._check, Counter[int]()
+        scanned_bytes = Counter[int]()
         with suppress(CorruptDataError):  # an incomplete scan fails `accounts_for` below
-            for entries in _slices_of(self._fs, path):
-                check()
-                for entry in entries:
-                    scanned_bytes[entry.ledger_id] += fmt.SIZE_BYTES + len(entry.entry)
+            for records in _batches_of(self._fs, path):
+                self._check()
+                scanned_bytes.update(records.ledger_bytes())
+                yield Copied()
         confirmed = accounts_for(scanned_bytes, mapped) and not any(map(is_stored, scanned_bytes))
-        if not confirmed and find_stray_entry(self._storage, log_id, None, (), check):
+        if not confirmed and (yield from self._search(find_stray_entry(self._storage, log_id, None, ()))):
             return False
         if self._unindexed.keep_for(log_id, scanned_bytes):
             return False
-        return confirmed or not self._keep_after_full_search(log_id)
+        return confirmed or not (yield from self._keep_after_full_search(log_id))
 
     def _delete(self, log_id: int) -> int:
         with open_log(self._fs, self._directory / fmt.file_name(log_id)) as (_, size_bytes):
@@ -276,49 +292,48 @@ class Compactor:
         self._fs.fsync_dir(self._directory)
         return size_bytes
 
-    def _copy_live_entries(self, source: int, copy: "_OutputLog", done: CompactionResult) -> Steps[bool]:
+    def _copy_live_entries(self, source: int, copy: OutputLog, done: CompactionResult) -> Steps[bool]:
         """Copy the live entries of a source. Return False if it must be kept."""
         path = self._directory / fmt.file_name(source)
-        entries, check = _slices_of(self._fs, path), SourceCheck(source)
+        batches, check = _batches_of(self._fs, path), SourceCheck(source)
         unindexed: set[int] = set()
         while True:
             try:
-                entries_slice = next(entries, None)
+                records = next(batches, None)
             except (CorruptDataError, OSError) as exc:
                 return self._mark_corrupt(source, str(exc), done)
-            if entries_slice is None:
+            if records is None:
                 break
-            keys = [entry.entry[: index_format.ENTRY_KEY_BYTES] for entry in entries_slice]
-            if not self._storage.corruption.unrepaired.keys().isdisjoint(keys):
+            ids, unrepaired = (records.ledger_ids, records.entry_ids), self._storage.corruption.unrepaired
+            if unrepaired and not unrepaired.keys().isdisjoint(entry_keys(*ids)):
                 return self._mark_corrupt(source, "it has entries that must be repaired first", done)
-            locations = self._storage.locations(keys)
-            alive = check.add(entries_slice, locations)
-            if len(alive) < len(keys):
-                unindexed |= self._unindexed.ledgers_among(source, entries_slice, locations)
-            if unindexed:  # the scan continues only to find the other ledgers
-                alive = []
-            yield copy.append(alive)
+            locations = self._storage.locate(*ids)
+            alive = check.add(records, locations)
+            if len(alive) < len(records):
+                # The copy continues, because these ledgers may be cleared before it ends.
+                unindexed |= self._unindexed.ledgers_among(source, records, locations)
+            yield _append(copy, alive)
         mapped = trusted_ledgers_map(self._fs, path)
-        corruption = check.damage(self._storage, mapped, self._check)
+        corruption = yield from self._search(check.damage(self._storage, mapped))
         if corruption:
             return self._mark_corrupt(source, corruption, done)
         if self._unindexed.keep_for(source, unindexed):
             return False
-        return check.is_complete(mapped) or not self._keep_after_full_search(source)
+        return check.is_complete(mapped) or not (yield from self._keep_after_full_search(source))
 
-    def _copy_indexed_entries(self, source: int, copy: "_OutputLog", done: CompactionResult) -> Steps[bool]:
+    def _copy_indexed_entries(self, source: int, copy: OutputLog, done: CompactionResult) -> Steps[bool]:
         """Copy the entries that the index locates in a source. Return False if one of them is corrupt."""
         try:
-            for entries in _slices(self._indexed_entries(source)):
-                yield copy.append(entries)
+            for records in self._indexed_entries(source):
+                yield _append(copy, records)
         except CorruptDataError as error:
             done.damaged[source] = str(error)
             self._usage.mark_corrupt(source, str(error))
             return False
         return source not in self._storage.corruption.unrepaired.copy().values()
 
-    def _indexed_entries(self, source: int) -> Iterator[ScannedEntry]:
-        """Yield the entries that the index locates in a log. Raises CorruptDataError at a corrupt one."""
+    def _indexed_entries(self, source: int) -> Iterator[Records]:
+        """Yield batches of what the index locates in a log. Raises CorruptDataError at a corrupt entry."""
         path, ledger_ids = self._directory / fmt.file_name(source), None
         with suppress(OSError):  # without a proven ledgers map, the whole index is searched
             ledger_ids = trusted_ledgers_map(self._fs, path) if has_map_checksum(self._fs, path) else None
@@ -327,6 +342,7 @@ class Compactor:
         for page in pages_of(self._storage, ledger_ids):
             self._check()
             here = page.locations >> 32 == source
+            entries, size_bytes = list[ScannedEntry](), 0
             for key, location in zip(page.select(here), page.locations[here].tolist(), strict=True):
                 ledger_id, entry_id = index_format.unpack_entry_key(key)
                 try:
@@ -338,7 +354,12 @@ class Compactor:
                 except CorruptDataError:
                     self._storage.corruption.report_entry(key)
                     raise
-                yield ScannedEntry(ledger_id, entry_id, location & 0xFFFF_FFFF, entry)
+                entries.append(ScannedEntry(ledger_id, entry_id, location & 0xFFFF_FFFF, entry))
+                size_bytes += len(entry)
+                if len(entries) >= _REWRITTEN_ENTRIES_MAX or size_bytes >= _REWRITTEN_BYTES_MAX:
+                    yield Records.of_entries(entries)
+                    entries, size_bytes = [], 0
+            yield Records.of_entries(entries)
 
     def _mark_corrupt(self, source: int, corruption: str, done: CompactionResult) -> bool:
         self._usage.mark_corrupt(source, corruption)  # first, because it raises if the directory is at fault
@@ -364,22 +385,23 @@ class Compactor:
             return
         self._fs.rename(old, new)
 
-    def _readable_slices(self, log_id: int) -> Iterator[list[ScannedEntry]]:
+    def _readable_entries(self, log_id: int) -> Iterator[Placed]:
         """Yield the entries of an output log up to its first corruption. The sources still hold the rest."""
         try:
-            yield from _slices_of(self._fs, self._directory / fmt.file_name(log_id))
+            for records in _batches_of(self._fs, self._directory / fmt.file_name(log_id)):
+                yield Placed(records.ledger_ids, records.entry_ids, records.positions)
         except CorruptDataError as error:
             self._usage.mark_corrupt(log_id, str(error))
 
     def _move(
-        self, log_id: int, source_ids: Collection[int], slices: Iterable[list[ScannedEntry]]
+        self, log_id: int, source_ids: Collection[int], batches: Iterable[Placed], changes: LocationChanges
     ) -> Steps[None]:
         """Point the index from the entries in the sources to their copies in `log_id`, without a sync."""
-        sources = frozenset(source_ids)
-        for entries in slices:
-            keys = [entry.entry[: index_format.ENTRY_KEY_BYTES] for entry in entries]
-            locations = [fmt.pack_location(log_id, entry.position) for entry in entries]
-            self._on_storage_thread(self._storage.move_entries, keys, locations, sources)
+        move = self._storage.move_entries
+        for ledger_ids, entry_ids, positions in batches:
+            self._on_storage_thread(
+                move, ledger_ids, entry_ids, log_id << 32 | positions, source_ids, changes
+            )
             yield Copied()
 
     def _unlink_markers(self, log_id: int, sources: Collection[int]) -> None:
@@ -397,52 +419,13 @@ class Compactor:
         return self._storage.thread.submit(call, *given, **named).result()
 
 
-class _OutputLog:
-    """The output log of a compaction. `position` is its end."""
-
-    def __init__(self, fs: Fs, path: Path, log_id: int) -> None:
-        """Create the file and write its header. Raises OSError."""
-        self._fs = fs
-        self._ledger_bytes = ShardedDict[int]()
-        self._synced = self._cached_from = 0
-        self.log_id = log_id
-        self.entries = 0
-        self.position = fmt.FIRST_POSITION
-        self._fd = fs.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
-        fs.write(self._fd, fmt.pack_header(), 0)
-
-    def append(self, entries: Sequence[ScannedEntry]) -> Copied:
-        """Append entries. Raises OSError, or CorruptDataError if they exceed the maximum size of a log."""
-        if not entries:
-            return Copied()
-        buffers: list[bytes] = []
-        start = self.position
-        for entry in entries:
-            size = len(entry.entry)
-            buffers += size.to_bytes(fmt.SIZE_BYTES, "big"), entry.entry
-            size += fmt.SIZE_BYTES
-            self._ledger_bytes[entry.ledger_id] = self._ledger_bytes.get(entry.ledger_id, 0) + size
-            self.position += size
-        if self.position > fmt.LOG_ID_MAX:
-            raise CorruptDataError("a compaction copied more entries than a log can hold")
-        self._fs.write_all(self._fd, buffers, start)
-        self.entries += len(entries)
-        if self.position - self._synced >= STEP_BYTES_MAX:
-            self._fs.fdatasync(self._fd)
-            self._synced = self.position
-            self._cached_from = _drop_behind(self._fs, self._fd, self._cached_from, self.position)
-        return Copied(len(entries), self.position - start - len(entries) * fmt.SIZE_BYTES)
-
-    def finish(self) -> None:
-        """Seal the log and make it durable. Raises OSError."""
-        seal(self._fs, self._fd, self.position, self._ledger_bytes)
-        self._fs.fsync(self._fd)
-
-    def close(self) -> None:
-        self._fs.close(self._fd)
+_CopyFrom = Callable[[int, OutputLog, CompactionResult], Steps[bool]]
 
 
-_CopyFrom = Callable[[int, _OutputLog, CompactionResult], Steps[bool]]
+def _append(copy: OutputLog, records: Records) -> Copied:
+    """Copy entries in the order of their keys, which is the fastest to index and to read ahead."""
+    copy.append(records.in_key_order())
+    return Copied(len(records), int(records.sizes.sum()))
 
 
 @contextmanager
@@ -455,37 +438,13 @@ def _without_links() -> Iterator[None]:
             raise
 
 
-def _slices_of(fs: Fs, path: Path) -> Iterator[list[ScannedEntry]]:
+def _batches_of(fs: Fs, path: Path) -> Iterator[Records]:
     """Yield the entries of a log in batches. Raises as `scan_log`."""
     fd = fs.open(path, os.O_RDONLY)
     cached_from = 0
     try:
-        entries = scan_log(partial(read_log, fs, fd), fs.size(fd))
-        for entries_slice in _slices(entries):
-            yield entries_slice
-            cached_from = _drop_behind(fs, fd, cached_from, entries_slice[-1].position)
+        for records in scan_log(partial(read_log, fs, fd), fs.size(fd)):
+            yield records
+            cached_from = drop_behind(fs, fd, cached_from, int(records.positions[-1]))
     finally:
         fs.close(fd)
-
-
-def _slices(entries: Iterator[ScannedEntry]) -> Iterator[list[ScannedEntry]]:
-    """Split entries into batches that end once they reach the count limit or the byte limit."""
-    found: list[ScannedEntry] = []
-    size_bytes = 0
-    for entry in entries:
-        found.append(entry)
-        size_bytes += len(entry.entry)
-        if len(found) >= _SLICE_ENTRIES or size_bytes >= _SLICE_BYTES:
-            yield found
-            found, size_bytes = [], 0
-    if found:
-        yield found
-
-
-def _drop_behind(fs: Fs, fd: int, cached_from: int, position: int) -> int:
-    """Evict all but the last bytes before `position` from the page cache; return where the rest starts."""
-    end = position - _CACHED_BYTES
-    if end - cached_from < _CACHED_BYTES:
-        return cached_from
-    fs.drop_cached(fd, cached_from, end - cached_from)
-    return end

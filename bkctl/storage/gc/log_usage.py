@@ -29,11 +29,12 @@ import numpy as np
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
-from bkctl.formats.entry_log import Header, Read, ScannedEntry
+from bkctl.formats.entry_log import Header, Read
 from bkctl.formats.entry_log_metadata import EntryLogMetadata, decode, encode
 from bkctl.runtime.sharded_dict import ShardedDict, dict_for
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc.log_ledgers import LogLedgers
+from bkctl.storage.gc.records import Records
 from bkctl.storage.scrub.uncached import is_bad_data
 
 _MAP_BYTES_MAX = 256 << 20  # enough for ten million ledgers
@@ -255,9 +256,9 @@ def read_metadata(
         except CorruptDataError:
             scanned_log(log_id)
             ledger_bytes = scanned = ShardedDict[int]()
-            for entry in scan_log(read, file_bytes):
-                size = fmt.SIZE_BYTES + len(entry.entry)
-                scanned[entry.ledger_id] = scanned.get(entry.ledger_id, 0) + size
+            for records in scan_log(read, file_bytes):
+                for ledger_id, size_bytes in records.ledger_bytes().items():
+                    scanned[ledger_id] = scanned.get(ledger_id, 0) + size_bytes
         held_bytes = sum(ledger_bytes.values())
         return EntryLogMetadata(log_id, held_bytes + other_bytes, held_bytes, ledger_bytes)
 
@@ -278,8 +279,8 @@ def has_map_checksum(fs: Fs, path: Path) -> bool:
     return False
 
 
-def scan_log(read: Read, file_bytes: int) -> Iterator[ScannedEntry]:
-    """Yield every entry of a log, even if its header or its ledgers map is corrupt.
+def scan_log(read: Read, file_bytes: int) -> Iterator[Records]:
+    """Yield every entry of a log in batches, even if its header or its ledgers map is corrupt.
 
     Raises CorruptDataError if an entry is corrupt, or if there is a gap between the entries of a sealed log,
     in which every byte must have been written.
@@ -294,11 +295,16 @@ def scan_log(read: Read, file_bytes: int) -> Iterator[ScannedEntry]:
         return head if position == 0 else read(position, size_bytes)
 
     try:
-        for entry in fmt.scan(read_with_header, file_bytes, entry_bytes_max=fmt.ENTRY_BYTES_MAX):
-            if sealed and entry.position - fmt.SIZE_BYTES != end:
-                raise CorruptDataError(f"entry log position {end}: no entry up to {entry.position}")
-            yield entry
-            end = entry.position + len(entry.entry)
+        for batch in fmt.scan_batches(read_with_header, file_bytes, entry_bytes_max=fmt.ENTRY_BYTES_MAX):
+            records = Records.of_batch(batch)
+            ends = np.concatenate(([end], records.positions + records.sizes))
+            gaps = np.flatnonzero(records.positions - fmt.SIZE_BYTES != ends[:-1])
+            count = int(gaps[0]) if sealed and gaps.size else len(records)
+            if count:
+                yield records.select(slice(count))
+            end = int(ends[count])
+            if count < len(records):
+                raise CorruptDataError(f"entry log position {end}: no entry up to {records.positions[count]}")
     except CorruptDataError:
         if end != header.ledgers_map_offset:  # otherwise only the map is corrupt, and all entries were read
             raise

@@ -12,72 +12,75 @@ and the index is searched for the entries of every ledger.
 
 from array import array
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from itertools import chain
+from typing import TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
-from bkctl.formats import entry_log as fmt
 from bkctl.formats.entry import keyless_digests
-from bkctl.formats.entry_log import ScannedEntry
-from bkctl.formats.index import entry_ids_of_keys
+from bkctl.formats.record_scan import CRC_TYPES, match_crcs
 from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.gc.records import Records
+from bkctl.storage.scrub.index_search import IndexPage, ledger_pages
 from bkctl.types import DigestType
+
+_Result = TypeVar("_Result")
+
+_BATCH_ENTRIES = 4096
+_LEDGER_COST_ENTRIES = 256  # starting to read a ledger takes as long as reading this many of its locations
+
+Search = Generator[None, None, _Result]
+"""Work that only reads, and yields after each short batch."""
 
 
 class SourceCheck:
-    """Detects corruption in one source log. Pass every entry to `add`, then call `damage`."""
+    """Detects corruption in one source log. Pass every entry to `add`, then run `damage`."""
 
     def __init__(self, log_id: int) -> None:
         self._log_id = log_id
-        self._alive = array("I")  # positions of the live entries
+        self._alive = array("I")  # positions of the live entries, ascending
         self._scanned_bytes = Counter[int]()  # by ledger, including size fields, as in a ledgers map
         self._alive_bytes = Counter[int]()
-        self._types: dict[int, DigestType] = {}
+        self._types: dict[int, DigestType | None] = {}
         self._unverified: dict[int, int] = {}  # ledger id -> a live entry that matches no CRC
         self._has_unverified = False
 
-    def add(self, entries: Sequence[ScannedEntry], found: Sequence[int | None]) -> list[ScannedEntry]:
+    def add(self, records: Records, locations: NDArray[np.int64]) -> Records:
         """Add the next entries with the indexed location of each, and return the live ones."""
-        alive: list[ScannedEntry] = []
-        for entry, location, digest in zip(
-            entries, found, keyless_digests([entry.entry for entry in entries]), strict=True
-        ):
-            size_bytes = fmt.SIZE_BYTES + len(entry.entry)
-            self._scanned_bytes[entry.ledger_id] += size_bytes
-            if digest is None:
-                self._has_unverified = True
-            else:
-                self._types[entry.ledger_id] = digest
-            if location == fmt.pack_location(self._log_id, entry.position):
-                alive.append(entry)
-                self._alive_bytes[entry.ledger_id] += size_bytes
-                if digest is None:
-                    self._unverified.setdefault(entry.ledger_id, entry.entry_id)
-        self._alive.extend([entry.position for entry in alive])
+        is_alive = records.are_at(self._log_id, locations)
+        alive = records.select(is_alive)
+        self._scanned_bytes.update(records.ledger_bytes())
+        self._alive_bytes.update(alive.ledger_bytes())
+        self._alive.frombytes(alive.positions.astype(np.uint32).tobytes())
+        types = np.frombuffer(match_crcs(records.data, records.offsets, records.sizes), np.uint8)
+        has_crc = types > 0
+        for ledger_id, crc_type in _first_of_each(records.ledger_ids[has_crc], types[has_crc]):
+            self._types[ledger_id] = CRC_TYPES[crc_type]
+        if not has_crc.all():
+            self._has_unverified = True
+            unverified = records.select(is_alive & ~has_crc)
+            for ledger_id, entry_id in _first_of_each(unverified.ledger_ids, unverified.entry_ids):
+                self._unverified.setdefault(ledger_id, entry_id)
         return alive
 
     def is_complete(self, mapped: Mapping[int, int] | None) -> bool:
         """Return whether a ledgers map confirms that the scan has skipped nothing."""
         return mapped is not None and accounts_for(self._scanned_bytes, mapped)
 
-    def damage(
-        self,
-        storage: DirectoryStorage,
-        mapped: Mapping[int, int] | None,
-        check: Callable[[], None],
-    ) -> str:
+    def damage(self, storage: DirectoryStorage, mapped: Mapping[int, int] | None) -> Search[str]:
         """Return how digests or the index contradict the log, or "" if they agree.
 
-        `mapped` is the log's ledgers map, or None if it has no trustworthy one. `check` is called between
-        ledgers and may raise to abort. Raises OSError or CorruptDataError if the index cannot be read.
+        `mapped` is the log's ledgers map, or None if it has no trustworthy one. Raises OSError or
+        CorruptDataError if the index cannot be read.
         """
-        for ledger_id, entry_id in self._unverified.items():
-            check()
+        for count, (ledger_id, entry_id) in enumerate(self._unverified.items(), 1):
             digest = self._types.get(ledger_id) or detect_digest(storage, ledger_id)
             if digest is not None:
                 return f"entry {entry_id} of ledger {ledger_id} does not match its {digest.name} digest"
+            if count % (_BATCH_ENTRIES // _LEDGER_COST_ENTRIES) == 0:
+                yield
         if mapped is None or not self.is_complete(mapped):
             suspects = None
         else:
@@ -86,7 +89,15 @@ class SourceCheck:
                 for ledger_id in self._scanned_bytes
                 if self._has_unverified or self._alive_bytes[ledger_id] != mapped.get(ledger_id, 0)
             }
-        return find_stray_entry(storage, self._log_id, suspects, self._alive, check)
+        return (yield from find_stray_entry(storage, self._log_id, suspects, self._alive))
+
+
+def _first_of_each(
+    ledger_ids: NDArray[np.int64], values: NDArray[np.int64] | NDArray[np.uint8]
+) -> Iterator[tuple[int, int]]:
+    """Yield each ledger with its first value."""
+    distinct, first = np.unique(ledger_ids, return_index=True)
+    return zip(distinct.tolist(), values[first].tolist(), strict=True)
 
 
 def accounts_for(scanned_bytes: Mapping[int, int], mapped: Mapping[int, int]) -> bool:
@@ -95,28 +106,25 @@ def accounts_for(scanned_bytes: Mapping[int, int], mapped: Mapping[int, int]) ->
 
 
 def find_stray_entry(
-    storage: DirectoryStorage,
-    log_id: int,
-    ledger_ids: Collection[int] | None,
-    positions: Sequence[int],
-    check: Callable[[], None],
-) -> str:
+    storage: DirectoryStorage, log_id: int, ledger_ids: Collection[int] | None, positions: Sequence[int]
+) -> Search[str]:
     """Describe an entry that the index locates in the log but at none of `positions`, or return "".
 
-    Only `ledger_ids` are searched, or all ledgers if that is None. Raises as `SourceCheck.damage`.
+    `positions` must be ascending. Only `ledger_ids` are searched, or all ledgers if that is None. Raises as
+    `SourceCheck.damage`.
     """
-    seen = np.array(positions, np.uint32)
+    seen, work = np.asarray(positions, np.uint32), 0
     searched = (
         chain(map(int, storage.ledger_ids()), [*storage.retained]) if ledger_ids is None else ledger_ids
     )
-    for ledger_id in searched:
-        if not storage.is_stored(ledger_id):
-            continue
-        check()
-        stray = _unseen_entry(storage, ledger_id, log_id, seen)
-        if stray is not None:
-            entry_id, position = stray
-            return f"position {position}: the index has entry {entry_id} of ledger {ledger_id} there"
+    for ledger_id in filter(storage.is_stored, searched):
+        for page in chain(ledger_pages(storage, ledger_id), [None]):
+            if page is not None and (stray := _describe_unseen(page, log_id, seen)):
+                return stray
+            work += _LEDGER_COST_ENTRIES if page is None else len(page.locations)
+            if work >= _BATCH_ENTRIES:
+                work = 0
+                yield
     return ""
 
 
@@ -127,17 +135,12 @@ def detect_digest(storage: DirectoryStorage, ledger_id: int) -> DigestType | Non
     return next(filter(None, keyless_digests(entries)), None)
 
 
-def _unseen_entry(
-    storage: DirectoryStorage, ledger_id: int, log_id: int, seen: NDArray[np.uint32]
-) -> tuple[int, int] | None:
-    """Return the id and position of an entry that the index locates in this log, but not in `seen`.
-
-    Raises OSError, CorruptDataError.
-    """
-    for keys, locations in storage.iter_locations(ledger_id):
-        here = np.flatnonzero(locations >> 32 == log_id)
-        unseen = here[~np.isin(locations[here] & 0xFFFF_FFFF, seen)]
-        if unseen.size:
-            first = int(unseen[0])
-            return entry_ids_of_keys([keys[first]])[0], int(locations[first] & 0xFFFF_FFFF)
-    return None
+def _describe_unseen(page: IndexPage, log_id: int, seen: NDArray[np.uint32]) -> str:
+    """Describe an entry that the page locates in this log but not in `seen`, or return ""."""
+    here = np.flatnonzero(page.locations >> 32 == log_id)
+    positions = page.locations[here].astype(np.uint32)
+    unseen = np.flatnonzero(seen.searchsorted(positions) == seen.searchsorted(positions, "right"))
+    if not unseen.size:
+        return ""
+    ledger_id, entry_id = page.ledger_ids[here[unseen[0]]], page.entry_ids[here[unseen[0]]]
+    return f"position {positions[unseen[0]]}: the index has entry {entry_id} of ledger {ledger_id} there"

@@ -7,7 +7,7 @@ discarded only after its ledger has been *cleared*, which `server.gc.clearance` 
 Source: none. Upstream trusts the index.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache
 
@@ -16,13 +16,14 @@ from numpy.typing import NDArray
 
 from bkctl.formats import entry_log as fmt
 from bkctl.formats.entry_log import ScannedEntry
-from bkctl.formats.index import entry_key
 from bkctl.formats.record_scan import ENTRY_ID_MAX, HAS_CRC, has_crc
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc.hidden_records import HiddenRecordSearch
 from bkctl.storage.gc.log_usage import trusted_ledgers_map
-from bkctl.storage.gc.source_check import detect_digest
+from bkctl.storage.gc.records import Records
+from bkctl.storage.gc.source_check import Search, detect_digest
+from bkctl.storage.index.keys import NOT_INDEXED
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.scrub.log_scan import LogScan
 
@@ -60,16 +61,11 @@ class UnindexedRecords:
         """Return the ledgers for which logs are kept, ascending."""
         return ascending_ids(np.empty(0, np.int64), *(self.kept[i] for i in [*self.kept] if self.is_kept(i)))
 
-    def ledgers_among(
-        self, log_id: int, records: Sequence[ScannedEntry], locations: Sequence[int | None]
-    ) -> set[int]:
+    def ledgers_among(self, log_id: int, records: Records, locations: NDArray[np.int64]) -> set[int]:
         """Return the uncleared ledgers with an unindexed record. `locations` are those in the index."""
-        found, superseded = set(), []
-        for record, location in zip(records, locations, strict=True):
-            if location is None:
-                found.add(record.ledger_id)
-            elif location != fmt.pack_location(log_id, record.position):
-                superseded.append(record)
+        is_missing = locations == NOT_INDEXED
+        found = set(ascending_ids(records.ledger_ids[is_missing]).tolist())
+        superseded = list(records.select(~is_missing & ~records.are_at(log_id, locations)))
         if superseded:  # a stale index may point into a log that was compacted or repaired since
             indexed = self._storage.load_entries([(each.ledger_id, each.entry_id) for each in superseded])
             for record, entry in zip(superseded, indexed, strict=True):
@@ -77,37 +73,37 @@ class UnindexedRecords:
                     found.add(record.ledger_id)
         return {ledger_id for ledger_id in found if not self._is_cleared(ledger_id)}
 
-    def ledgers_in_corrupt_log(self, log_id: int, check: Callable[[], None]) -> Iterator[int]:
-        """Yield the ledgers with an unindexed record that may be intact. `check` may raise to abort."""
+    def ledgers_in_corrupt_log(self, log_id: int) -> Search[set[int]]:
+        """Return the ledgers with an unindexed record that may be intact."""
         storage, mapped = self._storage, None
         path = storage.directory / fmt.file_name(log_id)
         with suppress(OSError):
             mapped = trusted_ledgers_map(self._fs, path)
-        yield from (ledger_id for ledger_id in mapped or () if not storage.is_stored(ledger_id))
+        found = {ledger_id for ledger_id in mapped or () if not storage.is_stored(ledger_id)}
 
         @cache
         def may_lack_crc(ledger_id: int) -> bool:
             return (mapped is None or ledger_id in mapped) and not detect_digest(storage, ledger_id)
 
-        def unindexed(records: Sequence[ScannedEntry]) -> set[int]:
-            keys = [entry_key(record.ledger_id, record.entry_id) for record in records]
-            return self.ledgers_among(log_id, records, storage.locations(keys))
+        def unindexed(entries: Sequence[ScannedEntry]) -> set[int]:
+            records = Records.of_entries(entries)
+            return self.ledgers_among(log_id, records, storage.locate(records.ledger_ids, records.entry_ids))
 
         scan, hidden = LogScan(storage, self._fs, log_id), HiddenRecordSearch(storage, self._fs, path, mapped)
         while (window := scan.read(_WINDOW_BYTES)) is not None:
-            check()
             rows = window.rows[["ledger_id", "entry_id", "offset", "size", "flags"]].tolist()
             records = [
                 ScannedEntry(ledger_id, entry_id, window.position + at, bytes(window.data[at : at + size]))
                 for ledger_id, entry_id, at, size, flags in rows
                 if flags & HAS_CRC or (entry_id <= ENTRY_ID_MAX and may_lack_crc(ledger_id))
             ]
-            yield from unindexed(records)
+            found |= unindexed(records)
+            yield
             for record in hidden.candidates(window):
-                check()
                 if has_crc(record.entry) or may_lack_crc(record.ledger_id):
-                    yield from unindexed([record])
-        yield from hidden.unread
+                    found |= unindexed([record])
+                yield
+        return found.union(hidden.unread)
 
 
 def _replaces(indexed: bytes, record: bytes) -> bool:

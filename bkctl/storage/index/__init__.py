@@ -35,6 +35,7 @@ from bkctl.storage.index.database import (
     sync_database,
     translate_errors,
 )
+from bkctl.storage.index.keys import NOT_INDEXED, RECORD, entry_keys
 from bkctl.storage.index.sequence import check_synced
 
 if TYPE_CHECKING:
@@ -51,6 +52,7 @@ _DELETED_MAX = 5_000
 # them. It would move files that overlap nothing to the last level unchanged, and keep their deletions there.
 _OVERLAP_KEY = b"\0"
 _KEYS_PER_PUT = 8192  # packing them holds the GIL for 0.3 ms
+_RUN_ENTRIES_MIN = 16  # fewer entries of a ledger are cheaper to look up by key than by range
 _LOCATION = np.dtype(">i8")  # the layout of formats.index.pack_location_value
 _RECORD = np.dtype([("key", f"V{fmt.ENTRY_KEY_BYTES}"), ("location", _LOCATION)])
 _KEY_OF, _VALUE_OF = itemgetter(0), itemgetter(1)
@@ -90,6 +92,34 @@ class LocationsIndex:
         with translate_errors(self._path):
             values = self._database.get(list(keys))
         return [None if value is None else fmt.unpack_location_value(value) for value in values]
+
+    def locate(self, ledger_ids: NDArray[np.int64], entry_ids: NDArray[np.int64]) -> NDArray[np.int64]:
+        """Return the location of each entry, or NOT_INDEXED. Raises OSError, CorruptDataError.
+
+        This is several times faster than `get` if each ledger has many entries with neighbouring ids.
+        """
+        found, is_known = np.full(len(ledger_ids), NOT_INDEXED), np.zeros(len(ledger_ids), np.bool_)
+        order = np.lexsort((entry_ids, ledger_ids))
+        bounds = np.flatnonzero(np.diff(ledger_ids[order], prepend=-1, append=-1))
+        runs = [order[bounds[n] : bounds[n + 1]] for n in np.flatnonzero(np.diff(bounds) >= _RUN_ENTRIES_MIN)]
+        ranges = []
+        for run in runs:
+            first, last = (fmt.entry_key(int(ledger_ids[at]), int(entry_ids[at])) for at in (run[0], run[-1]))
+            ranges.append((first, last + b"\0", 2 * len(run)))
+        with translate_errors(self._path):
+            pages = self._database.scan_ranges(ranges) if ranges else []
+        for run, page in zip(runs, pages, strict=True):
+            if not page:  # any other page may have ended early, so that it proves no absence
+                is_known[run] = True
+            elif len(page) % RECORD.itemsize == 0:
+                records, wanted = np.frombuffer(page, RECORD), entry_ids[run]
+                indexed = records["entry_id"].astype(np.int64)
+                at = np.minimum(indexed.searchsorted(wanted), len(indexed) - 1)
+                is_known[run], found[run] = indexed[at] == wanted, records["location"][at]
+        if (rest := np.flatnonzero(~is_known)).size:
+            locations = self.get(entry_keys(ledger_ids[rest], entry_ids[rest]))
+            found[rest] = [NOT_INDEXED if location is None else location for location in locations]
+        return found
 
     def put(
         self,

@@ -157,6 +157,10 @@ class Engine:
             parts.append(part)
         return b"".join(parts or chain.from_iterable(self.scan(first, end, 1)[0]))
 
+    def scan_ranges(self, ranges: Sequence[tuple[bytes, bytes, int]]) -> list[bytes]:
+        """Return the result of `scan_packed` for each (first, end, count_max)."""
+        return list(starmap(self.scan_packed, ranges))
+
     def _continuation(self, last: bytes, end: bytes | None, *, stopped: bool) -> bytes | None:
         following = last + b"\0"
         with suppress(Exception):  # the next scan raises it

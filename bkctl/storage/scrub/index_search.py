@@ -18,9 +18,9 @@ from bkctl.formats import index as fmt
 from bkctl.formats.entry_set import Range
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
+from bkctl.storage.index.keys import RECORD, entry_keys
 from bkctl.storage.scrub.uncached import file_size
 
-_RECORD = np.dtype([("ledger_id", ">i8"), ("entry_id", ">i8"), ("location", ">i8")])
 _PAGE_ENTRIES = 4096
 _RUN_ENTRIES_MIN = 32  # fewer entries of a ledger are cheaper to look up by key than by range
 _KEYS_AT_ONCE = 1024  # per lookup by key, parts of which hold the GIL
@@ -38,19 +38,11 @@ class IndexPage(NamedTuple):
         return entry_keys(self.ledger_ids[chosen], self.entry_ids[chosen])
 
 
-def entry_keys(ledger_ids: NDArray[np.int64], entry_ids: NDArray[np.int64]) -> list[bytes]:
-    """Return the index key of each entry."""
-    ids = np.empty((len(ledger_ids), 2), ">i8")
-    ids[:, 0], ids[:, 1] = ledger_ids, entry_ids
-    keys: list[bytes] = ids.view(f"V{fmt.ENTRY_KEY_BYTES}").ravel().tolist()
-    return keys
-
-
 def _read_page(storage: DirectoryStorage, first: bytes, end: bytes | None, count_max: int) -> IndexPage:
     packed = storage.packed_locations(first, end, count_max)
-    if len(packed) % _RECORD.itemsize:
+    if len(packed) % RECORD.itemsize:
         raise CorruptDataError(f"the locations index of {storage.directory} has a malformed record")
-    records = np.frombuffer(packed, _RECORD)
+    records = np.frombuffer(packed, RECORD)
     return IndexPage(*(records[name].astype(np.int64) for name in ("ledger_id", "entry_id", "location")))
 
 
@@ -79,7 +71,7 @@ def look_up(storage: DirectoryStorage, keys: Sequence[bytes]) -> dict[bytes, int
 def is_readable(storage: DirectoryStorage, ledger_id: int) -> bool:
     """Return whether all locations of a ledger can be read. Raises OSError."""
     with _reporting_corruption(storage, ledger_id):
-        for page in _pages(storage, *fmt.entry_key_range(ledger_id)):
+        for page in ledger_pages(storage, ledger_id):
             # Only a lookup by key reads the bloom filters.
             storage.locations(entry_keys(page.ledger_ids[:1], page.entry_ids[:1]))
         return True
@@ -137,6 +129,11 @@ def _pages(storage: DirectoryStorage, first: bytes, end: bytes | None) -> Iterat
         first = following
 
 
+def ledger_pages(storage: DirectoryStorage, ledger_id: int) -> Iterator[IndexPage]:
+    """Yield all entries of a ledger. Raises OSError, or CorruptDataError instead of skipping any."""
+    return _pages(storage, *fmt.entry_key_range(ledger_id))
+
+
 def pages_of(storage: DirectoryStorage, ledger_ids: Collection[int] | None) -> Iterator[IndexPage]:
     """Yield the entries of these ledgers, or of all if that is None. Raises as `pages_from`."""
     if ledger_ids is None:
@@ -144,7 +141,7 @@ def pages_of(storage: DirectoryStorage, ledger_ids: Collection[int] | None) -> I
         return
     for ledger_id in filter(storage.is_stored, sorted(ledger_ids)):
         with _reporting_corruption(storage, ledger_id):
-            yield from _pages(storage, *fmt.entry_key_range(ledger_id))
+            yield from ledger_pages(storage, ledger_id)
 
 
 class RangeFilter:

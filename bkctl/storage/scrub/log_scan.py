@@ -22,7 +22,8 @@ from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import DIRECT_ALIGNMENT, Fs
 from bkctl.storage.gc.log_usage import trusted_ledgers_map
 from bkctl.storage.gc.source_check import accounts_for
-from bkctl.storage.scrub.index_search import entry_keys, locate
+from bkctl.storage.index.keys import entry_keys
+from bkctl.storage.scrub.index_search import locate
 from bkctl.storage.scrub.uncached import file_size, is_bad_data, new_buffer, read_range
 from bkctl.types import DigestType
 

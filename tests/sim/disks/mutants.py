@@ -19,7 +19,7 @@ from bkctl.server.integrity.preboot_check import LossAction, PreBootCheck
 from bkctl.server.overwrite_check import OverwriteCheck
 from bkctl.server.scrub.directory import DirectoryScrubber
 from bkctl.storage.checkpoint import Checkpointer
-from bkctl.storage.gc.compaction import Compactor
+from bkctl.storage.gc.compaction import Compactor, _append
 from bkctl.storage.gc.unindexed import UnindexedRecords
 from bkctl.storage.journal import tail
 from bkctl.storage.scrub.log_scan import LogScan
@@ -30,10 +30,10 @@ from tests.sim.simulation import ViolationError
 from tests.sim.world import World
 
 
-def _copy_what_is_readable(compactor, source, copy, _done) -> bool:
+def _copy_what_is_readable(compactor, source, copy, _done):
     with suppress(CorruptDataError):
-        for entry in compactor._indexed_entries(source):
-            copy.append([entry])
+        for records in compactor._indexed_entries(source):
+            yield _append(copy, records)
     return True
 
 

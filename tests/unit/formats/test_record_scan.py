@@ -8,7 +8,7 @@ import pytest
 
 from bkctl.formats import record_scan
 from bkctl.formats.entry import HEADER, Digester
-from bkctl.formats.entry_log import ENTRY_HEAD, pack_ledgers_map
+from bkctl.formats.entry_log import ENTRY_HEAD, ENTRY_ROW, pack_ledgers_map
 from bkctl.formats.journal import RecordKind, fence_record, filler_record
 from bkctl.formats.record_scan import AFTER_GAP, HAS_CRC, ROW
 from bkctl.native import python_implementations
@@ -104,3 +104,68 @@ def test_random_bytes_in_a_gap_do_not_hide_the_records_behind_them(loops):
     false_head = (100).to_bytes(4) + HEADER.pack(3**37, 5**27, 7**21, 11**17)
     data = record(0) + b"\x7f" + false_head + record(1) + record(2)
     assert found(loops, data)[0] == [(0, HAS_CRC), (1, HAS_CRC | AFTER_GAP), (2, HAS_CRC)]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_each_entry_is_matched_with_its_own_crc_type(loops: Any, seed: int) -> None:
+    chance, data, spans, expected = random.Random(seed), b"", [], []
+    for entry_id in range(100):
+        digest = chance.choice(list(DigestType))
+        entry = bytearray(record(entry_id, chance.choice((0, 1, 50, 5000, 20_000)), digest)[4:])
+        match chance.randrange(4):
+            case 0:
+                entry[chance.randrange(len(entry))] ^= 1
+                expected.append(None)
+            case 1:
+                del entry[chance.randrange(min(len(entry), 45)) :]
+                expected.append(None)
+            case _:
+                expected.append(digest if digest in record_scan.CRC_TYPES else None)
+        spans.append((len(data), len(entry)))
+        data += entry
+    offsets, sizes = np.array(spans).T.copy()
+    assert [record_scan.CRC_TYPES[n] for n in loops.match_crcs(data, offsets, sizes)] == expected
+    assert loops.match_crcs(data, offsets[:0], sizes[:0]) == b""
+
+
+@pytest.mark.parametrize(
+    ("offsets", "sizes"),
+    [
+        ([-1], [1]),
+        ([0], [-1]),
+        ([0], [101]),
+        ([101], [0]),
+        ([2**63 - 1], [2**63 - 1]),
+        ([0, 1], [1]),
+        ([0], []),
+    ],
+)
+def test_no_crc_is_computed_outside_the_data(loops: Any, offsets: list[int], sizes: list[int]) -> None:
+    with pytest.raises(ValueError, match=r"outside|zip"):
+        loops.match_crcs(bytes(100), np.array(offsets, np.int64), np.array(sizes, np.int64))
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_split_ends_before_the_first_record_that_is_invalid_or_incomplete(loops: Any, seed: int) -> None:
+    chance = random.Random(seed)
+    for _ in range(100):
+        data = chance.randbytes(first := chance.randrange(5))
+        count_max, size_max = chance.choice((0, 3, 2**62)), chance.choice((-1, 40, 2**40))
+        rows, end, is_valid = [], first, True
+        for count in range(chance.randrange(8)):
+            size = chance.choice((16, 17, 40, 41, 300) * 4 + (0, 15, -1, -(2**31), 2**31 - 1))
+            ids = [chance.choice((0, 7, 2**63 - 1) * 3 + (-1, -(2**63))) for _ in range(2)]
+            at = len(data) + 4
+            data += ENTRY_HEAD.pack(size, *ids) + chance.randbytes(size - 16 if 16 <= size <= 300 else 0)
+            if is_valid := is_valid and 16 <= size <= min(size_max, 300) and count < count_max:
+                rows += [(at, size, *ids)] * (min(ids) >= 0)
+                end = len(data)
+        data += record(1)[: chance.randrange(len(record(1)))] * is_valid
+        packed, reached = loops.split_entries(data, first, count_max, size_max)
+        assert (list(ENTRY_ROW.iter_unpack(packed)), reached) == (rows, end)
+
+
+@pytest.mark.parametrize(("at", "count_max"), [(-1, 1), (101, 1), (2**63 - 1, 1), (0, -1)])
+def test_a_split_cannot_start_outside_the_data(loops: Any, at: int, count_max: int) -> None:
+    with pytest.raises(ValueError, match="outside"):
+        loops.split_entries(bytes(100), at, count_max, 100)

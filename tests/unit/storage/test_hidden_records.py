@@ -10,8 +10,9 @@ from bkctl.formats import entry_log as fmt
 from bkctl.formats.entry import HEADER, Digester
 from bkctl.formats.index import entry_key
 from bkctl.formats.record_scan import RECORD_BYTES_MAX
-from bkctl.storage.gc.compaction import _OutputLog
 from bkctl.storage.gc.hidden_records import HiddenRecordSearch
+from bkctl.storage.gc.output_log import OutputLog
+from bkctl.storage.gc.records import Records
 from bkctl.storage.scrub.log_scan import LogScan
 from bkctl.types import DigestType
 from tests.support.ledger_directory import KEY, Disk
@@ -39,11 +40,11 @@ class Log:
 
     def write(self, *entries, sealed=True):
         self.path.unlink()
-        output = _OutputLog(self.disk.fs, self.path, LOG_ID)
+        output = OutputLog(self.disk.fs, self.path)
         self.entries, self.positions = entries, []
         for each in entries:
             self.positions.append(output.position + fmt.SIZE_BYTES)
-            output.append([fmt.ScannedEntry(*HEADER.unpack_from(each)[:2], 0, each)])
+            output.append(Records.of_entries([fmt.ScannedEntry(*HEADER.unpack_from(each)[:2], 0, each)]))
         if sealed:
             output.finish()
         output.close()

@@ -2,11 +2,13 @@
 
 import errno
 import os
+import random
 import time
 import tracemalloc
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 from rocksdict import Options, Rdict
 
@@ -21,6 +23,7 @@ from bkctl.storage.index import (
     open_offline,
 )
 from bkctl.storage.index.database import new_block_cache
+from bkctl.storage.index.keys import NOT_INDEXED
 from bkctl.storage.read_ahead import consecutive_locations
 from bkctl.storage.rocksdb.engine import Engine
 from tests.support.golden_data import fixture_path
@@ -481,4 +484,21 @@ def test_consecutive_locations_end_at_the_first_missing_entry(tmp_path: Path) ->
     found = [[*consecutive_locations(locations, 1, first, 9)] for first in range(7)]
     assert found == [[10, 11, 12], [11, 12], [12], [], [13, 14], [14], []]
     assert [*consecutive_locations(locations, 1, 0, 2)] == [10, 11]
+    locations.close()
+
+
+@pytest.mark.parametrize("scanned_max", [3, 10_000], ids=["scans end early", "complete scans"])
+def test_entries_are_located_alike_by_range_and_by_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, scanned_max: int
+) -> None:
+    chance, locations, scan = random.Random(1), open_locations(tmp_path), Engine.scan_packed
+    monkeypatch.setattr(Engine, "scan_packed", lambda *given: scan(*given)[: 24 * scanned_max])
+    ids = [(ledger_id, n) for ledger_id in range(6) for n in chance.sample(range(200), 40 * ledger_id)]
+    locations.put([fmt.entry_key(*each) for each in ids], range(len(ids)))
+    locations.delete_ledgers([3])
+    stored = {each: location for location, each in enumerate(ids) if each[0] != 3}
+    for count in (0, 1, 50, 120, 2000):
+        wanted = [(chance.randrange(7), chance.randrange(220)) for _ in range(count)]
+        found = locations.locate(*np.array(wanted, np.int64).reshape(-1, 2).T)
+        assert found.tolist() == [stored.get(each, NOT_INDEXED) for each in wanted]
     locations.close()

@@ -41,7 +41,7 @@ async def fill(bookie: Bookie, entry_ids: range) -> None:
 
 def scanned(path: Path) -> list[tuple[int, int]]:
     with open_log(OsFs(), path) as (read, file_bytes):
-        return [(entry.ledger_id, entry.entry_id) for entry in scan_log(read, file_bytes)]
+        return [(entry.ledger_id, entry.entry_id) for each in scan_log(read, file_bytes) for entry in each]
 
 
 def check(bookie: Bookie, entry_ids: range) -> None:
