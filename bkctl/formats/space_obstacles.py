@@ -13,3 +13,6 @@ class ObstacleKind(enum.StrEnum):
     UNVERIFIED_REPLICAS = "unverified replicas"  # moved ones, which the other bookies do not confirm
     KEPT_LOGS = "kept logs"  # the index does not account for their entries
     CORRUPT_LOGS = "corrupt logs"
+
+
+SUSPENSION_KEY = "isForceGCAllowWhenNoSpace"  # if it is the obstacle, compactions also count as paused

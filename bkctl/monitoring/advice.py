@@ -99,7 +99,7 @@ def last_resort(
         return _accept_loss("if those bookies never return:", f"{unreadable[0].ledger_id}{options}")
     if problem.code == "GC_PAUSED" and _paused_compaction(problem, snapshot) is not None:
         return LastResort(
-            "its disk is too full to compact: delete ledgers, or set isForceGCAllowWhenNoSpace=true"
+            "a full disk suspends its compactions: delete ledgers, or set isForceGCAllowWhenNoSpace=true"
         )
     if (
         problem.code == "ENTRIES_UNREPAIRED"

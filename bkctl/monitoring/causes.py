@@ -1,6 +1,6 @@
 """Groups health problems by their cause, so that one incident appears once.
 
-For example, a full directory also makes its bookie read-only, pauses compaction and skews the usage.
+For example, a full directory also makes its bookie read-only and skews the usage.
 """
 
 from collections.abc import Sequence

@@ -274,6 +274,7 @@ _EVIDENCE: dict[str, Callable[[Snapshot, str], bool]] = {
     "DISK_SLOW": _has_statistics,
     "DISK_UNRELIABLE": _has_statistics,
     "ENTRY_LOGS_KEPT": _has_statistics,
+    "GC_BLOCKED": _has_statistics,
     "GC_FAILED": _has_statistics,
     "GC_PAUSED": _has_statistics,
     "ENTRY_LOG_DAMAGED": _has_statistics,

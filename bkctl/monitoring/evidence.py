@@ -73,6 +73,7 @@ class Evidence(enum.Enum):
         "ENTRIES_UNREPAIRED",
         "ENTRY_LOGS_KEPT",
         "ENTRY_LOG_DAMAGED",
+        "GC_BLOCKED",
         "GC_FAILED",
         "GC_PAUSED",
         "INTERNAL_CLIENT_REJECTED",

@@ -36,6 +36,7 @@ from bkctl.monitoring.snapshot import (
 )
 from bkctl.monitoring.sources.hosts import hosts_of
 from bkctl.monitoring.sources.obstacles import cause_of
+from bkctl.monitoring.space_health import describe_nearly_full, describe_obstacles, describe_pause
 from bkctl.monitoring.under_replication import (
     describe_replication,
     ledgers_on,
@@ -219,11 +220,12 @@ def _check_bookie(bookie: Bookie, snapshot: Snapshot) -> Iterator[Problem]:
         yield problem("BOOKIE_READONLY", Severity.WARNING, f"{reasons}; but it is registered as writable")
     if not bookie.has_cookie:
         yield problem("BOOKIE_WITHOUT_COOKIE", Severity.WARNING, "is registered, but has no cookie")
-    if bookie.space.value is not None and bookie.space.value.total_bytes > 0:
-        used = bookie.space.value.used_ratio
-        if used >= DISK_WARNING_RATIO:
-            severity = Severity.ERROR if used >= DISK_ERROR_RATIO else Severity.WARNING
-            yield problem("DISK_NEARLY_FULL", severity, f"{used:.0%} of its ledger directories are used")
+    used = 0.0 if bookie.space.value is None else bookie.space.value.used_ratio
+    if used >= DISK_WARNING_RATIO:
+        severity = Severity.ERROR if used >= DISK_ERROR_RATIO else Severity.WARNING
+        yield problem("DISK_NEARLY_FULL", severity, f"{used:.0%} of its ledger directories are used")
+    elif statistics is not None and (nearly_full := describe_nearly_full(statistics)):
+        yield problem("DISK_NEARLY_FULL", Severity.WARNING, nearly_full)
     if bookie.statistics.value is not None:
         for code, severity, text in _check_statistics(bookie.statistics.value):
             yield problem(code, severity, text)
@@ -352,7 +354,9 @@ def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Sever
             f"is restoring lost entries from other bookies: {statistics.integrity}",
         )
     if statistics.gc.paused:
-        yield "GC_PAUSED", Severity.WARNING, f"compactions are paused: {'; '.join(statistics.gc.paused)}"
+        yield "GC_PAUSED", Severity.WARNING, describe_pause(statistics.gc)
+    if obstacles := describe_obstacles(statistics.gc):
+        yield "GC_BLOCKED", Severity.WARNING, obstacles
     if statistics.scrub is not None:
         yield from _check_scrub(statistics.scrub)
 

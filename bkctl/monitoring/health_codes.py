@@ -177,26 +177,28 @@ _ALL = (
     Explanation(
         "DISK_NEARLY_FULL",
         Severity.ERROR,
-        "The bookie's ledger directories are 90% (warning) or 95% (error) full. At diskUsageThreshold, 95% "
-        "by default, the bookie becomes read-only. Delete ledgers that you no longer need and run `bkctl gc "
-        "run`, or add a bookie and run `bkctl cluster rebalance`.",
+        "The bookie's ledger directories are 90% (warning) or 95% (error) full, or one of them is close to "
+        "the limit at which the bookie becomes read-only (warning). That is diskUsageThreshold, 95% by "
+        "default, or the reserve on a small or shared disk. The bookie already frees its garbage, unless "
+        "another problem says otherwise. Delete ledgers, remove foreign files, or add a bookie and run "
+        "`bkctl cluster rebalance`.",
         "bkctl gc status {subject}",
     ),
     Explanation(
         "DIRECTORY_FULL",
         Severity.WARNING,
         "One directory of the bookie is full and accepts no more entries. Its other directories may still "
-        "have free space. Delete ledgers that you no longer need and run `bkctl gc run`, or free space on "
-        "its disk.",
+        "have free space. Delete ledgers, remove foreign files, or grow the disk. The directory then accepts "
+        "entries again by itself.",
         "bkctl bookie why-readonly {subject}",
     ),
     Explanation(
         "DIR_SKEW",
         Severity.WARNING,
         "The bookie's ledger directories fill up unevenly: the fullest one is at least 70 % full, and 30 "
-        "percentage points ahead of the emptiest one. Ledgers do not move between directories. Check whether "
-        "another program or a few large ledgers fill that disk; `bkctl bookie du` on the bookie's machine "
-        "lists the largest ledgers.",
+        "percentage points ahead of the emptiest one. Ledgers do not move between directories. `bkctl bookie "
+        "show` shows what fills that disk. Remove foreign files, or delete ledgers; `bkctl bookie du` on the "
+        "bookie's machine lists the largest ones.",
         "bkctl bookie show {subject}",
     ),
     Explanation(
@@ -337,8 +339,18 @@ _ALL = (
         Severity.WARNING,
         "Some entry logs hold entries that the index does not account for and that may still be needed, so "
         "garbage collection does not free their space. Each collection checks them again. If this persists, "
-        "check the mount of the index directory, or run `bkctl index rebuild`.",
+        "check the mount of the index directory. Otherwise stop the bookie, and run `bkctl index rebuild "
+        "ledgers` and `bkctl index rebuild locations`.",
         "bkctl gc run {subject}",
+    ),
+    Explanation(
+        "GC_BLOCKED",
+        Severity.WARNING,
+        "A disk of the bookie is filling up, and its garbage is not freed, or too slowly. Either a setting "
+        "prevents that, or the free space is too small for a compaction, or other bookies do not confirm the "
+        "replicas that have moved to them. The problem's text has the remedy. For a setting, it names "
+        "sufficient values, which `bkctl bookie config set` writes on the bookie's machine.",
+        "bkctl gc status {subject}",
     ),
     Explanation(
         "GC_FAILED",
@@ -445,8 +457,8 @@ _ALL = (
         "GC_PAUSED",
         Severity.WARNING,
         "The bookie's compactions are paused. If an operator has paused them, `bkctl gc resume` ends the "
-        "pause. If its disk is too full, they resume when there is space: delete ledgers and run `bkctl gc "
-        "run`, or add capacity.",
+        "pause. A disk that is almost full suspends them only if isForceGCAllowWhenNoSpace=false, or if it "
+        "holds only an index. `bkctl gc run --major` still compacts then.",
         "bkctl gc resume {subject}",
     ),
     Explanation(

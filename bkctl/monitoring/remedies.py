@@ -112,7 +112,8 @@ def _further(problem: Problem, snapshot: Snapshot) -> Iterator[Remedy]:
         yield Remedy("if it never returns", ("bookie", "decommission", subject, "--if-down"))
     elif code in ("DIRECTORY_FULL", "DISK_NEARLY_FULL"):
         yield Remedy("free deleted ledgers' space", ("gc", "run", subject, "--major", "--wait"))
-        yield Remedy("see what uses the space", ("cluster", "df"))
+        yield Remedy("see what uses the space", ("gc", "status", subject))
+        yield Remedy("compare the bookies", ("cluster", "df"))
     elif code == "BOOKIE_READONLY" and "operator" in problem.text:
         yield Remedy("make it writable", ("bookie", "readonly", "off", subject))
     elif code in ("ENTRIES_UNREPAIRED", "ENTRY_LOG_DAMAGED"):

@@ -14,6 +14,7 @@ from bkctl.errors import ConnectionFault
 from bkctl.formats.events import Event as Event
 from bkctl.formats.events import Severity as Severity
 from bkctl.formats.scrub import ScrubStatus
+from bkctl.monitoring.disk_use import DiskUse
 from bkctl.runtime.connection_errors import strip_bookie_prefix
 
 T = TypeVar("T")
@@ -189,6 +190,7 @@ class Directory:
         corruption_incidents: how often its entries were found corrupt in the last 30 days.
         corrupt_entries: the number of those entries.
         retained_journal_files: the journal files that hold what it had not flushed when it went offline.
+        reserve_bytes: with less free space, it is full at any usage.
     """
 
     path: str
@@ -203,6 +205,7 @@ class Directory:
     corruption_incidents: int | None = None
     corrupt_entries: int | None = None
     retained_journal_files: int = 0
+    reserve_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,6 +220,7 @@ class GcStatistics:
         retained_ledgers: the number of ledgers that the metadata store does not know, and that the
             bookie keeps until an operator releases them.
         kept_logs: a warning for each directory that keeps entry logs for which its index cannot account.
+        disks: the use of each file system; empty for Apache bookies and earlier releases.
     """
 
     phase: str | None = None
@@ -238,6 +242,7 @@ class GcStatistics:
     damaged_logs: Mapping[str, str] = field(default_factory=dict)
     retained_ledgers: int | None = None
     kept_logs: tuple[str, ...] = ()
+    disks: tuple[DiskUse, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

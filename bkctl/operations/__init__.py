@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from bkctl.operations.progress import Notice, Progress, ProgressCallback
     from bkctl.operations.status.autorecovery import AutorecoveryStatus
     from bkctl.operations.status.bookies import BookieInfo
-    from bkctl.operations.status.gc import GcStatus
+    from bkctl.operations.status.gc import DiskUse, GcStatus
     from bkctl.operations.status.health import ClusterHealth, HealthProblem
     from bkctl.replicas.lost_entries import LostRange
 
@@ -80,6 +80,7 @@ __all__ = [
     "ClusterRemovalResult",
     "DecommissionPlan",
     "DecommissionResult",
+    "DiskUse",
     "EntrySample",
     "EvacuationOutcome",
     "Event",

@@ -131,6 +131,9 @@ class RowTable(Widget, Generic[R], can_focus=True):
             super().__init__()
             self.table = table
 
+    class Moved(Message):
+        """Posted when the cursor has been moved."""
+
     class Beyond(Message):
         """Posted when the cursor moves past the last (+1) or the first (-1) row."""
 
@@ -401,6 +404,7 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self._cursor = min(max(index, 0), max(len(self.rows) - 1, 0))
         self._scroll_to_cursor()
         self.refresh()
+        self.post_message(self.Moved())
 
     @property
     def _height(self) -> int:

@@ -36,6 +36,9 @@ SECTIONS = {
             "DISK_NEARLY_FULL",
             "DIRECTORY_FULL",
             "DIR_SKEW",
+        ],
+        "[If space does not return](troubleshooting.md#if-space-does-not-return)": [
+            "GC_BLOCKED",
             "GC_PAUSED",
         ],
         "[Garbage collection](sizing.md#garbage-collection)": ["GC_FAILED", "ENTRY_LOGS_KEPT"],

@@ -19,9 +19,12 @@ from bkctl.admin.metrics.exposition import MetricsText
 from bkctl.admin.metrics.summaries import Summaries
 from bkctl.admin.rpc.stats import DiskFigures, cache_counts, disk_figures, rss_bytes
 from bkctl.formats.directory_record import ServiceState
+from bkctl.formats.disk_parts import PARTS
 from bkctl.formats.scrub import PAUSED, SCRUBBING
+from bkctl.formats.space_obstacles import ObstacleKind
 from bkctl.server.component import BookieView, RunningBookie
 from bkctl.server.disk_monitor import DirectoryRole, DirectoryState
+from bkctl.server.gc.status import DiskUse
 from bkctl.storage.rocksdb.usage import total_cpu_s
 
 # Older releases of Apache BookKeeper use the second suffix, as do DataStax's and StreamNative's dashboards.
@@ -161,6 +164,8 @@ class BookieMetrics:
         out.gauge("bkctl_gc_damaged_logs", len(status.damaged))
         out.gauge("bkctl_gc_directories_with_kept_logs", len(status.kept_logs))
         out.gauge("bkctl_gc_running", 0 if status.phase == "idle" else 1)
+        for disk in status.disks:
+            _write_disk_use(out, disk)
 
     def _write_scrub(self, out: MetricsText, server: RunningBookie) -> None:
         if server.scrubber is None:
@@ -207,6 +212,19 @@ def _directory_names(path: str) -> list[str]:
     """Return a path for metric names: as configured, and without the redundant slashes that Java removes."""
     spellings = path, re.sub("/+", "/", path).rstrip("/")
     return sorted({re.sub(r"[^a-zA-Z0-9_]", "_", each) for each in spellings})
+
+
+def _write_disk_use(out: MetricsText, disk: DiskUse) -> None:
+    labels = {"paths": ",".join(disk.paths)}
+    for part in PARTS:
+        out.gauge("bkctl_disk_bytes", getattr(disk, f"{part}_bytes"), labels | {"part": part})
+    out.gauge("bkctl_disk_pressure", disk.pressure, labels)
+    out.gauge("bkctl_gc_examined", disk.is_examined, labels)
+    out.gauge("bkctl_gc_due_bytes", disk.due_bytes, labels)
+    out.gauge("bkctl_gc_due_seconds", math.nan if disk.due_s is None else disk.due_s, labels)
+    for kind in ObstacleKind:
+        is_present = disk.obstacle is not None and disk.obstacle.kind is kind
+        out.gauge("bkctl_gc_obstacle", is_present, labels | {"kind": kind})
 
 
 def _write_disk_figures(out: MetricsText, figures: DiskFigures, labels: dict[str, str]) -> None:

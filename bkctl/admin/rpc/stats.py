@@ -14,12 +14,13 @@ from bkctl.admin.rpc.scrub_messages import scrub_message
 from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.directory_record import ServiceState
+from bkctl.formats.disk_parts import PARTS
 from bkctl.runtime.histogram import Histogram
 from bkctl.server.component import BookieView, RunningBookie
 from bkctl.server.directories.directory_set import DirectoryStatus
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
 from bkctl.server.gc.policy import CompactionType
-from bkctl.server.gc.status import GcStatus
+from bkctl.server.gc.status import DiskUse, GcStatus
 from bkctl.server.statistics import OperationStatistics
 from bkctl.storage.journal.statistics import JournalStatistics
 from bkctl.storage.journal.writer import Journal
@@ -269,6 +270,7 @@ def _disk_message(
         path=report.path,
         total_bytes=report.total_bytes,
         free_bytes=report.usable_bytes,
+        reserve_bytes=report.reserve_bytes,
         error=report.reason if report.state is DirectoryState.FAILED else "",
         state="" if report.state is DirectoryState.OFFLINE else report.state,  # not checked since it returned
         reason=report.reason,
@@ -309,6 +311,25 @@ def gc_message(status: GcStatus) -> pb.GcStatus:
         closed_log_bytes=sum(logs.total_bytes for logs in status.logs),
         live_bytes=sum(logs.live_bytes for logs in status.logs),
         usage_histogram=map(sum, zip(*(logs.usage_histogram for logs in status.logs), strict=True)),
+        disks=map(_disk_use, status.disks),
+        requested=status.is_requested,
+        next_run_in_s=status.next_run_s,
+    )
+
+
+def _disk_use(disk: DiskUse) -> pb.DiskUse:
+    obstacle = disk.obstacle
+    return pb.DiskUse(
+        paths=disk.paths,
+        total_bytes=disk.total_bytes,
+        **{f"{part}_bytes": getattr(disk, f"{part}_bytes") for part in PARTS},
+        pressure=disk.pressure,
+        examined=disk.is_examined,
+        due_bytes=disk.due_bytes,
+        due_in_s=_ago(disk.due_s),
+        obstacle=obstacle.kind if obstacle else None,
+        obstacle_text=obstacle.text if obstacle else None,
+        sufficient_settings=obstacle.settings if obstacle else None,
     )
 
 

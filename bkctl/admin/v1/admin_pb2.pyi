@@ -86,7 +86,7 @@ class Mode(_message.Message):
     def __init__(self, state: _Optional[_Union[Mode.State, str]] = ..., read_only_reasons: _Optional[_Iterable[str]] = ..., high_priority_writes: _Optional[bool] = ...) -> None: ...
 
 class Directory(_message.Message):
-    __slots__ = ("kind", "path", "total_bytes", "free_bytes", "error", "state", "reason", "restoring", "sync_ms", "unsynced_age_ms", "stuck", "corruption_incidents", "corrupt_entries", "retained_journal_files")
+    __slots__ = ("kind", "path", "total_bytes", "free_bytes", "error", "state", "reason", "restoring", "sync_ms", "unsynced_age_ms", "stuck", "corruption_incidents", "corrupt_entries", "retained_journal_files", "reserve_bytes")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         KIND_UNSPECIFIED: _ClassVar[Directory.Kind]
@@ -111,6 +111,7 @@ class Directory(_message.Message):
     CORRUPTION_INCIDENTS_FIELD_NUMBER: _ClassVar[int]
     CORRUPT_ENTRIES_FIELD_NUMBER: _ClassVar[int]
     RETAINED_JOURNAL_FILES_FIELD_NUMBER: _ClassVar[int]
+    RESERVE_BYTES_FIELD_NUMBER: _ClassVar[int]
     kind: Directory.Kind
     path: str
     total_bytes: int
@@ -125,7 +126,8 @@ class Directory(_message.Message):
     corruption_incidents: int
     corrupt_entries: int
     retained_journal_files: int
-    def __init__(self, kind: _Optional[_Union[Directory.Kind, str]] = ..., path: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., error: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., restoring: _Optional[bool] = ..., sync_ms: _Optional[float] = ..., unsynced_age_ms: _Optional[int] = ..., stuck: _Optional[bool] = ..., corruption_incidents: _Optional[int] = ..., corrupt_entries: _Optional[int] = ..., retained_journal_files: _Optional[int] = ...) -> None: ...
+    reserve_bytes: int
+    def __init__(self, kind: _Optional[_Union[Directory.Kind, str]] = ..., path: _Optional[str] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., error: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., restoring: _Optional[bool] = ..., sync_ms: _Optional[float] = ..., unsynced_age_ms: _Optional[int] = ..., stuck: _Optional[bool] = ..., corruption_incidents: _Optional[int] = ..., corrupt_entries: _Optional[int] = ..., retained_journal_files: _Optional[int] = ..., reserve_bytes: _Optional[int] = ...) -> None: ...
 
 class ListLedgerDirectoriesRequest(_message.Message):
     __slots__ = ()
@@ -454,7 +456,7 @@ class ResumeGcRequest(_message.Message):
     def __init__(self, minor: _Optional[bool] = ..., major: _Optional[bool] = ...) -> None: ...
 
 class GcStatus(_message.Message):
-    __slots__ = ("phase", "compaction", "current_log", "last_run_ago_s", "last_minor_ago_s", "last_major_ago_s", "minor_paused_by", "major_paused_by", "damaged_logs", "error", "runs_total", "minor_compactions_total", "major_compactions_total", "deleted_ledgers_total", "deleted_logs_total", "compacted_logs_total", "copied_entries_total", "copied_bytes_total", "reclaimed_bytes_total", "closed_logs", "closed_log_bytes", "live_bytes", "retained_ledgers", "usage_histogram", "skipped", "kept_logs")
+    __slots__ = ("phase", "compaction", "current_log", "last_run_ago_s", "last_minor_ago_s", "last_major_ago_s", "minor_paused_by", "major_paused_by", "damaged_logs", "error", "runs_total", "minor_compactions_total", "major_compactions_total", "deleted_ledgers_total", "deleted_logs_total", "compacted_logs_total", "copied_entries_total", "copied_bytes_total", "reclaimed_bytes_total", "closed_logs", "closed_log_bytes", "live_bytes", "retained_ledgers", "usage_histogram", "skipped", "kept_logs", "disks", "requested", "next_run_in_s")
     class DamagedLogsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -488,6 +490,9 @@ class GcStatus(_message.Message):
     USAGE_HISTOGRAM_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     KEPT_LOGS_FIELD_NUMBER: _ClassVar[int]
+    DISKS_FIELD_NUMBER: _ClassVar[int]
+    REQUESTED_FIELD_NUMBER: _ClassVar[int]
+    NEXT_RUN_IN_S_FIELD_NUMBER: _ClassVar[int]
     phase: str
     compaction: str
     current_log: str
@@ -514,7 +519,55 @@ class GcStatus(_message.Message):
     usage_histogram: _containers.RepeatedScalarFieldContainer[int]
     skipped: str
     kept_logs: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, phase: _Optional[str] = ..., compaction: _Optional[str] = ..., current_log: _Optional[str] = ..., last_run_ago_s: _Optional[float] = ..., last_minor_ago_s: _Optional[float] = ..., last_major_ago_s: _Optional[float] = ..., minor_paused_by: _Optional[_Iterable[str]] = ..., major_paused_by: _Optional[_Iterable[str]] = ..., damaged_logs: _Optional[_Mapping[str, str]] = ..., error: _Optional[str] = ..., runs_total: _Optional[int] = ..., minor_compactions_total: _Optional[int] = ..., major_compactions_total: _Optional[int] = ..., deleted_ledgers_total: _Optional[int] = ..., deleted_logs_total: _Optional[int] = ..., compacted_logs_total: _Optional[int] = ..., copied_entries_total: _Optional[int] = ..., copied_bytes_total: _Optional[int] = ..., reclaimed_bytes_total: _Optional[int] = ..., closed_logs: _Optional[int] = ..., closed_log_bytes: _Optional[int] = ..., live_bytes: _Optional[int] = ..., retained_ledgers: _Optional[int] = ..., usage_histogram: _Optional[_Iterable[int]] = ..., skipped: _Optional[str] = ..., kept_logs: _Optional[_Iterable[str]] = ...) -> None: ...
+    disks: _containers.RepeatedCompositeFieldContainer[DiskUse]
+    requested: bool
+    next_run_in_s: float
+    def __init__(self, phase: _Optional[str] = ..., compaction: _Optional[str] = ..., current_log: _Optional[str] = ..., last_run_ago_s: _Optional[float] = ..., last_minor_ago_s: _Optional[float] = ..., last_major_ago_s: _Optional[float] = ..., minor_paused_by: _Optional[_Iterable[str]] = ..., major_paused_by: _Optional[_Iterable[str]] = ..., damaged_logs: _Optional[_Mapping[str, str]] = ..., error: _Optional[str] = ..., runs_total: _Optional[int] = ..., minor_compactions_total: _Optional[int] = ..., major_compactions_total: _Optional[int] = ..., deleted_ledgers_total: _Optional[int] = ..., deleted_logs_total: _Optional[int] = ..., compacted_logs_total: _Optional[int] = ..., copied_entries_total: _Optional[int] = ..., copied_bytes_total: _Optional[int] = ..., reclaimed_bytes_total: _Optional[int] = ..., closed_logs: _Optional[int] = ..., closed_log_bytes: _Optional[int] = ..., live_bytes: _Optional[int] = ..., retained_ledgers: _Optional[int] = ..., usage_histogram: _Optional[_Iterable[int]] = ..., skipped: _Optional[str] = ..., kept_logs: _Optional[_Iterable[str]] = ..., disks: _Optional[_Iterable[_Union[DiskUse, _Mapping]]] = ..., requested: _Optional[bool] = ..., next_run_in_s: _Optional[float] = ...) -> None: ...
+
+class DiskUse(_message.Message):
+    __slots__ = ("paths", "total_bytes", "free_bytes", "live_bytes", "garbage_bytes", "moved_bytes", "retained_bytes", "journal_bytes", "index_bytes", "other_bytes", "pressure", "examined", "due_bytes", "due_in_s", "obstacle", "obstacle_text", "sufficient_settings")
+    class SufficientSettingsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    PATHS_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LIVE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    GARBAGE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MOVED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RETAINED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    JOURNAL_BYTES_FIELD_NUMBER: _ClassVar[int]
+    INDEX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    OTHER_BYTES_FIELD_NUMBER: _ClassVar[int]
+    PRESSURE_FIELD_NUMBER: _ClassVar[int]
+    EXAMINED_FIELD_NUMBER: _ClassVar[int]
+    DUE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DUE_IN_S_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_TEXT_FIELD_NUMBER: _ClassVar[int]
+    SUFFICIENT_SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    paths: _containers.RepeatedScalarFieldContainer[str]
+    total_bytes: int
+    free_bytes: int
+    live_bytes: int
+    garbage_bytes: int
+    moved_bytes: int
+    retained_bytes: int
+    journal_bytes: int
+    index_bytes: int
+    other_bytes: int
+    pressure: float
+    examined: bool
+    due_bytes: int
+    due_in_s: float
+    obstacle: str
+    obstacle_text: str
+    sufficient_settings: _containers.ScalarMap[str, str]
+    def __init__(self, paths: _Optional[_Iterable[str]] = ..., total_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., live_bytes: _Optional[int] = ..., garbage_bytes: _Optional[int] = ..., moved_bytes: _Optional[int] = ..., retained_bytes: _Optional[int] = ..., journal_bytes: _Optional[int] = ..., index_bytes: _Optional[int] = ..., other_bytes: _Optional[int] = ..., pressure: _Optional[float] = ..., examined: _Optional[bool] = ..., due_bytes: _Optional[int] = ..., due_in_s: _Optional[float] = ..., obstacle: _Optional[str] = ..., obstacle_text: _Optional[str] = ..., sufficient_settings: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class GetScrubStatusRequest(_message.Message):
     __slots__ = ()

@@ -12,6 +12,7 @@ from bkctl.admin.rpc.scrub_messages import decode_scrub_status
 from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError
 from bkctl.metadata.registration import RegistrationClient
+from bkctl.monitoring.disk_use import decode_disks
 from bkctl.monitoring.settings import NO_RATES, SYNC_SLOW_MS
 from bkctl.monitoring.snapshot import (
     BookieStatistics,
@@ -235,6 +236,7 @@ def _directory(directory: pb.Directory) -> Directory:
         state=_directory_state(directory),
         reason=directory.reason,
         stuck=directory.stuck,
+        reserve_bytes=directory.reserve_bytes or None,
         retained_journal_files=directory.retained_journal_files,
         **{name: getattr(directory, name) for name in _DISK_FIGURES if directory.HasField(name)},
     )
@@ -265,6 +267,7 @@ def _gc(gc: pb.GcStatus) -> GcStatistics:
         damaged_logs=dict(gc.damaged_logs),
         retained_ledgers=gc.retained_ledgers,
         kept_logs=tuple(gc.kept_logs),
+        disks=decode_disks(gc),
     )
 
 

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import BkctlError
 from bkctl.operations.bookies.control import call_bookie, call_own_bookie
@@ -14,6 +14,7 @@ from bkctl.types import BookieId, LedgerId, LedgerMetadata
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.rpc.client import AdminClient
+    from bkctl.admin.v1 import admin_pb2 as pb
     from bkctl.config.security import AccessSettings
     from bkctl.metadata.store import MetadataStore
 
@@ -23,30 +24,44 @@ _POLL_S = 0.3
 _BUSY = "another garbage collection is running; use --wait to compact after it"
 
 
+class GcRun(NamedTuple):
+    """Whether a collection has started, and the status. `freed_bytes` is known only after waiting for it."""
+
+    started: bool
+    status: GcStatus
+    freed_bytes: int | None = None
+
+
 async def run_gc(
     store: "MetadataStore", bookie_id: BookieId, wait: OnWait | None, *, minor: bool, major: bool, force: bool
-) -> tuple[bool, GcStatus]:
-    """Return whether a collection has started, and the status. `wait` receives each status until it ends."""
+) -> GcRun:
+    """Request a collection. `wait` receives each status until it ends.
+
+    With `wait`, the request follows one that is in progress, because that may have missed recent deletions.
+    """
     import asyncio
 
     compacts = minor or major or force
 
-    async def call_grpc(admin: "AdminClient") -> tuple[bool, GcStatus]:
+    async def call_grpc(admin: "AdminClient") -> GcRun:
+        first = before = await admin.gc_status()
         while True:
-            before = (await admin.gc_status()).runs_total
             started = await admin.trigger_gc(minor=minor, major=major, force=force)
             state = await admin.gc_status()
-            while wait and (state.runs_total <= before or state.phase != "idle"):
+            while wait and _is_running(state, before):
                 wait(decode_status(state))
                 await asyncio.sleep(_POLL_S)
                 state = await admin.gc_status()
-            if started or not (wait and compacts):
+            if started or not (wait and (compacts or state.HasField("requested"))):
                 skipped = (state.skipped or None) if started else _BUSY
-                return started, replace(decode_status(state), skipped=skipped if compacts else None)
+                status = replace(decode_status(state), skipped=skipped if compacts else None)
+                freed_bytes = max(0, state.reclaimed_bytes_total - first.reclaimed_bytes_total)
+                return GcRun(started, status, freed_bytes if wait else None)
+            before = state
 
-    async def call_http(http: "HttpAdminClient") -> tuple[bool, GcStatus]:
+    async def call_http(http: "HttpAdminClient") -> GcRun:
         await http.trigger_gc(minor=minor or force, major=major or force)
-        return True, await read_http_status(http)
+        return GcRun(True, await read_http_status(http))
 
     return await call_bookie(store, bookie_id, call_grpc, call_http)
 
@@ -89,6 +104,13 @@ async def free_moved_replicas(
         return []
     started = await asyncio.gather(*map(start, running))
     return [bookie_id for bookie_id, has_started in zip(running, started, strict=True) if has_started]
+
+
+def _is_running(state: "pb.GcStatus", before: "pb.GcStatus") -> bool:
+    """Return whether the requested collection continues. Earlier releases run only one at a time."""
+    if state.HasField("requested"):
+        return state.requested
+    return state.runs_total <= before.runs_total or state.phase != "idle"
 
 
 async def set_paused(store: "MetadataStore", bookie_id: BookieId, paused: bool, **kinds: bool) -> GcStatus:

@@ -4,6 +4,9 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from bkctl.monitoring.disk_use import DiskUse as DiskUse
+from bkctl.monitoring.disk_use import decode_disks
+
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.v1 import admin_pb2 as pb
@@ -43,6 +46,8 @@ class GcStatus:
         retained_ledgers: The number of ledgers that are kept until `bkctl gc release`.
         skipped: Why a requested compaction was skipped.
         error: The error of the last collection.
+        next_run_ms: The time of the next collection, unless the pressure on a disk changes.
+        disks: The use of each file system. Earlier releases of bkctl do not report it either.
     """
 
     phase: str
@@ -70,6 +75,8 @@ class GcStatus:
     retained_ledgers: int | None = None
     skipped: str | None = None
     error: str | None = None
+    next_run_ms: int | None = None
+    disks: list[DiskUse] | None = None
 
 
 def decode_status(state: "pb.GcStatus") -> GcStatus:
@@ -100,6 +107,8 @@ def decode_status(state: "pb.GcStatus") -> GcStatus:
         retained_ledgers=state.retained_ledgers,
         skipped=state.skipped or None,
         error=state.error or None,
+        next_run_ms=_time_in(state.next_run_in_s) if state.HasField("next_run_in_s") else None,
+        disks=list(decode_disks(state)) or None,
     )
 
 
@@ -121,8 +130,12 @@ async def read_http_status(java: "HttpAdminClient") -> GcStatus:
 
 
 def _time_ago(ago_s: float) -> int | None:
-    """Convert an age to a timestamp in whole seconds, because the latency of the response varies."""
-    return None if ago_s < 0 else round(time.time() - ago_s) * 1000
+    return None if ago_s < 0 else _time_in(-ago_s)
+
+
+def _time_in(span_s: float) -> int:
+    """Convert a span from now to a timestamp in whole seconds, because the latency of the response varies."""
+    return round(time.time() + span_s) * 1000
 
 
 def _java_time(value: object) -> int | None:

@@ -1,25 +1,28 @@
 """Predicts when a directory's garbage will be freed, or explains what prevents that. Performs no I/O.
 
-A setting counts as an obstacle only under pressure, because a delay is harmless while there is space. Its
-suggested value is twice as generous as necessary, so that the obstacle does not return at the next burst.
+A setting that only delays counts as an obstacle only under pressure, because a delay is harmless while there
+is space. Its suggested value is twice as generous as necessary, so that the obstacle does not return at the
+next burst. All settings that stand in the way are named at once, because each change costs a restart.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from bkctl.formats.space_obstacles import ObstacleKind
+from bkctl.formats.space_obstacles import SUSPENSION_KEY, ObstacleKind
 from bkctl.runtime.text import count_of, format_bytes, format_span
 from bkctl.server.gc import planner
 from bkctl.server.gc.planner import MAJOR, MINOR, Candidate, DirectoryState
-from bkctl.server.gc.policy import GcPolicy
+from bkctl.server.gc.policy import CompactionPolicy, GcPolicy
 from bkctl.server.gc.status import Obstacle
 from bkctl.server.gc.survey import Survey
 
 _USUAL_RATIO = 0.8  # the default of majorCompactionThreshold
 _SUFFICIENT_INTERVAL_S = 60, 3600  # the bounds of the longest interval that is no obstacle
 _COMPACTION_S_MAX = 60  # a rate at which one compaction takes longer is an obstacle
+_MOVED_INTERVAL_S = 600
+_DISABLES = "disables major compactions"
 _ENTRY_BYTES = 1024  # until a compaction has measured it
 
 
@@ -50,23 +53,60 @@ class Circumstances:
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """`due_bytes` of garbage will be freed in `due_s` seconds, which is None if nothing is scheduled."""
+    """The garbage that is freed in `due_s` seconds, which is None if nothing is scheduled."""
 
     due_bytes: int = 0
     due_s: float | None = None
     obstacle: Obstacle | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class _Setting:
+    """The first key of `values` has this `effect`. `policy` results from these sufficient values."""
+
+    effect: str
+    values: Mapping[str, object]
+    policy: GcPolicy
+
+
 def outlook_of(policy: GcPolicy, state: DirectoryState, known: Circumstances) -> Outlook:
     state = replace(state, awaits_moved_replicas=False)
-    obstacle = (
-        (Obstacle(ObstacleKind.ERROR, f"garbage collection fails: {known.error}") if known.error else None)
-        or _compaction_obstacle(policy, state, known)
-        or _moved_obstacle(policy, known)
-        or _kept_obstacle(known)
-        or _collection_obstacle(policy, state, known)
-    )
+    found = next(_obstacles(policy, state, known), None)
+    obstacle = _describe_settings(found, state, known) if isinstance(found, _Setting) else found
     return replace(_next_compaction(policy, state, known), obstacle=obstacle)
+
+
+def _obstacles(
+    policy: GcPolicy, state: DirectoryState, known: Circumstances
+) -> Iterator[Obstacle | _Setting]:
+    """Yield the obstacles, beginning with the most important one."""
+    found = (
+        Obstacle(ObstacleKind.ERROR, f"garbage collection fails: {known.error}") if known.error else None,
+        _compaction_obstacle(policy, state, known),
+        _moved_obstacle(policy, known),
+        _collection_obstacle(policy, state, known),
+        _kept_obstacle(known),
+    )
+    return filter(None, found)
+
+
+def _describe_settings(first: _Setting, state: DirectoryState, known: Circumstances) -> Obstacle:
+    """Describe this setting, and those that would be the obstacle after it has been changed."""
+    effects: dict[str, str] = {}
+    values: dict[str, str] = {}
+    setting: _Setting | None = first
+    while setting is not None and (cause := next(iter(setting.values))) not in effects:
+        effects[cause] = setting.effect
+        values |= {key: str(value) for key, value in setting.values.items()}
+        remaining = _obstacles(setting.policy, state, known)
+        setting = next((each for each in remaining if isinstance(each, _Setting)), None)
+    causes = "; ".join(f"{key} {effect}" for key, effect in effects.items())
+    assignments = " ".join(f"{key}={value}" for key, value in values.items())
+    removed, them = ("this setting", "it") if len(values) == 1 else ("these settings", "them")
+    if any(key.startswith("compactionRate") for key in values):  # otherwise another of them would apply
+        removed += " (with any other compactionRate* and isThrottleByBytes)"
+    text = f"{causes}; remove {removed} or set {them} as shown, and restart the bookie: {assignments}"
+    return Obstacle(ObstacleKind.SETTING, text, values)
 
 
 def _next_compaction(policy: GcPolicy, state: DirectoryState, known: Circumstances) -> Outlook:
@@ -77,8 +117,13 @@ def _next_compaction(policy: GcPolicy, state: DirectoryState, known: Circumstanc
             left_s = max(policy.compactions[kind].interval_s - state.since_s[kind], known.next_collection_s)
             passes.append((left_s, planner.ratio_of(policy, kind, state.disk)))
     for due_s, ratio in sorted(passes, key=lambda each: each[0]):
-        if due_bytes := sum(each.usage.garbage_bytes for each in _logs_below(known.survey, ratio)):
-            return Outlook(due_bytes, due_s)
+        logs = _logs_below(known.survey, ratio)
+        fitting = [each.usage for each in logs if planner.fits(policy, state.disk, each.usage.live_bytes)]
+        if fitting:
+            # Only a collection ends a log that still receives entries.
+            has_closed = any(planner.below(known.survey.ranked, ratio))
+            start_s = due_s if has_closed else max(due_s, known.next_collection_s)
+            return Outlook(sum(usage.garbage_bytes for usage in fitting), start_s)
     return Outlook()
 
 
@@ -88,20 +133,26 @@ def _logs_below(survey: Survey, ratio: float) -> list[Candidate]:
     return sorted([*planner.below(survey.ranked, ratio), *planner.below(open_logs, ratio)])
 
 
-def _compaction_obstacle(policy: GcPolicy, state: DirectoryState, known: Circumstances) -> Obstacle | None:
+def _compaction_obstacle(
+    policy: GcPolicy, state: DirectoryState, known: Circumstances
+) -> Obstacle | _Setting | None:
     disk = state.disk
     wanted = _logs_below(known.survey, planner.urgent_ratio(disk) or _USUAL_RATIO)
     if not wanted:
         return None
     goal = planner.choose_goal(policy, state)
-    if goal is None or wanted[0].ratio >= goal.ratio:
-        return _why_not_compacting(policy, state, known, wanted)
-    live_bytes = min(each.usage.live_bytes for each in planner.below(wanted, goal.ratio))
+    is_compacting = goal is not None and wanted[0].ratio < goal.ratio
+    # A minor compaction ends with its sparse logs, so only the obstacles of a major one are lasting.
+    if not is_compacting and (found := _why_not_compacting(policy, state, known, wanted[0])):
+        return found
+    if not disk.pressure:
+        return None
+    live_bytes = min(each.usage.live_bytes for each in wanted)
     if planner.fits(policy, disk, live_bytes):
-        return _rate_obstacle(policy, known, wanted[0]) if disk.pressure else None
-    if planner.fits(replace(policy, usable_bytes_min_when_full=-1), disk, live_bytes):
-        cause = f"forbids compactions with {format_bytes(disk.usable_bytes)} free"
-        return _setting(cause, minUsableSizeForEntryLogCreation=-1)
+        return _rate_obstacle(policy, known, wanted[0])
+    if planner.fits(unlimited := replace(policy, usable_bytes_min_when_full=-1), disk, live_bytes):
+        effect = f"forbids compactions with {format_bytes(disk.usable_bytes)} free"
+        return _Setting(effect, {"minUsableSizeForEntryLogCreation": -1}, unlimited)
     return Obstacle(
         ObstacleKind.NO_SPACE,
         f"{known.directory} has too little free space to copy the {format_bytes(live_bytes)} that are live in"
@@ -110,8 +161,8 @@ def _compaction_obstacle(policy: GcPolicy, state: DirectoryState, known: Circums
 
 
 def _why_not_compacting(
-    policy: GcPolicy, state: DirectoryState, known: Circumstances, wanted: Sequence[Candidate]
-) -> Obstacle | None:
+    policy: GcPolicy, state: DirectoryState, known: Circumstances, first: Candidate
+) -> Obstacle | _Setting | None:
     disk, major = state.disk, policy.compactions[MAJOR]
     if MAJOR in state.paused:
         return Obstacle(ObstacleKind.PAUSED, planner.request_obstacle(policy, MAJOR, state.paused))
@@ -122,25 +173,33 @@ def _why_not_compacting(
             " remove foreign files, or grow its disk",
         )
     if planner.is_suspended(policy, state, MAJOR):
-        return _setting(
-            "suspends compactions on a disk that is almost full", isForceGCAllowWhenNoSpace="true"
-        )
-    if not disk.pressure:
+        effect = "suspends compactions on a disk that is almost full"
+        return _Setting(effect, {SUSPENSION_KEY: "true"}, replace(policy, compacts_when_full=True))
+    if major.is_periodic and not disk.pressure:
         return None
-    if wanted[0].ratio >= planner.ratio_of(policy, MAJOR, disk):
-        threshold = max(
-            planner.urgent_ratio(replace(disk, is_full=True)), policy.compactions[MINOR].ratio + 0.01
+    if major.ratio <= 0 or (disk.pressure and first.ratio >= planner.ratio_of(policy, MAJOR, disk)):
+        ratio = max(planner.urgent_ratio(replace(disk, is_full=True)), policy.compactions[MINOR].ratio + 0.01)
+        effect = f"excludes the entry logs with garbage, which are at least {first.ratio:.0%} live"
+        changed = _with_major(policy, replace(major, ratio=ratio, is_ratio_fixed=True))
+        return _Setting(
+            effect if major.ratio > 0 else _DISABLES, {"majorCompactionThreshold": f"{ratio:g}"}, changed
         )
-        cause = f"excludes the entry logs with garbage, which are at least {wanted[0].ratio:.0%} live"
-        return _setting(cause, majorCompactionThreshold=f"{threshold:g}")
-    if major.time_s_max > 0 and not major.is_interval_fixed:
-        return _setting("limits major compactions to their schedule", majorCompactionMaxTimeMillis=-1)
-    if 0 < major.interval_s <= _sufficient_interval_s(state, known):
+    sufficient_s = _sufficient_interval_s(state, known)
+    if major.interval_s <= 0:
+        return _intervals(_DISABLES, policy, sufficient_s // 2)
+    if planner.may_run_early(policy, MAJOR, disk) or major.interval_s <= sufficient_s:
         return None
-    cause = "disables major compactions"
-    if major.interval_s > 0:
-        cause = f"allows a major compaction only every {format_span(major.interval_s * 1000)}"
-    return _setting(cause, **_intervals(policy, _sufficient_interval_s(state, known) // 2))
+    if not major.is_interval_fixed:
+        changed = _with_major(policy, replace(major, time_s_max=-1))
+        return _Setting(
+            "limits major compactions to their schedule", {"majorCompactionMaxTimeMillis": -1}, changed
+        )
+    effect = f"allows a major compaction only every {format_span(major.interval_s * 1000)}"
+    return _intervals(effect, policy, sufficient_s // 2)
+
+
+def _with_major(policy: GcPolicy, major: CompactionPolicy) -> GcPolicy:
+    return replace(policy, compactions={**policy.compactions, MAJOR: major})
 
 
 def _sufficient_interval_s(state: DirectoryState, known: Circumstances) -> int:
@@ -152,17 +211,19 @@ def _sufficient_interval_s(state: DirectoryState, known: Circumstances) -> int:
     return int(min(max(state.disk.relaxed_bytes / bytes_per_s, shortest_s), longest_s))
 
 
-def _intervals(policy: GcPolicy, major_s: int) -> dict[str, int]:
-    """Return a valid configuration with this major interval, below which the other two must stay."""
+def _intervals(effect: str, policy: GcPolicy, major_s: int) -> _Setting:
+    """Suggest a valid configuration with this major interval, below which the other two must stay."""
     values, minor, shorter_s = {"majorCompactionInterval": major_s}, policy.compactions[MINOR], major_s // 2
     if minor.is_periodic and minor.interval_s > shorter_s:
         values["minorCompactionInterval"] = shorter_s
     if policy.interval_s > shorter_s:
         values["gcWaitTime"] = shorter_s * 1000
-    return values
+        policy = replace(policy, interval_s=shorter_s, is_interval_fixed=True)
+    major = replace(policy.compactions[MAJOR], interval_s=major_s, is_interval_fixed=True)
+    return _Setting(effect, values, _with_major(policy, major))
 
 
-def _rate_obstacle(policy: GcPolicy, known: Circumstances, first: Candidate) -> Obstacle | None:
+def _rate_obstacle(policy: GcPolicy, known: Circumstances, first: Candidate) -> _Setting | None:
     """Require a rate that frees space as fast as adds use it, and that frees the first log soon."""
     if (rate := policy.rate) is None:
         return None
@@ -174,10 +235,8 @@ def _rate_obstacle(policy: GcPolicy, known: Circumstances, first: Candidate) -> 
     if rate.per_second >= needed:
         return None
     cause = f"limits compactions to {rate.per_second:,} {'bytes' if rate.by_bytes else 'entries'} per second"
-    obstacle = _setting(cause, **{rate.key: _round_up(2 * needed)})
-    if rate.by_bytes:  # without this key, its default would apply
-        return replace(obstacle, text=obstacle.text.replace("remove it", "remove isThrottleByBytes"))
-    return obstacle
+    faster = replace(rate, per_second=_round_up(2 * needed))
+    return _Setting(cause, {rate.key: faster.per_second}, replace(policy, rate=faster))
 
 
 def _round_up(value: float) -> int:
@@ -186,12 +245,14 @@ def _round_up(value: float) -> int:
     return math.ceil(value / unit) * unit
 
 
-def _moved_obstacle(policy: GcPolicy, known: Circumstances) -> Obstacle | None:
+def _moved_obstacle(policy: GcPolicy, known: Circumstances) -> Obstacle | _Setting | None:
     if not known.survey.moved_bytes:
         return None
     if policy.moved_interval_s <= 0:
-        return _setting(
-            "keeps the replicas that have moved to other bookies", gcOverreplicatedLedgerWaitTime=3_600_000
+        return _Setting(
+            "keeps the replicas that have moved to other bookies",
+            {"gcOverreplicatedLedgerWaitTime": _MOVED_INTERVAL_S * 1000},
+            replace(policy, moved_interval_s=_MOVED_INTERVAL_S),
         )
     if not known.moved_obstacle:
         return None
@@ -205,7 +266,7 @@ def _moved_obstacle(policy: GcPolicy, known: Circumstances) -> Obstacle | None:
 def _kept_obstacle(known: Circumstances) -> Obstacle | None:
     if known.kept_logs:
         return Obstacle(ObstacleKind.KEPT_LOGS, known.kept_logs)
-    if not known.survey.corrupt_garbage_bytes:
+    if not known.survey.corrupt:  # their garbage is unknown
         return None
     logs = count_of(len(known.survey.corrupt), "corrupt entry log")
     return Obstacle(
@@ -214,7 +275,7 @@ def _kept_obstacle(known: Circumstances) -> Obstacle | None:
     )
 
 
-def _collection_obstacle(policy: GcPolicy, state: DirectoryState, known: Circumstances) -> Obstacle | None:
+def _collection_obstacle(policy: GcPolicy, state: DirectoryState, known: Circumstances) -> _Setting | None:
     disk, sufficient_s = state.disk, _sufficient_interval_s(state, known)
     is_waiting = disk.is_full or (disk.pressure > 0 and known.has_deletions)
     if not (is_waiting and policy.is_interval_fixed):
@@ -222,12 +283,5 @@ def _collection_obstacle(policy: GcPolicy, state: DirectoryState, known: Circums
     if planner.collection_interval_s(policy, [disk], 0, 0) <= sufficient_s:
         return None
     cause = f"lets the bookie notice deleted ledgers only every {format_span(policy.interval_s * 1000)}"
-    return _setting(cause, gcWaitTime=sufficient_s // 2 * 1000)
-
-
-def _setting(effect: str, **values: object) -> Obstacle:
-    """Describe the obstacle of the first key, and the `values` that are sufficient."""
-    settings = {key: str(value) for key, value in values.items()}
-    assignments = ", ".join(f"{key}={value}" for key, value in settings.items())
-    text = f"{next(iter(settings))} {effect}; remove it or set {assignments}, and restart the bookie"
-    return Obstacle(ObstacleKind.SETTING, text, settings)
+    interval_s = sufficient_s // 2
+    return _Setting(cause, {"gcWaitTime": interval_s * 1000}, replace(policy, interval_s=interval_s))

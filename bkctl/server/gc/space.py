@@ -16,6 +16,7 @@ from bkctl.server.own_files import measure_files
 from bkctl.storage.index import ENTRY_LOG_METADATA_NAME, LEDGERS_NAME, LOCATIONS_NAME
 
 _UNFINISHED = ".compacting"
+_SAME_TIME_S = 60.0  # the compactions of several directories that start this close together count as one
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,8 +106,9 @@ def _use(reports: Sequence[DirectoryReport], disk: Disk, directories: Sequence[D
     dead = take(sum(survey.garbage_bytes for survey in surveys))
     live = take(sum(each.files.logs for each in here) - moved - retained - dead)
     garbage = dead + take(sum(each.files.unfinished for each in here))
-    due = [each.outlook for each in here if each.outlook.due_s is not None]
-    due_s = min((each.due_s for each in due if each.due_s is not None), default=None)
+    due = [(each.outlook.due_s, each.outlook.due_bytes) for each in here if each.outlook.due_s is not None]
+    due_s = min(due)[0] if due else None
+    due_bytes = sum(size_bytes for its_s, size_bytes in due if its_s <= (due_s or 0) + _SAME_TIME_S)
     return DiskUse(
         paths,
         disk.total_bytes,
@@ -120,7 +122,7 @@ def _use(reports: Sequence[DirectoryReport], disk: Disk, directories: Sequence[D
         other_bytes=unassigned,
         pressure=disk.pressure,
         is_examined=len(surveys) == len(here),
-        due_bytes=sum(each.due_bytes for each in due),
+        due_bytes=min(due_bytes, garbage),
         due_s=due_s,
         obstacle=next(filter(None, (each.outlook.obstacle for each in here)), None),
     )

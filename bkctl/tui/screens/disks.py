@@ -8,11 +8,13 @@ from rich.text import Text
 from textual.app import ComposeResult
 
 from bkctl.filters.values import ValueType
+from bkctl.monitoring.disk_use import DiskUse
 from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import Bookie, Directory, GcStatistics
 from bkctl.tui import numbers
 from bkctl.tui.actions import Selection
 from bkctl.tui.bookie_text import directory_state_text, scrub_text
+from bkctl.tui.disk_parts import draw_parts
 from bkctl.tui.disk_usage import OUT_OF_SERVICE, used_ratio
 from bkctl.tui.equivalents import Equivalent, ListCommand
 from bkctl.tui.frame import Frame, disk_bar
@@ -35,6 +37,16 @@ class Disk:
     @property
     def used(self) -> float | None:
         return used_ratio(self.directory)
+
+    @property
+    def use(self) -> DiskUse | None:
+        """What uses its file system, if the bookie reports that."""
+        return next((each for each in _gc(self.bookie).disks if self.directory.path in each.paths), None)
+
+    @property
+    def garbage_bytes(self) -> int | None:
+        use = self.use
+        return use.garbage_bytes if use and use.examined and self.directory.kind == "ledgers" else None
 
     @property
     def state(self) -> str:
@@ -78,13 +90,17 @@ _GC_LIST: ListCommand[Bookie] = ListCommand(
 
 
 class Disks(View):
-    """Shows a table of directories, a histogram of entry log usage, and a table of garbage collectors."""
+    """Shows the directories, what uses their disks, the usage of entry logs, and the garbage collectors."""
 
     HELP: ClassVar[str] = (
-        "The upper table lists directories, and the lower one garbage collection and scrubbing. Tab "
-        "switches between them, Enter opens the bookie, and a lists the actions on a directory."
+        "The upper table lists directories, and the lower one garbage collection and scrubbing. The box "
+        "between them shows what uses the chosen directory's disk. Tab switches between them, Enter opens "
+        "the bookie, and a lists the actions on a directory."
     )
     DEFAULT_CSS = """
+    Disks #disks { height: 3fr; }
+    Disks #gc { height: 2fr; }
+    Disks #space { height: 6; }
     Disks #usage { height: 5; display: none; }
     Disks.tall #usage { display: block; }
     """
@@ -117,6 +133,7 @@ class Disks(View):
             table.border_title = title
             table.add_class("box")
         yield disks
+        yield Panel("disk of the chosen directory", id="space")
         yield Panel("entry logs by live bytes", id="usage")
         yield collections
 
@@ -148,6 +165,21 @@ class Disks(View):
             for tenth, count in enumerate(_gc(bookie).usage_histogram[:10]):
                 totals[tenth] += count
         self.query_one("#usage", Panel).show(lambda w, h, p: _usage(totals, w, p), palette)
+        self._draw_space()
+
+    def on_row_table_moved(self) -> None:
+        self._draw_space()
+
+    def _draw_space(self) -> None:
+        if self.frame is not None:
+            self.query_one("#space", Panel).show(self._space_lines, self.frame.palette)
+
+    def _space_lines(self, width: int, height: int, palette: Palette) -> list[Text]:
+        if (disk := self.table.chosen) is None:
+            return []
+        if disk.state == "unknown" or disk.use is None:
+            return [Text("the bookie does not report what uses this disk", palette.muted)]
+        return draw_parts(disk.use, width, height, palette)
 
     def target_of(self, row: Disk | Bookie) -> Target:
         return "bookie", row.bookie.bookie_id if isinstance(row, Disk) else row.bookie_id
@@ -162,7 +194,11 @@ class Disks(View):
 
     def document(self, row: Disk | Bookie) -> Any:
         if isinstance(row, Disk):
-            return {"bookie_id": row.bookie.bookie_id, **to_document(row.directory)}
+            return {
+                "bookie_id": row.bookie.bookie_id,
+                **to_document(row.directory),
+                "disk": to_document(row.use),
+            }
         return {"bookie_id": row.bookie_id, **to_document(_gc(row)), "scrub": to_document(row.scrub)}
 
     def _lacks_bookies(self, table: RowTable[Bookie]) -> bool:
@@ -240,6 +276,10 @@ _DISK_COLUMNS: list[Column[Disk]] = [
     Column(
         "size", "SIZE", 8, lambda d: d.directory.total_bytes,
         lambda d, p, w: numbers.size(d.directory.total_bytes), right=True, rank=2, type=ValueType.SIZE,
+    ),
+    Column(
+        "garbage", "GARBAGE", 8, lambda d: d.garbage_bytes,
+        lambda d, p, w: numbers.size(d.garbage_bytes), right=True, rank=1, type=ValueType.SIZE,
     ),
     Column(
         "sync", "SYNC ms", 7, lambda d: d.directory.sync_ms,

@@ -128,7 +128,7 @@ def test_why_readonly_checks_the_directories_of_this_machine(bkctl: Bkctl, uri: 
     assert reasons["metadata"].startswith("it is not registered")
     (full,) = [row for row in rows if "ledger directory" in row["reason"]]
     assert "diskUsageThreshold is 1.0%" in full["reason"]
-    assert "bkctl gc run" in full["remedy"]
+    assert "delete ledgers" in full["remedy"]
 
 
 # -- expand ---------------------------------------------------------------------------------------

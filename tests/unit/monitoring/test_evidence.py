@@ -6,6 +6,7 @@ import pytest
 
 from bkctl.formats.scrub import PAUSED, ScrubStatus, UnrepairedEntries
 from bkctl.formats.service_info import ADMIN_GRPC
+from bkctl.monitoring.disk_use import DiskUse
 from bkctl.monitoring.evidence import Evidence, why_unknown
 from bkctl.monitoring.health_checks import find_problems
 from bkctl.monitoring.health_codes import EXPLANATIONS
@@ -31,7 +32,14 @@ FAILED = Reading().failed("no response", START_MS)
 FAST = BookieStatistics("admin", directories=(Directory("/l", sync_ms=1),))
 SICK = BookieStatistics(
     "admin",
-    gc=GcStatistics(paused=("x",), error="x", damaged_logs={"0": "x"}, retained_ledgers=1, kept_logs=("x",)),
+    gc=GcStatistics(
+        paused=("x",),
+        error="x",
+        damaged_logs={"0": "x"},
+        retained_ledgers=1,
+        kept_logs=("x",),
+        disks=(DiskUse(("/a",), 9, 1, pressure=1, obstacle="setting", obstacle_text="x"),),
+    ),
     directories=(
         *(Directory(f"/{state}", state=state) for state in ("ro", "failed", "offline", "restoring")),
         Directory("/a", total_bytes=100, free_bytes=1, sync_ms=900, stuck=True, corruption_incidents=9),

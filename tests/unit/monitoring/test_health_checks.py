@@ -11,6 +11,7 @@ from bkctl.cli.app import BkctlGroup, root_command
 from bkctl.cli.shell_names import BKCTL_EQUIVALENTS
 from bkctl.errors import BadInputError, ConnectionFault
 from bkctl.monitoring import health_checks as problems_module
+from bkctl.monitoring.disk_use import DiskUse
 from bkctl.monitoring.health_checks import (
     COPIED_PER_MS_MIN,
     DISABLED_GRACE_MS,
@@ -42,6 +43,11 @@ from bkctl.monitoring.snapshot import (
 from bkctl.security.certificate import DAY_MS
 from tests.unit.monitoring.fake_source import GIB, START_MS, TIB
 from tests.unit.monitoring.snapshots import ONE, TWO, bookie, snapshot, told
+
+
+def with_obstacle(kind: str, pressure: float) -> Snapshot:
+    disk = DiskUse(("/l",), 100, 15, pressure=pressure, obstacle=kind, obstacle_text="the remedy")
+    return snapshot(told(gc=GcStatistics(disks=(disk,))))
 
 
 def replication(**changes: object) -> Reading[Replication]:
@@ -91,6 +97,7 @@ CROWDED = replace(WAITING, obstacle="no writable bookie is left")
             ONE,
         ),
         (lambda: snapshot(told(gc=GcStatistics(error="disk error"))), "GC_FAILED", WARNING, ONE),
+        (lambda: with_obstacle("of a later release", 0.1), "GC_BLOCKED", WARNING, ONE),
         (lambda: snapshot(told(gc=GcStatistics(paused=("minor: asked to",)))), "GC_PAUSED", WARNING, ONE),
         (lambda: snapshot(replication=replication(auditor=None)), "AUDITOR_MISSING", WARNING, ""),
         (
@@ -257,6 +264,13 @@ def test_all_certificates_and_the_internal_client_are_checked() -> None:
         ("INTERNAL_CLIENT_REJECTED", WARNING, ONE),
         ("CERTIFICATE_UNUSABLE", WARNING, ONE),
     ]
+
+
+@pytest.mark.parametrize(("kind", "pressure"), [("setting", 0), ("paused", 0.5), ("kept logs", 0.5)])
+def test_an_obstacle_is_not_reported_while_there_is_space_or_if_it_has_its_own_code(
+    kind: str, pressure: float
+) -> None:
+    assert found(with_obstacle(kind, pressure)) == []
 
 
 def test_markers_wait_while_replication_is_disabled() -> None:

@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 
 from bkctl.formats.availability import Availability, Group
 from bkctl.formats.scrub import SCRUBBING, ScrubStatus
+from bkctl.monitoring.disk_use import DiskUse
 from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.recording import Recorder
 from bkctl.monitoring.settings import PollerSettings
@@ -165,7 +166,12 @@ def _play(source: StorySource, number: int) -> None:
                 else Operations(0.0, 0.0),
                 read=Operations(reads, reads * 1024, 0.0, 0.3, 1.2 + reads / 300 + jitter / 3),
                 scrub=_scrub(which, number),
-                gc=replace(told.gc, phase=phase, compaction="minor" if phase == "compacting" else None),
+                gc=replace(
+                    told.gc,
+                    phase=phase,
+                    compaction="minor" if phase == "compacting" else None,
+                    disks=tuple(map(_use_of, source.told[identity].directories)),
+                ),
             )
     if number == FILLS_AT:
         _fill_disk(source)
@@ -210,6 +216,22 @@ def _scrub(which: int, number: int) -> ScrubStatus:
 
 def _last_entry(ledger_id: int, number: int) -> int:
     return 7 * ledger_id + TOPICS[ledger_id][2] * (number + 450)
+
+
+def _use_of(directory: Directory) -> DiskUse:
+    total, free = directory.total_bytes or 0, directory.free_bytes or 0
+    disk, used = DiskUse((directory.path,), total, free), total - free
+    if directory.kind == "journal":
+        return replace(disk, journal_bytes=12 * GIB, other_bytes=used - 12 * GIB)
+    return replace(
+        disk,
+        live_bytes=used - 150 * GIB,
+        garbage_bytes=96 * GIB,
+        index_bytes=3 * GIB,
+        other_bytes=51 * GIB,
+        due_bytes=71 * GIB,
+        due_in_ms=0 if free < total * 0.19 else 46_400_000,
+    )
 
 
 def _fill_disk(source: FakeSource) -> None:

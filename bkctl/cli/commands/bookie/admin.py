@@ -157,6 +157,7 @@ async def describe_running_bookie(store: "MetadataStore", bookie_id: BookieId) -
     Apache bookies have an HTTP API instead, which reports only whether they accept adds.
     """
     from bkctl.admin.rpc.client import connect
+    from bkctl.monitoring.disk_use import decode_disks
 
     try:
         async with await connect(store.registration, bookie_id) as admin:
@@ -179,6 +180,7 @@ async def describe_running_bookie(store: "MetadataStore", bookie_id: BookieId) -
             "rss_bytes": stats.rss_bytes,
             "gc_phase": stats.gc.phase,
             "directories": [_directory(directory) for directory in description.directories],
+            "disks": [asdict(disk) for disk in decode_disks(stats.gc)],
             "settings": [
                 {"key": setting.key, "value": setting.value, "origin": setting.origin}
                 for setting in description.settings

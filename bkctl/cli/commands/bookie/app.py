@@ -330,7 +330,8 @@ def show(bookie_id: Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie
     """Show one bookie: `bkctl bookie show b1:3181 -o json`.
 
     State, endpoints and cookie come from the metadata store, and disk space from the bookie. A bookie of
-    bkctl also reports its mode, its directories, and its settings with the place where each was set.
+    bkctl also reports its mode, its directories, what uses each disk, and its settings with the place where
+    each was set.
     """
     row = run(_show(metadata_uri(), bookie_id))
     columns = [

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from bkctl.cli.description import Description, Highlighted, Line
 from bkctl.cli.render import Row
+from bkctl.cli.shared.disk_lines import disk_fields
 from bkctl.runtime.text import format_bytes, format_span
 
 _STATES = {"rw": "writable", "ro": "read-only", "lost": "lost (not registered)"}
@@ -29,6 +30,7 @@ def describe_bookie(row: Row) -> Description:
                 (f"{kind} dirs", list(_directory_lines(kind, admin, cookie)))
                 for kind in ("journal", "ledger", "index")
             ),
+            *disk_fields(admin),
             ("properties", [f"{key}={value}" for key, value in (row.get("properties") or {}).items()]),
             ("cookie", None if cookie else "none"),
             ("admin error", admin.get("error")),
@@ -63,7 +65,7 @@ def _directory_lines(kind: str, admin: Row, cookie: Row) -> Iterator[Line]:
         if directory["kind"] != kind:
             continue
         yield directory["path"]
-        if space := _space_text(directory):
+        if not admin.get("disks") and (space := _space_text(directory)):
             yield f"  {space}"
         if directory["error"]:
             yield Highlighted(f"  error: {directory['error']}", {"error:": "red"})

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from bkctl.admin.v1 import admin_pb2 as pb
     from bkctl.config.bookie import BookieSettings
     from bkctl.metadata.store import MetadataStore
+    from bkctl.monitoring.disk_use import DiskUse
 
 _COLUMNS = [
     Column("bookie_id"),
@@ -98,6 +99,7 @@ async def _reported_reasons(store: "MetadataStore", bookie_id: BookieId) -> list
     """Return the reasons that the bookie reports, or None if it has no admin service."""
     from bkctl.admin.rpc.client import connect
     from bkctl.formats.service_info import ADMIN_GRPC
+    from bkctl.monitoring.disk_use import decode_disks
     from bkctl.server.read_only_remedies import remedy
 
     info = await store.registration.service_info(bookie_id)
@@ -105,19 +107,28 @@ async def _reported_reasons(store: "MetadataStore", bookie_id: BookieId) -> list
         return None
     async with await connect(store.registration, bookie_id) as admin:
         mode: pb.Mode = (await admin.describe()).mode
-    return [_row(reason, remedy(reason), "bookie") for reason in mode.read_only_reasons]
+        disks = decode_disks(await admin.gc_status()) if mode.state == mode.READ_ONLY else ()
+    return [
+        _row(reason, remedy(reason, _obstacle(reason, disks)), "bookie") for reason in mode.read_only_reasons
+    ]
+
+
+def _obstacle(reason: str, disks: "Sequence[DiskUse]") -> str:
+    """Return what keeps space from returning on the disk of the directory that `reason` names, or ""."""
+    named = (disk for disk in disks if any(f" {path} " in f"{reason} " for path in disk.paths))
+    return next((disk.obstacle_text for disk in named if disk.obstacle_text), "")
 
 
 async def _guessed(uri: str, bookie_id: BookieId) -> list[dict[str, Any]]:
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.server.read_only_remedies import remedy
 
     async with await BookKeeper.connect(uri) as client:
         total, free = await client.pool.channel(bookie_id).bookie_info()
     usage = 1 - free / total if total else 1.0
     if usage > _JAVA_DISK_FULL:
         reason = f"its ledger directories are full: {usage:.1%} used of all together"
-        return [_row(reason, remedy(reason), "disk space")]
+        advice = f"delete ledgers and run 'bkctl gc run {bookie_id}', remove foreign files, or grow the disk"
+        return [_row(reason, advice, "disk space")]
     return [
         _row(
             f"it gives no reason; its ledger directories are {usage:.1%} full, all together",

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from bkctl.cli.commands.gc.space import describe_result, show_status
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.description import emit_status
@@ -54,8 +55,15 @@ _COLUMNS = [
     Column("damaged_logs", wide=True),
     Column("retained_ledgers", wide=True),
     Column("skipped", wide=True),
+    Column("next_run", wide=True),
+    Column("disks", wide=True, text=lambda disks: " ".join(",".join(disk["paths"]) for disk in disks)),
 ]
-_RUN_COLUMNS = [Column("bookie_id"), Column("started"), *(c for c in _COLUMNS if c.key != "bookie_id")]
+_RUN_COLUMNS = [
+    Column("bookie_id"),
+    Column("started"),
+    *(c for c in _COLUMNS if c.key != "bookie_id"),
+    Column("freed_bytes", wide=True, text=format_bytes),
+]
 
 
 @Traits(watch=True, columns=lambda: _COLUMNS)
@@ -64,10 +72,14 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
 
     `bkctl gc status b1:3181 -o json`
 
-    Counters start at 0 when a bookie starts. Apache BookKeeper bookies report fewer fields.
+    Each disk is divided into live entries, garbage, replicas that have moved to other bookies, retained
+    ledgers, journal, index and other files. The command shows when the garbage will be freed, or what blocks
+    it. A deleted ledger counts as live until the next collection.
+
+    Counters start at 0 when a bookie starts. Apache BookKeeper bookies report fewer fields, and no disks.
     """
     answers = for_each_bookie(metadata_uri(), bookies, conf, _status, everyone=True)
-    emit_status("GcStatusList", answers.rows, _COLUMNS)
+    show_status(answers.rows, _COLUMNS)
     answers.finish()
 
 
@@ -83,7 +95,7 @@ def run(
         typer.Option("--force", help="Compact now, even if no compaction is due. 'gc pause' still applies."),
     ] = False,
     wait: Annotated[
-        bool, typer.Option("--wait", help="Wait until the garbage collection has finished.")
+        bool, typer.Option("--wait", help="Wait until it has finished, and report what it freed.")
     ] = False,
 ) -> None:
     """Start a garbage collection now.
@@ -91,10 +103,13 @@ def run(
     `bkctl gc run b1:3181`
     `bkctl gc run --all --major --wait`
 
-    The bookie deletes ledgers that are no longer in the metadata store and entry logs without live entries,
-    and compacts if a compaction is due. --minor, --major and --force compact immediately, even on a full
-    disk, as far as the copied entries fit. If a garbage collection is already running, no second one starts,
-    but with --wait a requested compaction follows it.
+    A bookie frees space by itself, and does so earlier and faster as a disk fills. This command saves the
+    wait: the bookie deletes the ledgers that are no longer in the metadata store, the replicas that have
+    moved to other bookies, and the entry logs without live entries. Those deletions cannot be undone.
+
+    --minor, --major and --force also compact immediately, even on a full disk, as far as the copied entries
+    fit. While another requested collection is running, no second one starts, but with --wait it follows.
+    Without these options, --wait does not wait for a compaction that was already running.
 
     The exit code is 9 if a requested compaction is skipped in whole or in part. Only --wait can report a lack
     of space.
@@ -103,8 +118,8 @@ def run(
     async def call(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
         with progress("garbage collection", None) if wait else nullcontext() as show:
             on_wait: gc.OnWait | None = (lambda state: show(0, _progress_text(state))) if show else None
-            started, state = await gc.run_gc(store, bookie_id, on_wait, minor=minor, major=major, force=force)
-        return {"started": started} | status_row(state)
+            done = await gc.run_gc(store, bookie_id, on_wait, minor=minor, major=major, force=force)
+        return {"started": done.started} | status_row(done.status) | {"freed_bytes": done.freed_bytes}
 
     uri = metadata_uri_to_change(stored=False)
     change = f"starts garbage collection{' with compaction' * (minor or major or force)} on"
@@ -112,6 +127,9 @@ def run(
     emit_status("GcRunList", answers.rows, _RUN_COLUMNS)
     if not wait:
         note("to follow it: bkctl gc status")
+    for row in answers.rows:
+        for sentence in describe_result(row, compacted=major or force):
+            note(sentence)
     skipped = [row for row in answers.rows if row.get("skipped")]
     for row in skipped:
         note(f"{row['bookie_id']} skipped a compaction: {row['skipped']}")
@@ -134,7 +152,8 @@ def pause(
     `bkctl gc pause --all --major`
 
     A running compaction stops soon, without data loss. Without --minor or --major, both kinds are paused.
-    Deleted ledgers and entry logs without live entries are still removed.
+    Deleted ledgers and entry logs without live entries are still removed. The pause holds even if the disk
+    fills up.
     """
     _change(bookies, conf, all_bookies, minor, major, paused=True)
 
@@ -151,7 +170,7 @@ def resume(
 
     `bkctl gc resume b1:3181`
 
-    A directory on a full disk is still compacted only on request; see `gc run`.
+    If isForceGCAllowWhenNoSpace=false, a disk that is almost full is still compacted only by `gc run`.
     """
     _change(bookies, conf, all_bookies, minor, major, paused=False)
 

@@ -105,6 +105,18 @@ _ROWS: dict[str, tuple[_Panel, ...]] = {
             "Garbage collection frees the difference.",
         ),
         _Panel(
+            "Disk use",
+            "bytes",
+            (('sum by (part) (bkctl_disk_bytes{instance=~"$instance"})', "{{part}}"),),
+            "What uses the disks of bkctl's bookies. A deleted ledger is live until the next collection.",
+        ),
+        _Panel(
+            "Disk pressure",
+            "percentunit",
+            (('bkctl_disk_pressure{instance=~"$instance"}', "{{instance}} {{paths}}"),),
+            "Above 0, a bookie frees space ahead of its schedule. At 100 %, the disk is nearly full.",
+        ),
+        _Panel(
             "Space freed",
             "Bps",
             (

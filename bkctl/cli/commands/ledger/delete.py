@@ -61,9 +61,9 @@ def delete(
     `bkctl ledger delete 42 43 --confirm 2`
     `bkctl ledger delete 42 --undo-file 42.undo`
 
-    Bookies delete the entries at their next garbage collection. Until then, 'bkctl undo' can restore a
-    ledger; with --undo-file, it can do so on another machine or as another user. To remove old records of a
-    stream, use 'bkctl log truncate' instead.
+    Bookies delete the entries at their next garbage collection, within seconds if a disk is filling up. Until
+    then, 'bkctl undo' can restore a ledger; with --undo-file, it can do so on another machine or as another
+    user. To remove old records of a stream, use 'bkctl log truncate' instead.
 
     Exit code 9: some ledgers could not be deleted.
     """

@@ -161,9 +161,10 @@ def apply(
     reverts nothing else. To revert an undo or an earlier run, use its name.
 
     A deleted ledger can be restored while each of its entries is still on a bookie; bookies delete the
-    entries at their next garbage collection. If the ledger was not closed, all bookies of its last segment
-    must still have their entries. Nodes that were changed later stay as they are, and the recovery or close
-    of a ledger is never undone. If the command is interrupted, run it again to resume.
+    entries at their next garbage collection, within seconds if a disk is filling up. If the ledger was not
+    closed, all bookies of its last segment must still have their entries. Nodes that were changed later stay
+    as they are, and the recovery or close of a ledger is never undone. If the command is interrupted, run it
+    again to resume.
 
     A restored ledger that lacks replicas is marked as under-replicated. A deleted or truncated stream is
     restored together with its ledgers, or not at all.

@@ -163,6 +163,15 @@ groups:
         annotations:
           summary: The disk of {{ $labels.path }} of {{ $labels.instance }} keeps needing repairs. Replace it.
           next: bkctl explain DISK_UNRELIABLE
+      - alert: BookieGarbageBlocked
+        expr: >-
+          bkctl_gc_obstacle == 1
+          and on (job, instance, paths) bkctl_disk_pressure > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.paths }} of {{ $labels.instance }} is filling up, and its garbage is not freed: {{ $labels.kind }}."
+          next: bkctl gc status
       - alert: BookieEntryLogsKept
         expr: bkctl_gc_directories_with_kept_logs > 0
         for: 6h

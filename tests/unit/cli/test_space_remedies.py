@@ -1,0 +1,408 @@
+"""Each problem about space arises on a real bookie, and ends when its printed remedy is carried out."""
+
+import errno
+import inspect
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from bkctl.formats.space_obstacles import SUSPENSION_KEY, ObstacleKind
+from bkctl.monitoring.health_codes import EXPLANATIONS
+from bkctl.server.gc import outlook, policy
+from bkctl.server.read_only_remedies import SPACE_REMEDIES
+from tests.support.polling import eventually
+from tests.support.small_disks import MIB
+from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.filling_bookie import (
+    DISK_BYTES,
+    ENTRY_BYTES,
+    FULL,
+    OTHER,
+    UNDER_PRESSURE,
+    FillingBookie,
+    filling_bookie,
+)
+from tests.unit.cli.results import items
+from tests.unit.server.gc_world import ME
+from tools.pages.health_codes import SECTIONS
+
+SET, REMOVE = "or set", "remove th"
+RESTART = "restart the bookie"
+LONGEST_WAIT_S = 1800  # the longest interval that is suggested
+
+
+@dataclass(frozen=True)
+class Case:
+    """`cause` produces the health `code`, whose remedy contains the `steps` in this order.
+
+    Attributes:
+        settings: The configuration file.
+        obstacle: The kind that the bookie reports.
+        reason: Words of a reason for read-only mode. If given, the remedy is that of `why-readonly`.
+        frees: Whether the garbage and the moved replicas are gone afterwards.
+    """
+
+    code: str
+    cause: Callable[[FillingBookie, Mapping[str, str]], None]
+    steps: tuple[str, ...]
+    settings: Mapping[str, str] = field(default_factory=dict)
+    obstacle: ObstacleKind | None = None
+    reason: str = ""
+    frees: bool = False
+
+
+# -- causes ------------------------------------------------------------------------------------------
+
+
+def garbage_at(usage: float, *, is_collected: bool = True, command: str = ""):
+    def cause(b: FillingBookie, settings: Mapping[str, str]) -> None:
+        b.start(settings)
+        b.write_log()
+        b.restart()
+        assert not command or b.run(command).code == 0
+        b.delete_ledger()
+        if is_collected:
+            b.collect()
+        b.fill(usage)
+
+    return cause
+
+
+def filled(usage: float, name: str = "ledgers", **overrides: str):
+    def cause(b: FillingBookie, settings: Mapping[str, str]) -> None:
+        b.start(settings, **{key: value.format(b.root) for key, value in overrides.items()})
+        b.write(500)
+        b.flush()
+        b.fill(usage, name)
+
+    return cause
+
+
+def above_the_low_water_mark(b: FillingBookie, settings: Mapping[str, str]) -> None:
+    filled(FULL)(b, settings)
+    b.fill(0.8)
+
+
+def without_space_to_copy(b: FillingBookie, settings: Mapping[str, str]) -> None:
+    garbage_at(1 - 0.5 * MIB / DISK_BYTES)(b, settings)
+
+
+def with_a_full_index(b: FillingBookie, settings: Mapping[str, str]) -> None:
+    b.start(settings, indexDirectories=str(b.root / "second"))
+    b.write_log()
+    b.fill(FULL, "second")
+    b.delete_ledger()
+    b.restart()
+    b.collect()
+    b.volumes["ledgers"].fill_to(UNDER_PRESSURE)
+    b.await_disk_check()
+
+
+def moved(*, is_confirmed: bool):
+    def cause(b: FillingBookie, settings: Mapping[str, str]) -> None:
+        b.start(settings)
+        b.start_other()
+        b.move_ledger()
+        if not is_confirmed:
+            b.stop(OTHER)
+        b.collect()
+        b.fill(UNDER_PRESSURE)
+
+    return cause
+
+
+def with_undeletable_logs(b: FillingBookie, settings: Mapping[str, str]) -> None:
+    b.start(settings)
+    b.write(10)
+    b.flush()
+    b.delete_ledger()
+    for name in ("discard", "unlink"):
+        patch.object(b.fs, name, side_effect=PermissionError(errno.EPERM, "Operation not permitted")).start()
+    b.stack.callback(patch.stopall)
+    b.collect()
+
+
+def with_a_ledger_that_the_index_lacks(b: FillingBookie, settings: Mapping[str, str]) -> None:
+    b.start(settings)
+    b.write_log()
+    b.restart()
+    b.on_loop(lambda: b.bookie.server.storage.directories[0].delete_ledger(b.ledger_ids[0]))
+    b.delete_ledger()
+    b.restart()
+    b.collect("--major")
+
+
+def with_a_corrupt_log(b: FillingBookie, settings: Mapping[str, str]) -> None:
+    b.start(settings)
+    b.start_other()
+    b.write_log((ME, OTHER))
+    b.stop()
+    with (b.root / "ledgers/current/0.log").open("r+b") as file:
+        file.seek(10 * ENTRY_BYTES)
+        file.write(b"\xee" * 2 * ENTRY_BYTES)
+    b.restart()
+    b.delete_ledger()
+    b.stop(OTHER)  # or the repair would follow at once
+    b.collect("--major")
+
+
+def rejected_writes(name: str, number: int = errno.ENOSPC):
+    def cause(b: FillingBookie, settings: Mapping[str, str]) -> None:
+        b.start(settings, flushInterval="100")
+        b.reject_writes(b.volumes[name], number)
+        b.write(1)
+
+    return cause
+
+
+# -- remedies ----------------------------------------------------------------------------------------
+
+
+def assignments_in(text: str) -> list[str]:
+    return re.findall(rf"{RESTART}:((?: \w+=\S+)+)", text)[0].split()
+
+
+def set_values(b: FillingBookie, text: str) -> None:
+    assignments = " ".join(assignments_in(text))
+    result = b.run(f"bookie config set {assignments} -c {b.conf} --yes")
+    assert result.code == 0, result
+
+
+def remove_settings(b: FillingBookie, text: str) -> None:
+    keys = [each.partition("=")[0] for each in assignments_in(text)]
+    if "any other compactionRate* and isThrottleByBytes" in text:
+        keys += [r"compactionRate\w*", "isThrottleByBytes"]
+    b.conf.write_text(re.sub(rf"(?m)^({'|'.join(keys)})=.*\n", "", b.conf.read_text()))
+
+
+def remove_foreign_files(b: FillingBookie, _text: str) -> None:
+    b.volume.foreign_bytes = 0
+
+
+def grow_the_disk(b: FillingBookie, _text: str) -> None:
+    b.volume.total_bytes *= 2
+
+
+def rebuild_indexes(b: FillingBookie, text: str) -> None:
+    b.stop()
+    for command in re.findall(r"`bkctl (index rebuild \w+)`", text):
+        result = b.run(f"{command} -c {b.conf} --yes")
+        assert result.code == 0, result
+    b.restart()
+
+
+STEPS: dict[str, Callable[[FillingBookie, str], object]] = {
+    SET: set_values,
+    REMOVE: remove_settings,
+    RESTART: lambda b, _: b.restart(),
+    "delete ledgers": lambda b, _: b.delete_ledger(),
+    "remove foreign files": remove_foreign_files,
+    "raise the quota": remove_foreign_files,  # which is how `reject_writes` ends
+    "grow the disk": grow_the_disk,
+    "start those bookies": lambda b, _: b.start_other(),
+    "other bookies": lambda b, _: b.start_other(),
+    "removed its cause": lambda *_: patch.stopall(),
+    "stop the bookie": rebuild_indexes,
+}
+
+
+def carry_out(b: FillingBookie, step: str, text: str) -> None:
+    assert step in text.lower(), text
+    if step.startswith("bkctl "):
+        assert b.run(f"{step.removeprefix('bkctl ')} {ME}{' --wait' * ('scrub' in step)}").code == 0
+    else:
+        STEPS[step](b, text)
+
+
+# -- cases -------------------------------------------------------------------------------------------
+
+_PULSAR = {
+    "majorCompactionThreshold": "0.5", "majorCompactionInterval": "86400", "gcWaitTime": "900000",
+    "minorCompactionThreshold": "0.2", "minorCompactionInterval": "3600", "compactionRate": "1000",
+    "isThrottleByBytes": "false", "compactionRateByEntries": "1",
+}  # fmt: skip
+_BLOCKING = [
+    (garbage_at(UNDER_PRESSURE), {"compactionRate": "1"}),
+    (garbage_at(UNDER_PRESSURE), {"compactionRateByEntries": "1", "compactionRate": "1"}),
+    (garbage_at(UNDER_PRESSURE), {"compactionRateByBytes": "1", "isThrottleByBytes": "true"}),
+    (garbage_at(UNDER_PRESSURE), {"majorCompactionThreshold": "0.5"}),
+    (garbage_at(UNDER_PRESSURE), _PULSAR),
+    (garbage_at(UNDER_PRESSURE), {"majorCompactionInterval": "86400"}),
+    (garbage_at(UNDER_PRESSURE), {"majorCompactionInterval": "-1", "majorCompactionThreshold": "-1"}),
+    (garbage_at(UNDER_PRESSURE), {"majorCompactionMaxTimeMillis": "1000"}),
+    (garbage_at(FULL), {"minUsableSizeForEntryLogCreation": str(DISK_BYTES)}),
+    (garbage_at(FULL, is_collected=False), {"gcWaitTime": "3000000"}),
+    (moved(is_confirmed=True), {"gcOverreplicatedLedgerWaitTime": "0"}),
+    (garbage_at(UNDER_PRESSURE), {SUSPENSION_KEY: "false"}),
+]
+_FREEING = ("delete ledgers", "remove foreign files", "grow the disk")
+CASES = [
+    *(
+        Case(
+            "GC_PAUSED" if SUSPENSION_KEY in settings else "GC_BLOCKED",
+            cause,
+            (step, RESTART),
+            settings,
+            ObstacleKind.SETTING,
+            frees=True,
+        )
+        for cause, settings in _BLOCKING
+        for step in (SET, REMOVE)
+    ),
+    *(
+        Case("GC_BLOCKED", without_space_to_copy, (step,), obstacle=ObstacleKind.NO_SPACE)
+        for step in _FREEING
+    ),
+    Case(
+        "GC_PAUSED", with_a_full_index, ("remove foreign files",), obstacle=ObstacleKind.NO_SPACE, frees=True
+    ),
+    Case(
+        "GC_BLOCKED",
+        moved(is_confirmed=False),
+        ("start those bookies", "bkctl gc run"),
+        obstacle=ObstacleKind.UNVERIFIED_REPLICAS,
+        frees=True,
+    ),
+    Case(
+        "GC_PAUSED",
+        garbage_at(UNDER_PRESSURE, command=f"gc pause {ME}"),
+        ("bkctl gc resume",),
+        obstacle=ObstacleKind.PAUSED,
+        frees=True,
+    ),
+    Case(
+        "GC_FAILED",
+        with_undeletable_logs,
+        ("removed its cause", "bkctl gc run"),
+        obstacle=ObstacleKind.ERROR,
+        frees=True,
+    ),
+    Case(
+        "ENTRY_LOGS_KEPT",
+        with_a_ledger_that_the_index_lacks,
+        ("stop the bookie",),
+        obstacle=ObstacleKind.KEPT_LOGS,
+    ),
+    Case(
+        "ENTRY_LOG_DAMAGED",
+        with_a_corrupt_log,
+        ("other bookies", "bkctl scrub start"),
+        obstacle=ObstacleKind.CORRUPT_LOGS,
+        frees=True,
+    ),
+    *(Case("DISK_NEARLY_FULL", filled(0.901), (step,)) for step in _FREEING[:2]),
+    # The reserve is reached far below diskUsageWarnThreshold.
+    Case(
+        "DISK_NEARLY_FULL",
+        filled(0.7, **{"bkctl.ledgerReserveBytes": str(32 * MIB)}),
+        ("remove foreign files",),
+    ),
+    Case(
+        "DISK_NEARLY_FULL",
+        filled(0.7, **{"bkctl.ledgerReserveBytes": str(32 * MIB), "bkctl.sharedDisk": "true"}),
+        ("remove foreign files",),
+    ),
+    *(Case("DIRECTORY_FULL", filled(0.951), (step,)) for step in _FREEING),
+    Case("DIR_SKEW", filled(0.75, ledgerDirectories="{0}/ledgers,{0}/second"), ("remove foreign files",)),
+    *(Case("BOOKIE_READONLY", filled(0.951), (step,), reason="full") for step in _FREEING),
+    Case(
+        "BOOKIE_READONLY",
+        garbage_at(0.951),
+        (SET, RESTART),
+        {SUSPENSION_KEY: "false"},
+        ObstacleKind.SETTING,
+        "full",
+        frees=True,
+    ),
+    Case(
+        "BOOKIE_READONLY",
+        above_the_low_water_mark,
+        ("remove foreign files",),
+        {"diskUsageLwmThreshold": "0.7"},
+        reason="diskUsageLwmThreshold",
+    ),
+    Case("BOOKIE_READONLY", filled(0.999, "journal"), ("remove foreign files",), reason="journal directory"),
+    Case(
+        "BOOKIE_READONLY",
+        rejected_writes("journal"),
+        ("remove foreign files",),
+        reason="no room for the journal",
+    ),
+    Case("BOOKIE_READONLY", rejected_writes("ledgers"), ("remove foreign files",), reason="No space left"),
+    Case(
+        "BOOKIE_READONLY",
+        rejected_writes("ledgers", errno.EDQUOT),
+        ("raise the quota",),
+        reason="quota exceeded",
+    ),
+]
+
+
+def printed_remedy(b: FillingBookie, case: Case) -> str:
+    problem = eventually(lambda: b.problems().get(case.code), case.code)
+    if case.reason:
+        rows = items(b.run(f"bookie why-readonly {ME} -o json"))
+        return str(next(row["remedy"] for row in rows if case.reason in row["reason"]))
+    if case.code == "DISK_NEARLY_FULL":
+        assert "BOOKIE_READONLY" not in b.problems()
+    if case.obstacle is ObstacleKind.SETTING:
+        assert {"GC_BLOCKED", "GC_PAUSED"} & b.problems().keys() == {case.code}
+        assert next(iter(case.settings)) in problem["text"]
+    shown = [disk["obstacle_text"] or "" for disk in items(b.run(f"gc status {ME} -o json"))[0]["disks"]]
+    in_status = shown if problem["next"].startswith("bkctl gc status") else []
+    return " ".join([problem["text"], problem["next"], *in_status, EXPLANATIONS[case.code].meaning])
+
+
+def is_freed(b: FillingBookie) -> bool:
+    if b.status.phase == "compacting":
+        b.bookie.skip_time(5)  # a suggested rate makes it pause
+    return b.disk.garbage_bytes + b.disk.moved_bytes == 0
+
+
+def name_of(case: Case) -> str:
+    return "-".join([case.code, *[*case.settings][:1], case.reason or case.obstacle or "", case.steps[0]])
+
+
+def tier_of(case: Case) -> list[pytest.MarkDecorator]:
+    """Run one case by default, and in CI the first one of each problem, because each starts bookies."""
+    first = next(
+        c for c in CASES if (c.code, c.obstacle, c.reason) == (case.code, case.obstacle, case.reason)
+    )
+    return [] if case is CASES[0] else [pytest.mark.system if case is first else pytest.mark.long]
+
+
+@pytest.mark.parametrize("case", [pytest.param(c, id=name_of(c), marks=tier_of(c)) for c in CASES])
+def test_the_printed_remedy_ends_the_problem(bkctl: Bkctl, uri: str, tmp_path: Path, case: Case) -> None:
+    with filling_bookie(bkctl, uri, tmp_path) as b:
+        case.cause(b, case.settings)
+        text = printed_remedy(b, case)
+        assert (b.disk.obstacle and b.disk.obstacle.kind) == case.obstacle
+
+        for step in case.steps:
+            carry_out(b, step, text)
+        b.await_disk_check()
+        if RESTART in case.steps:  # before time passes, in which even the old settings would free the space
+            assert b.run(f"gc run {ME}").code == 0
+            eventually(lambda: b.disk.is_examined and not b.disk.obstacle, "the end of the obstacle")
+        runs = b.status.counters.runs
+        b.bookie.skip_time(LONGEST_WAIT_S + 1)
+        eventually(lambda: b.status.counters.runs > runs and b.disk.is_examined, "a collection")
+
+        if case.frees:
+            eventually(lambda: is_freed(b), "the space")
+        eventually(lambda: case.code not in b.problems(), f"the end of {case.code}")
+        eventually(lambda: b.disk.obstacle is None, "the end of the obstacle")
+
+
+def test_every_problem_about_space_has_a_case() -> None:
+    codes = {code for codes in SECTIONS["Disk space"].values() for code in codes}
+    assert codes <= {case.code for case in CASES}
+    assert set(ObstacleKind) <= {case.obstacle for case in CASES}
+    assert SPACE_REMEDIES.keys() <= {case.reason for case in CASES}
+    keys = re.findall(r'[{\[]"([a-z]+[A-Z]\w+)"', inspect.getsource(outlook))
+    keys += re.findall(r'CompactionRate\("(\w+)"', inspect.getsource(policy))
+    assert {*keys, SUSPENSION_KEY} <= {key for case in CASES for key in case.settings}
