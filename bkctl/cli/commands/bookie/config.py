@@ -186,7 +186,7 @@ def set_(
     pairs: Annotated[list[str], typer.Argument(metavar="KEY=VALUE...", help="New values.")],
     conf: ConfFile = None,
 ) -> None:
-    """Change settings in a file: `bkctl bookie config set gcWaitTime=300000 -c bk_server.conf`.
+    """Change settings in a file: `bkctl bookie config set diskCheckInterval=5000 -c bk_server.conf`.
 
     Comments and other lines stay as they are. The file is not changed if a bookie could no longer read it.
     The bookie applies the new values at its next start.
