@@ -165,9 +165,9 @@ class GarbageCollector:
             self._has_deletions or not self._has_searched
         )
         rates = (
-            planner.add_rate_max(self.policy, state.disk)
+            planner.add_rate_max(self.policy, state.disk, is_freeing=worker.is_freeing)
             for worker in self._online_workers
-            if (state := worker.state) and (expects_deletions or worker.is_freeing)
+            if (state := worker.state) and state.disk.pressure and (expects_deletions or worker.is_freeing)
         )
         return min(rates, default=math.inf) * len(self._workers)
 

@@ -49,6 +49,7 @@ _MARGIN_BYTES_MIN = 1 << 20
 _YIELD_S_MAX = 2.0
 
 _ADD_HORIZON_S_MIN = 1.0
+_ADD_RATE_MAX = 2e9  # a higher limit would have no effect
 _COPIED_BYTES_PER_S = 100e6  # a cautious estimate for an unthrottled compaction
 
 
@@ -300,12 +301,16 @@ def pause_after_s(policy: GcPolicy, disk: Disk, copied: Copied, took_s: float, *
     return min(took_s * (1 / _between(_TIME_SHARE, disk.pressure) - 1), _YIELD_S_MAX)
 
 
-def add_rate_max(policy: GcPolicy, disk: Disk) -> float:
-    """Return the bytes per second that adds may take from a disk whose garbage is still being freed.
+def add_rate_max(policy: GcPolicy, disk: Disk, *, is_freeing: bool) -> float:
+    """Return the bytes per second that adds may take from a disk whose space is expected to return.
 
-    The rate is in proportion to the headroom, so it settles at the rate at which space returns.
+    The rate is in proportion to the headroom, so it settles at the rate at which space returns. Its minimum
+    is higher unless the bookie `is_freeing` space right now, so that a disk that really fills up soon
+    becomes read-only, and its writers move on.
     """
-    if disk.is_full or disk.pressure < 1 or policy.rate is not None:  # a fixed rate may never catch up
+    if disk.is_full or not disk.pressure or policy.rate is not None:  # a fixed rate may never catch up
         return math.inf
     horizon_s = max(_ADD_HORIZON_S_MIN, 2 * disk.log_bytes / _COPIED_BYTES_PER_S)  # two compactions
-    return max(disk.headroom_bytes, disk.log_bytes / 2) / horizon_s / disk.ledger_directories
+    least_bytes = disk.log_bytes / (8 if is_freeing else 2)
+    rate = max(disk.headroom_bytes, least_bytes) / horizon_s / disk.ledger_directories
+    return rate if rate < _ADD_RATE_MAX else math.inf

@@ -1,9 +1,8 @@
 """Rates how urgently each file system of a bookie needs space, and sizes its files to fit. Performs no I/O.
 
 The *capacity* of a file system is what can be used before the bookie becomes read-only. Its *headroom* is the
-unused capacity, less what compactions need for their output. The *pressure* rises from 0 to 1 while the
-headroom falls from 15 % to 5 % of the capacity. With the default settings, that is from about 81 % to 90 % of
-a large disk.
+unused capacity, less what is needed only briefly. The *pressure* rises from 0 to 1 while the headroom falls
+from 15 % to 5 % of the capacity. With the default settings, that is from about 81 % to 90 % of a large disk.
 """
 
 from collections import defaultdict
@@ -31,6 +30,7 @@ class Disk:
         ledger_directories: Their number on this file system.
         log_bytes: The size at which its entry logs are rolled.
         journal_bytes: The size at which its journal files are rolled.
+        working_bytes: The space for entries that are briefly stored twice, by a compaction or by a flush.
     """
 
     total_bytes: int
@@ -40,6 +40,7 @@ class Disk:
     ledger_directories: int
     log_bytes: int
     journal_bytes: int
+    working_bytes: int = 0
 
     @property
     def usage(self) -> float:
@@ -51,7 +52,7 @@ class Disk:
 
     @property
     def headroom_bytes(self) -> int:
-        return self.usable_bytes - self.floor_bytes - self.ledger_directories * self.log_bytes
+        return self.usable_bytes - self.floor_bytes - self.working_bytes
 
     @property
     def relaxed_bytes(self) -> int:
@@ -91,12 +92,17 @@ def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
         floor_bytes = max(floor_bytes, int((1 - policy.usage_max) * total_bytes))
     files_min = _LOGS_PER_DISK_MIN * ledgers or _JOURNAL_FILES_PER_DISK_MIN * len(roles)
     file_bytes = max(_FILE_BYTES_MIN, (total_bytes - floor_bytes) // files_min)
+    log_bytes, journal_bytes = (
+        min(policy.log_bytes_max, file_bytes),
+        min(policy.journal_bytes_max, file_bytes),
+    )
     return Disk(
         total_bytes,
         min(report.usable_bytes for report in reports),
         floor_bytes,
         is_full=any(report.state is DirectoryState.FULL for report in reports),
         ledger_directories=ledgers,
-        log_bytes=min(policy.log_bytes_max, file_bytes),
-        journal_bytes=min(policy.journal_bytes_max, file_bytes),
+        log_bytes=log_bytes,
+        journal_bytes=journal_bytes,
+        working_bytes=ledgers * log_bytes + (journals * journal_bytes if ledgers else 0),
     )

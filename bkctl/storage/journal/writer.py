@@ -28,6 +28,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
@@ -461,5 +462,10 @@ class Journal:
         return (time.monotonic() - self._synced_s) * 1000 >= self._settings.sync_interval_ms
 
     def _open_file(self, journal_id: int) -> None:
-        self._file = JournalChannel(self._settings, self._fs, journal_id, previous_end=self._mark[1])
+        settings = self._settings
+        if self.file_bytes_max < settings.size_bytes_max:  # on a small disk, each step counts
+            settings = replace(
+                settings, preallocate_bytes=min(settings.preallocate_bytes, self.file_bytes_max // 4)
+            )
+        self._file = JournalChannel(settings, self._fs, journal_id, previous_end=self._mark[1])
         self._mark = journal_id, self._file.position

@@ -82,7 +82,7 @@ EFFORTS = {
         [{"compactionRate": "1000"}, {"compactionRateByEntries": "1000"}, {"isThrottleByBytes": "true"}],
     ),
     "backpressure": (
-        lambda policy, usage: -planner.add_rate_max(policy, disk_of(min(usage, 0.9495))),
+        lambda policy, usage: -planner.add_rate_max(policy, disk_of(min(usage, 0.9495)), is_freeing=True),
         [{"compactionRate": "1000"}],
     ),
 }

@@ -247,7 +247,7 @@ async def test_adds_are_slowed_down_only_while_an_almost_full_disk_is_being_free
             began_s = time.monotonic()
             await write(w, 16, OTHER)
             assert (time.monotonic() - began_s > 0.5) == is_slowed
-            assert time.monotonic() - began_s < 3
+            assert time.monotonic() - began_s < 10, "the lowest rate is an eighth of a log per second"
 
 
 async def test_a_bookie_that_starts_under_pressure_collects_at_once(tmp_path):
