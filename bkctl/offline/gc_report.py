@@ -3,7 +3,7 @@
 It only reads the disk, so a ledger counts as live if the bookie's index has it. Ledgers that have since been
 deleted from the metadata store are found only by the next garbage collection.
 
-The compaction plan comes from `server.gc.planner`, for a disk that is not under pressure.
+The compaction plan comes from `storage.gc.ranking`, for a disk that is not under pressure.
 """
 
 import enum
@@ -15,8 +15,8 @@ from bkctl.errors import CorruptDataError
 from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.entry_logs import LogFile
 from bkctl.offline.indexes import find_indexes
-from bkctl.server.gc import planner
 from bkctl.storage.fs import OsFs
+from bkctl.storage.gc import ranking
 from bkctl.storage.gc.log_usage import LogUsage, read_metadata
 
 _BUCKETS = 10
@@ -37,7 +37,7 @@ class LogVerdict(enum.StrEnum):
 class GcThresholds:
     """The compaction thresholds, and logSizeLimit. A ratio of 0 or less disables that compaction.
 
-    `target_bytes` is passed to `planner.rank`.
+    `target_bytes` is passed to `ranking.rank`.
     """
 
     minor: float
@@ -127,8 +127,8 @@ def simulate(reports: Sequence[LogUsageReport], thresholds: GcThresholds) -> lis
         usages: list[LogUsage] = []
         new_logs = 0
         for logs in by_directory.values():
-            ranked = planner.rank(logs, thresholds.target_bytes)
-            plan = [*planner.group_sources(ranked, ratio, thresholds.log_bytes_max, lambda _: True)]
+            ranked = ranking.rank(logs, thresholds.target_bytes)
+            plan = [*ranking.group_sources(ranked, ratio, thresholds.log_bytes_max, lambda _: True)]
             new_logs += len(plan)
             usages += [logs[log_id] for group in plan for log_id in group]
         live_bytes = sum(usage.live_bytes for usage in usages)
@@ -154,7 +154,7 @@ def _report(log: LogFile, stored: set[int], thresholds: GcThresholds) -> LogUsag
 def _verdict(usage: LogUsage, thresholds: GcThresholds) -> LogVerdict:
     if not usage.live_bytes:
         return LogVerdict.DEAD
-    ratio = min((each.ratio for each in planner.rank({0: usage}, thresholds.target_bytes)), default=1.0)
+    ratio = min((each.ratio for each in ranking.rank({0: usage}, thresholds.target_bytes)), default=1.0)
     if ratio < thresholds.minor:
         return LogVerdict.MINOR
     if ratio < thresholds.major:

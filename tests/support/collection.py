@@ -6,6 +6,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.server.gc import planner
 from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.pressure import Disk
+from bkctl.storage.gc import ranking
 from bkctl.storage.gc.compaction import CompactionResult
 from bkctl.storage.gc.directory import DirectoryCollector
 
@@ -32,7 +33,7 @@ def compact_all(
     """Compact each log below `ratio` once. `settings` replace fields of the default `GcPolicy`."""
     policy = replace(_POLICY, **settings)
     disk = Disk(1 << 41, usable_bytes, 0, not collector.storage.accepts_adds, 1, log_bytes, log_bytes)
-    ranked = planner.rank(collector.compactable_logs(), log_bytes if policy.merges_small_logs else 0)
+    ranked = ranking.rank(collector.compactable_logs(), log_bytes if policy.merges_small_logs else 0)
     results = []
     while sources := planner.choose_sources(policy, disk, ranked, ratio):
         results.append(run_to_end(collector.compact(sources)))

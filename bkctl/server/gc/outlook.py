@@ -13,10 +13,12 @@ from pathlib import Path
 from bkctl.formats.space_obstacles import SUSPENSION_KEY, ObstacleKind
 from bkctl.runtime.text import count_of, format_bytes, format_span
 from bkctl.server.gc import planner
-from bkctl.server.gc.planner import MAJOR, MINOR, Candidate, DirectoryState
+from bkctl.server.gc.planner import MAJOR, MINOR, DirectoryState
 from bkctl.server.gc.policy import CompactionPolicy, GcPolicy
 from bkctl.server.gc.status import Obstacle
 from bkctl.server.gc.survey import Survey
+from bkctl.storage.gc import ranking
+from bkctl.storage.gc.ranking import Candidate
 
 _USUAL_RATIO = 0.8  # the default of majorCompactionThreshold
 _SUFFICIENT_INTERVAL_S = 60, 3600  # the bounds of the longest interval that is no obstacle
@@ -121,7 +123,7 @@ def _next_compaction(policy: GcPolicy, state: DirectoryState, known: Circumstanc
         fitting = [each.usage for each in logs if planner.fits(policy, state.disk, each.usage.live_bytes)]
         if fitting:
             # Only a collection ends a log that still receives entries.
-            has_closed = any(planner.below(known.survey.ranked, ratio))
+            has_closed = any(ranking.below(known.survey.ranked, ratio))
             start_s = due_s if has_closed else max(due_s, known.next_collection_s)
             return Outlook(sum(usage.garbage_bytes for usage in fitting), start_s)
     return Outlook()
@@ -129,8 +131,8 @@ def _next_compaction(policy: GcPolicy, state: DirectoryState, known: Circumstanc
 
 def _logs_below(survey: Survey, ratio: float) -> list[Candidate]:
     """Return the closed and the open logs that a compaction with this threshold would take, best first."""
-    open_logs = planner.rank(dict(enumerate(survey.open_logs)))
-    return sorted([*planner.below(survey.ranked, ratio), *planner.below(open_logs, ratio)])
+    open_logs = ranking.rank(dict(enumerate(survey.open_logs)))
+    return sorted([*ranking.below(survey.ranked, ratio), *ranking.below(open_logs, ratio)])
 
 
 def _compaction_obstacle(

@@ -19,16 +19,15 @@ Source: none. Upstream has only the schedules, and suspends compactions on a dis
 """
 
 import math
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from itertools import takewhile
-from typing import NamedTuple
 
 from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk
 from bkctl.storage.gc.compaction import Copied
 from bkctl.storage.gc.log_usage import LogUsage
+from bkctl.storage.gc.ranking import Candidate, group_sources
 
 MINOR, MAJOR = CompactionType.MINOR, CompactionType.MAJOR
 
@@ -43,8 +42,6 @@ _HEADROOM_PER_COLLECTION = 1 / 3  # the share that adds may use before deleted l
 _IDLE_FACTOR = 10  # an early search waits this multiple of the last one's duration, to spare the store
 _URGENT_IDLE_FACTOR = 3
 
-_SOURCES_MAX = 256  # per compaction; each source needs a marker file
-_SOURCE_LOGS_MAX = 4  # their size in full logs, because nothing is freed until all have been read
 _MARGIN_BYTES_MIN = 1 << 20
 _YIELD_S_MAX = 2.0
 
@@ -228,31 +225,6 @@ def should_end_log(usage: LogUsage, goal: Goal | None, *, includes_all: bool) ->
 # -- one compaction ----------------------------------------------------------------------------------
 
 
-class Candidate(NamedTuple):
-    """A log that may be compacted. `ratio` is its live share, as it is compared with a threshold."""
-
-    ratio: float
-    log_id: int
-    usage: LogUsage
-
-
-def rank(logs: Mapping[int, LogUsage], target_bytes: int = 0) -> list[Candidate]:
-    """Order the logs that have garbage by their live share.
-
-    The share of a log below `target_bytes` is computed against that size, so that small logs are merged.
-    """
-    return sorted(
-        Candidate(usage.live_bytes / max(usage.total_bytes, target_bytes, 1), log_id, usage)
-        for log_id, usage in logs.items()
-        if usage.ratio < 1
-    )
-
-
-def below(ranked: Iterable[Candidate], ratio: float) -> Iterable[Candidate]:
-    """Yield the leading candidates whose live share is below `ratio`."""
-    return takewhile(lambda candidate: candidate.ratio < ratio, ranked)
-
-
 def fits(policy: GcPolicy, disk: Disk, live_bytes: int) -> bool:
     """Return whether the disk has space for a compaction that copies this much."""
     usable_bytes = disk.usable_bytes // max(1, disk.ledger_directories)  # each one may be compacting
@@ -264,32 +236,6 @@ def fits(policy: GcPolicy, disk: Disk, live_bytes: int) -> bool:
 def choose_sources(policy: GcPolicy, disk: Disk, ranked: Iterable[Candidate], ratio: float) -> list[int]:
     """Return the logs of the next compaction, or an empty list."""
     return next(group_sources(ranked, ratio, disk.log_bytes, partial(fits, policy, disk)), [])
-
-
-def group_sources(
-    ranked: Iterable[Candidate], ratio: float, log_bytes: int, has_space_for: Callable[[int], bool]
-) -> Iterator[list[int]]:
-    """Group the logs below `ratio` in their order, so that the live entries of a group fit into one log."""
-    group: list[Candidate] = []
-    live_bytes = total_bytes = 0
-    for candidate in below(ranked, ratio):
-        usage = candidate.usage
-        is_large = total_bytes >= _SOURCE_LOGS_MAX * log_bytes or len(group) == _SOURCES_MAX
-        if group and (is_large or live_bytes + usage.live_bytes > log_bytes):
-            if _is_worthwhile(group, ratio):
-                yield [each.log_id for each in group]
-            group, live_bytes, total_bytes = [], 0, 0
-        if has_space_for(live_bytes + usage.live_bytes):  # otherwise a smaller log may still fit
-            group.append(candidate)
-            live_bytes += usage.live_bytes
-            total_bytes += usage.total_bytes
-    if _is_worthwhile(group, ratio):
-        yield [each.log_id for each in group]
-
-
-def _is_worthwhile(chosen: Sequence[Candidate], ratio: float) -> bool:
-    """Reject a log that is only small and has nothing to merge with, because its copy would be as small."""
-    return len(chosen) > 1 or any(candidate.usage.ratio < ratio for candidate in chosen)
 
 
 def pause_after_s(policy: GcPolicy, disk: Disk, copied: Copied, took_s: float, *, has_clients: bool) -> float:

@@ -3,11 +3,11 @@
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 
-from bkctl.server.gc import planner
-from bkctl.server.gc.planner import Candidate
 from bkctl.server.gc.status import ClosedLogs
+from bkctl.storage.gc import ranking
 from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.gc.log_usage import LogUsage
+from bkctl.storage.gc.ranking import Candidate
 from bkctl.storage.ledger_bytes import LedgerBytes
 
 
@@ -16,11 +16,10 @@ class Survey:
     """The entry logs of one directory after its dead logs were deleted.
 
     Attributes:
-        ranked: The closed logs that may be compacted and have garbage; see `planner.rank`.
+        ranked: The closed logs that may be compacted and have garbage; see `ranking.rank`.
         repaired: The corrupt logs that can be rewritten.
         open_logs: The logs that still receive entries.
         corrupt: The reason for each corrupt log.
-        corrupt_garbage_bytes: The garbage in those logs, as far as it is known.
     """
 
     closed: ClosedLogs = field(default_factory=ClosedLogs)
@@ -28,7 +27,6 @@ class Survey:
     repaired: Mapping[int, LogUsage] = field(default_factory=dict)
     open_logs: Sequence[LogUsage] = ()
     corrupt: Mapping[int, str] = field(default_factory=dict)
-    corrupt_garbage_bytes: int = 0
     moved_bytes: int = 0
     retained_bytes: int = 0
 
@@ -41,7 +39,7 @@ class Survey:
 def take_survey(
     collector: DirectoryCollector, open_logs: Sequence[LedgerBytes], moved: Set[int], target_bytes: int
 ) -> Survey:
-    """Survey a refreshed directory. `target_bytes` is passed to `planner.rank`. Raises OSError."""
+    """Survey a refreshed directory. `target_bytes` is passed to `ranking.rank`. Raises OSError."""
     usage, storage = collector.usage, collector.storage
     assert usage is not None
 
@@ -53,11 +51,10 @@ def take_survey(
 
     return Survey(
         ClosedLogs.of(usage.logs.values()),
-        planner.rank(collector.compactable_logs(), target_bytes),
+        ranking.rank(collector.compactable_logs(), target_bytes),
         collector.repaired_logs(),
         usage_of_open_logs(open_logs, storage.is_stored),
         dict(usage.damaged),
-        sum(usage.logs[log_id].garbage_bytes for log_id in usage.damaged.keys() & usage.logs.keys()),
         moved_bytes=bytes_of({ledger_id for ledger_id in moved if ledger_id in storage.ledgers}),
         retained_bytes=bytes_of(set(storage.retained)),
     )

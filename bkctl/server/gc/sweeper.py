@@ -69,7 +69,7 @@ class Sweeper:
 
     Args:
         should_end_log: Returns whether to end a log that still receives entries.
-        target_bytes: Returns the size against which small logs are ranked; see `planner.rank`.
+        target_bytes: Returns the size against which small logs are ranked; see `ranking.rank`.
 
     Attributes:
         survey: The result of the last sweep, or None before the first.

@@ -17,7 +17,7 @@ from bkctl.runtime.text import count_of, format_bytes
 from bkctl.server.gc import planner, space
 from bkctl.server.gc.clearance import ClearedLedgers
 from bkctl.server.gc.job import Job
-from bkctl.server.gc.planner import Candidate, DirectoryState, Goal
+from bkctl.server.gc.planner import DirectoryState, Goal
 from bkctl.server.gc.policy import CompactionType
 from bkctl.server.gc.pressure import Disk
 from bkctl.server.gc.schedule import Schedule, load_times, now_s, store_times
@@ -25,9 +25,11 @@ from bkctl.server.gc.status import GcPhase
 from bkctl.server.gc.sweeper import Shared, Sweeper
 from bkctl.server.gc.thread import GcThread
 from bkctl.storage.fs import Fs
+from bkctl.storage.gc import ranking
 from bkctl.storage.gc.compaction import CompactionResult, Copied, Steps
 from bkctl.storage.gc.directory import CompactionStoppedError, DirectoryCollector
 from bkctl.storage.gc.log_usage import LogUsage
+from bkctl.storage.gc.ranking import Candidate
 
 log = logging.getLogger(__name__)
 
@@ -282,7 +284,7 @@ class DirectoryWorker:
         return planner.choose_sources(self._shared.policy, self._disks[0], self._candidates(), goal.ratio)
 
     def _count_too_large(self, goal: Goal) -> int:
-        return sum(not self._fits(each.usage) for each in planner.below(self._candidates(), goal.ratio))
+        return sum(not self._fits(each.usage) for each in ranking.below(self._candidates(), goal.ratio))
 
     def _fits(self, usage: LogUsage) -> bool:
         return self._disks is not None and planner.fits(self._shared.policy, self._disks[0], usage.live_bytes)

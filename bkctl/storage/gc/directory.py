@@ -137,21 +137,30 @@ class DirectoryCollector:
     def compact(self, source_ids: Sequence[int]) -> Steps[CompactionResult]:
         """Replace some of `compactable_logs` by one log of their live entries.
 
+        A log that was deleted before the first step is skipped.
+
         Raises:
             OSError, CorruptDataError: The index cannot be read, or the new log cannot be written.
             CompactionStoppedError: The compaction was aborted.
         """
         assert self._compactor is not None
-        return self._replace(source_ids, self._compactor.compact(source_ids))
+        present = [*filter(self._exists, source_ids)]
+        return (yield from self._replace(present, self._compactor.compact(present)))
 
     def rewrite(self, log_id: int) -> Steps[CompactionResult]:
         """Replace one of `repaired_logs` by a log of its indexed entries. Raises as `compact`."""
         assert self._compactor is not None
+        if not self._exists(log_id):
+            return CompactionResult()
         done = yield from self._replace([log_id], self._compactor.rewrite(log_id))
         if log_id not in self.unindexed.kept:
             # If it is still corrupt, its next repair adds it again.
             self.storage.corruption.rewritable_logs.discard(log_id)
         return done
+
+    def _exists(self, log_id: int) -> bool:
+        assert self.usage is not None
+        return log_id in self.usage.logs or log_id in self.usage.damaged
 
     def _replace(self, source_ids: Sequence[int], steps: Steps[CompactionResult]) -> Steps[CompactionResult]:
         assert not self.sources, "one compaction at a time"

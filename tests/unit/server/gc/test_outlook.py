@@ -8,17 +8,17 @@ import pytest
 
 from bkctl.config.bookie import MIB, load_bookie_settings
 from bkctl.formats.space_obstacles import ObstacleKind
-from bkctl.server.gc import planner
 from bkctl.server.gc.outlook import Circumstances, Outlook, outlook_of
 from bkctl.server.gc.planner import MAJOR, MINOR, DirectoryState
 from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.pressure import Disk
 from bkctl.server.gc.survey import Survey
+from bkctl.storage.gc import ranking
 from bkctl.storage.gc.log_usage import LogUsage
 
 GIB = 1 << 30
 LOG = LogUsage(1000 * MIB, 600 * MIB)
-CLOSED = Survey(ranked=planner.rank({1: LOG}))
+CLOSED = Survey(ranked=ranking.rank({1: LOG}))
 RELAXED, PRESSED, FULL = 500 * GIB, 95 * GIB, 40 * GIB  # free, of 1,000 GiB
 
 
@@ -35,7 +35,7 @@ def test_garbage_waits_for_the_schedule_only_while_there_is_space():
 
 
 def test_nothing_is_promised_for_a_dense_log():
-    assert outlook(RELAXED, survey=Survey(ranked=planner.rank({1: LogUsage(100, 90)}))) == Outlook()
+    assert outlook(RELAXED, survey=Survey(ranked=ranking.rank({1: LogUsage(100, 90)}))) == Outlook()
 
 
 def test_the_newest_log_waits_for_a_collection():

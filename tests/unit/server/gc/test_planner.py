@@ -14,6 +14,7 @@ from bkctl.server.gc import planner
 from bkctl.server.gc.planner import MAJOR, MINOR, Goal
 from bkctl.server.gc.policy import GcPolicy, fixed_keys
 from bkctl.server.gc.pressure import disks_by_path
+from bkctl.storage.gc import ranking
 from bkctl.storage.gc.compaction import Copied
 from bkctl.storage.gc.log_usage import LogUsage
 
@@ -174,9 +175,9 @@ usages = st.integers(1, GIB).flatmap(lambda total: st.builds(LogUsage, st.just(t
 @given(st.lists(usages, max_size=40), st.floats(0.01, 1), st.integers(0, 4 * GIB), st.sampled_from([0, GIB]))
 def test_a_pass_takes_the_sparsest_logs_that_fit_first(logs, ratio, usable_bytes, target_bytes):
     disk = replace(disk_of(0.5), usable_bytes=usable_bytes)
-    ranked = planner.rank(dict(enumerate(logs)), target_bytes)
+    ranked = ranking.rank(dict(enumerate(logs)), target_bytes)
     shares = {each.log_id: each.ratio for each in ranked}
-    groups = [*planner.group_sources(ranked, ratio, GIB, lambda size: planner.fits(DEFAULT, disk, size))]
+    groups = [*ranking.group_sources(ranked, ratio, GIB, lambda size: planner.fits(DEFAULT, disk, size))]
     chosen = [log_id for group in groups for log_id in group]
     assert chosen == sorted(set(chosen), key=lambda log_id: (shares[log_id], log_id))
     assert all(shares[log_id] < ratio for log_id in chosen)

@@ -323,6 +323,15 @@ def test_small_logs_are_merged_on_request_and_only_once(disk: Disk, tmp_path: Pa
     disk.close()
 
 
+def test_a_source_that_is_deleted_as_dead_before_the_first_step_is_skipped(mixed: Disk) -> None:
+    mixed.delete(2)
+    mixed.refresh()
+    steps = mixed.collector.compact([0, 1])
+    mixed.delete(1)
+    assert mixed.compact() == []
+    assert (run_to_end(steps).deleted_ids, mixed.damaged()) == ([], [])
+
+
 def test_a_disk_without_space_for_the_copy_is_not_filled(
     mixed: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
