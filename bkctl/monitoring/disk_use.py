@@ -88,7 +88,7 @@ def describe_outlook(disk: DiskUse) -> str:
     """Return when the garbage will be freed, or what blocks it. The text is empty if nothing is waiting."""
     if disk.obstacle_text:
         return disk.obstacle_text
-    if not disk.examined:
+    if disk.live_bytes and not disk.examined:
         return "garbage counts as live until the first collection; 'bkctl gc run' starts it now"
     if disk.due_in_ms:
         return f"a compaction frees {format_bytes(disk.due_bytes)} in {format_span(disk.due_in_ms)}"

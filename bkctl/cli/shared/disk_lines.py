@@ -19,7 +19,7 @@ def disk_fields(row: Row) -> Fields:
 
 
 def _lines(disk: DiskUse) -> Iterator[Line]:
-    yield ", ".join(disk.paths)
+    yield from disk.paths
     for part, size_bytes in (*used_parts(disk).items(), ("free", disk.free_bytes)):
         yield f"  {part:8} {format_bytes(size_bytes):>10} {size_bytes / disk.total_bytes:6.1%}"
     if disk.obstacle_text:

@@ -88,10 +88,10 @@ def _use(reports: Sequence[DirectoryReport], disk: Disk, directories: Sequence[D
     ledger_paths = {report.path for report in reports if report.role is DirectoryRole.LEDGERS}
     here = [each for each in directories if each.path in ledger_paths]
     surveys = [each.survey for each in here if each.survey is not None]
-    unassigned = disk.total_bytes - disk.usable_bytes
+    unassigned = disk.total_bytes
 
     def take(size_bytes: int) -> int:
-        """Assign used bytes. The figures are from different moments, and must not exceed the disk."""
+        """Assign bytes. The figures are from different moments, and must not exceed the disk."""
         nonlocal unassigned
         taken = max(0, min(size_bytes, unassigned))
         unassigned -= taken
@@ -106,13 +106,15 @@ def _use(reports: Sequence[DirectoryReport], disk: Disk, directories: Sequence[D
     dead = take(sum(survey.garbage_bytes for survey in surveys))
     live = take(sum(each.files.logs for each in here) - moved - retained - dead)
     garbage = dead + take(sum(each.files.unfinished for each in here))
+    # The free space is from the last disk check, and the bookie's files may have grown since then.
+    free = take(disk.usable_bytes)
     due = [(each.outlook.due_s, each.outlook.due_bytes) for each in here if each.outlook.due_s is not None]
     due_s = min(due)[0] if due else None
     due_bytes = sum(size_bytes for its_s, size_bytes in due if its_s <= (due_s or 0) + _SAME_TIME_S)
     return DiskUse(
         paths,
         disk.total_bytes,
-        disk.usable_bytes,
+        free,
         live,
         garbage,
         moved,

@@ -37,7 +37,8 @@ def b(bkctl: Bkctl, uri: str, tmp_path: Path) -> Iterator[FillingBookie]:
 
 
 def test_all_views_divide_the_disk_alike(b: FillingBookie, terminal: Bkctl) -> None:  # noqa: F811
-    assert "until the first collection" in terminal("gc", "status").out
+    b.restart()
+    eventually(lambda: "until the first collection" in terminal("gc", "status").out, "the first measurement")
     assert re.search(r"freed 0 B\n.*ledgers: 32\d.\d KiB not freed: .* in 23h59m; --major", b.collect().err)
 
     disk = items(b.run("gc status -o json"))[0]["disks"][1]

@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from bkctl.monitoring.snapshot import Directory, LedgerQuery
+from bkctl.monitoring.disk_use import DiskUse
+from bkctl.monitoring.snapshot import Directory, GcStatistics, LedgerQuery
 from bkctl.tui.palette import PALETTES
 from bkctl.tui.screens.overview_layout import divide
 from tests.unit.monitoring.fake_source import bookie_id
@@ -45,6 +46,24 @@ def test_the_disk_bar_shows_the_fullest_directory():
         assert stage.colour_of("■", ONE) == PALETTES[0].error
 
     play(still(snapshot(told(directories=directories)))[0], story)
+
+
+def test_the_disk_screen_divides_the_disk_under_the_cursor():
+    directories = (Directory("/a", "ledgers", 100, 10), Directory("/b", "ledgers", 100, 90))
+    obstacle = f"{'a long cause ' * 30}and its remedy"
+    disk = DiskUse(("/a",), 100, 10, 60, 30, obstacle="setting", obstacle_text=obstacle)
+
+    async def story(stage):
+        await stage.press("7")
+        assert "live 60 B  ▒ garbage 30 B  · free 10 B" in stage.text
+        assert "a long cause" in stage.text
+        assert "its remedy" not in stage.text
+        await stage.press("down")
+        assert "does not report what uses this disk" in stage.text
+        await stage.press("up", "tab", "z")
+        assert "remedy" in stage.text
+
+    play(still(snapshot(told(directories=directories, gc=GcStatistics(disks=(disk,)))))[0], story, (80, 24))
 
 
 def test_the_last_report_of_a_lost_bookie_looks_stale(last):

@@ -38,12 +38,12 @@ def test_each_byte_is_counted_once_and_on_its_own_disk():
     assert parts(index) == {"index": 30, "other": 970, "free": 1000}
 
 
-def test_outdated_figures_never_exceed_the_disk():
+def test_an_outdated_disk_check_hides_no_data():
     for free_bytes in range(1500, 2001, 10):
         logs, _ = uses(free_bytes, FIRST)
         assert sum(parts(logs).values()) == 2000
         assert min(parts(logs).values()) > 0
-        assert logs.due_bytes <= logs.garbage_bytes
+        assert (logs.live_bytes, logs.garbage_bytes) == (270, 107)
 
 
 def test_entries_are_live_until_the_first_collection():
