@@ -318,7 +318,7 @@ class BookieSettings(SecuritySettings):
     """Throttle compactions by bytes instead of by entries."""
     index_compaction_interval_s: int = _setting("entryLocationCompactionInterval", -1)
     """The interval in seconds between index compactions, at least `gcWaitTime`. 0 or less:
-    RocksDB decides.
+    RocksDB decides. Unless this is set, an index is compacted soon after ledgers are deleted.
     """
 
     autorecovery: bool = _setting("autoRecoveryDaemonEnabled", False)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
-from bkctl.config.bookie import BookieSettings, scrub_window
+from bkctl.config.bookie import BookieSettings, is_set, scrub_window
 from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.ledger_identity import provisional_identity
 from bkctl.runtime.rate_limiter import RateLimiter
@@ -14,6 +14,7 @@ from bkctl.server.denial_check import DenialCheck
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.directories.markers import ReplicaMarkers
+from bkctl.server.disk_monitor import DirectoryReport
 from bkctl.server.fence_check import FenceCheck
 from bkctl.server.fence_lookup import FenceLookup
 from bkctl.server.gc.collector import GarbageCollector
@@ -160,10 +161,14 @@ def new_collector(
     )
 
 
-def new_index_compaction(settings: BookieSettings, storage: LedgerStorage) -> IndexCompaction:
+def new_index_compaction(
+    settings: BookieSettings, storage: LedgerStorage, disk_reports: Callable[[], Sequence[DirectoryReport]]
+) -> IndexCompaction:
     indexes = settings.index_directories or settings.ledger_directories
     paths = [Path(index, "current", LOCATIONS_NAME) for index in indexes]
-    return IndexCompaction(storage, paths, settings.index_compaction_interval_s)
+    is_fixed = is_set(settings, "entryLocationCompactionInterval")
+    interval_s = settings.index_compaction_interval_s if is_fixed else None
+    return IndexCompaction(storage, paths, interval_s, disk_reports)
 
 
 def new_integrity_check(

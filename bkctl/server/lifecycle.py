@@ -242,7 +242,9 @@ class BookieServer:
             identifier=self.identifier,
             mode=self.mode,
         )
-        self.index_compaction = assembly.new_index_compaction(settings, storage)
+        self.index_compaction = assembly.new_index_compaction(
+            settings, storage, lambda: self.mode.policy.reports
+        )
         self.integrity = assembly.new_integrity_check(context, self.bookie, peers, self.flush)
         self.scrubber = assembly.new_scrubber(
             context, self.bookie, directories, self.isolation, peers, self.flush
@@ -385,7 +387,7 @@ class BookieServer:
         await self.mode.publisher.register(view.bookie_id, info, view.read_only_reasons)
 
     def _start_background_work(self) -> None:
-        settings, spawn, exits = self.settings, self._context.tasks.spawn, self._context.exits
+        spawn, exits = self._context.tasks.spawn, self._context.exits
         spawn(self.guard.run())
         spawn(self.labels.run(self.guard, lambda: sum(journal.written for journal in self.journals)))
         spawn(self.identifier.run())
@@ -393,8 +395,7 @@ class BookieServer:
         self.collector.update_disks(self.mode.policy.reports)
         spawn(self.collector.run())
         exits.push_async_callback(self.index_compaction.close)
-        if settings.index_compaction_interval_s > 0:
-            spawn(self.index_compaction.run())
+        spawn(self.index_compaction.run())
         if self._peers is not None:
             exits.push_async_callback(self._peers.close)
         spawn(self._checkpoints.run())

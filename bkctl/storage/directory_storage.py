@@ -59,7 +59,9 @@ from bkctl.storage.write_cache import WriteCache
 
 _prepare_fetch = extension.prepare_fetch
 UNBOUNDED = 1 << 62
-_COMPACTED_SLICES = 64  # the locations index is compacted in this many key ranges
+_COMPACTED_SLICES_MAX = 64  # the locations index is compacted in up to this many key ranges
+_SLICE_ENTRIES_MIN = 4_000_000  # neighbouring ranges both rewrite the tables that they share
+_COMPACTED_ENTRIES_MIN = 100_000  # a smaller index takes about 1 MiB
 _RESUME_FREE_MIN = 0.01  # fraction of the write cache that must be free before paused adds resume
 
 
@@ -683,23 +685,40 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             self._locations.put(keys, locations[is_moved])
         finally:  # a failed write may have moved some
             self.read_cache.discard(keys, ())
+            self._locations.has_garbage = True
 
     def sync_locations(self) -> None:
         """Make the new locations of moved entries durable (storage thread). Raises OSError."""
         self._locations.sync()
 
-    def compact_locations(self, stopped: threading.Event) -> None:
-        """Compact the locations index range by range, to purge deleted entries (any thread).
+    @property
+    def has_index_garbage(self) -> bool:
+        """Return whether `compact_indexes` may free a significant amount of space (any thread)."""
+        return self.estimated_entries >= _COMPACTED_ENTRIES_MIN and self._locations.has_garbage
 
-        Returns early if `stopped` is set. Raises OSError.
+    def rewritten_index_bytes_max(self) -> int:
+        """Return about the most free space that `compact_indexes` needs (any thread). Raises OSError."""
+        return self._locations.rewritten_bytes_max()
+
+    def compact_indexes(self, stopped: threading.Event) -> None:
+        """Purge what was deleted or moved from both indexes, range by range (any thread).
+
+        Returns early if `stopped` is set. Raises OSError, CorruptDataError.
         """
         ledger_ids = self.ledger_ids()
-        step = len(ledger_ids) // _COMPACTED_SLICES + 1
+        slices = min(_COMPACTED_SLICES_MAX, self.estimated_entries // _SLICE_ENTRIES_MIN + 1)
+        step = len(ledger_ids) // slices + 1
         bounds = [fmt.entry_key(ledger_id, 0) for ledger_id in ledger_ids[step::step].tolist()]
-        for first, end in pairwise([None, *bounds, None]):
-            if stopped.is_set():
-                return
-            self._locations.compact(first, end)
+        self._locations.has_garbage = False  # first, because this compaction may miss later changes
+        try:
+            for first, end in pairwise([None, *bounds, None]):
+                if stopped.is_set():
+                    return
+                self._locations.compact(first, end)
+            self._ledgers.compact()
+        except (OSError, CorruptDataError):
+            self._locations.has_garbage = True
+            raise
 
     def delete_log(self, log_id: int) -> None:
         """Delete an entry log that the index no longer refers to (any thread). Raises OSError."""

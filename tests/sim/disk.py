@@ -346,6 +346,9 @@ def _table(disk: Disk, path: Path) -> _Table:
 class SimLocationsIndex:
     """A `LocationsIndex` on a `Disk`."""
 
+    has_garbage = False
+    estimated_count = 0
+
     def __init__(self, disk: Disk, path: Path) -> None:
         self._table = _table(disk, path)
 

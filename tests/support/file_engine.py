@@ -29,6 +29,9 @@ class FileEngine:
     def estimate_keys(self) -> int:
         return len(self._values)
 
+    def has_range_deletions(self) -> bool:
+        return False
+
     def close(self) -> None:
         self._log.close()
         del self._values  # later reads must fail, as they do in RocksDB

@@ -51,6 +51,7 @@ _DELETED_MAX = 5_000
 # This key is never stored. Deleting it makes all files with range deletions overlap, so that RocksDB merges
 # them. It would move files that overlap nothing to the last level unchanged, and keep their deletions there.
 _OVERLAP_KEY = b"\0"
+_COMPACTION_BYTES_MAX = 320 * _MIB  # RocksDB rewrites only its first two levels in one piece
 _KEYS_PER_PUT = 8192  # packing them holds the GIL for 0.3 ms
 _RUN_ENTRIES_MIN = 16  # fewer entries of a ledger are cheaper to look up by key than by range
 _LOCATION = np.dtype(">i8")  # the layout of formats.index.pack_location_value
@@ -77,7 +78,8 @@ class LocationsIndex:
         self._path = path
         self._database = database
         self._deleted = 0  # ledgers deleted since the last explicit memtable flush
-        self.estimated_count = 0  # at the last `open` or `sync`; deleted entries count until a compaction
+        self.estimated_count = 0  # at the last `open`, `sync` or `compact`, which purges deleted entries
+        self.has_garbage = False  # whether locations were deleted or moved since a compaction began
 
     @classmethod
     def open(cls, path: Path, block_cache: BlockCache, *, isolated: bool = False) -> "LocationsIndex":
@@ -85,6 +87,7 @@ class LocationsIndex:
         index = cls(path, open_with_read_only_fallback(path, block_cache, isolated=isolated))
         with suppress(OSError, CorruptDataError), translate_errors(path):  # the first use reports it
             index.estimated_count = index._database.estimate_keys()
+            index.has_garbage = index._database.has_range_deletions()
         return index
 
     def get(self, keys: Sequence[bytes]) -> list[int | None]:
@@ -145,6 +148,7 @@ class LocationsIndex:
             batch += [("delete_range", *fmt.entry_key_range(ledger_id)) for ledger_id in part]
             with translate_errors(self._path):
                 self._database.write(batch)
+            self.has_garbage = True
             on_batch()
         self._deleted += len(ledger_ids)
         if self._deleted >= _DELETED_MAX:
@@ -212,6 +216,12 @@ class LocationsIndex:
         """
         with translate_errors(self._path):
             self._database.compact_range(first, end)
+            self.estimated_count = self._database.estimate_keys()
+
+    def rewritten_bytes_max(self) -> int:
+        """Return about the most that `compact` writes before it frees anything. Raises OSError."""
+        with translate_errors(self._path):
+            return min(self._database.table_bytes(), _COMPACTION_BYTES_MAX)
 
     def records(self, first: bytes = b"", end: bytes | None = None) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yield the (key, value) pairs from `first` up to but excluding `end`, in ascending batches.
@@ -311,6 +321,11 @@ class LedgersIndex:
         """Make all changes durable. Raises OSError, after which none may be treated as durable."""
         with translate_errors(self._path):
             sync_database(self._path, self._database)
+
+    def compact(self) -> None:
+        """Purge deleted ledgers. Writes continue meanwhile. Raises OSError."""
+        with translate_errors(self._path):
+            self._database.compact_range(None, None)
 
     def flags(self) -> int:
         """Return the storage flags, or 0 if they were never set. Raises OSError, CorruptDataError."""

@@ -11,6 +11,7 @@ Only this module uses rocksdict. It relies on the following behaviour of version
   that, the database is opened read-only, and each write first tries to reopen it for writing. If the disk
   fills up later, an open database rejects writes until a few seconds after space is freed.
 - After an exceeded quota, it rejects writes until it is reopened (facebook/rocksdb issue 10134).
+- `compact_range` reports no error. Only the count of background errors shows that it has failed.
 - Errors differ only in their text. Those of this module follow RocksDB's wording.
 
 Source: upstream KeyValueStorageRocksDB.
@@ -100,8 +101,7 @@ class Engine:
     def _resize_cache(self) -> None:
         """Size the cache for the bloom filters, because the page cache already holds the data blocks."""
         if self._cache_bytes_max is not None:
-            table_bytes = self._handle.property_int_value("rocksdb.live-sst-files-size") or 0
-            wanted_bytes = _CACHE_BYTES_MIN + table_bytes // _TABLE_BYTES_PER_CACHE_BYTE
+            wanted_bytes = _CACHE_BYTES_MIN + self.table_bytes() // _TABLE_BYTES_PER_CACHE_BYTE
             self._cache.set_capacity(min(wanted_bytes, self._cache_bytes_max))
 
     def is_read_only(self) -> bool:
@@ -109,6 +109,14 @@ class Engine:
 
     def estimate_keys(self) -> int:
         return self._handle.property_int_value("rocksdb.estimate-num-keys") or 0
+
+    def table_bytes(self) -> int:
+        return self._handle.property_int_value("rocksdb.live-sst-files-size") or 0
+
+    def has_range_deletions(self) -> bool:
+        """Return whether a table has one. Opening a database for writing moves all changes to tables."""
+        properties = self._handle.property_value("rocksdb.aggregated-table-properties") or ""
+        return "# range deletions=0;" not in properties
 
     def close(self) -> None:
         self._handle.close()
@@ -206,9 +214,16 @@ class Engine:
         self._change("flush", wait)
 
     def compact_range(self, first: bytes | None, end: bytes | None) -> None:
-        options = CompactOptions()
+        """Rewrite the tables of this range without what was deleted or replaced, and empty the memtable."""
+        self.flush()  # which also reopens a read-only database
+        options, errors = CompactOptions(), self._count_errors()
         options.set_exclusive_manual_compaction(False)
         self._handle.compact_range(first, end, options)
+        if self._count_errors() > errors:
+            raise RuntimeError("the compaction failed, as it does on a full disk; its file LOG has the cause")
+
+    def _count_errors(self) -> int:
+        return self._handle.property_int_value("rocksdb.background-errors") or 0
 
     def _change(self, method: str, *arguments: object) -> None:
         with self._lock:
@@ -287,6 +302,10 @@ def _new_options(table: BlockBasedOptions) -> Options:
     options.set_level_compaction_dynamic_level_bytes(True)
     options.set_max_open_files(-1)
     options.set_max_background_jobs(2)
+    # With upstream's limits, these files can take more than a GiB, however small the database is.
+    options.set_max_manifest_file_size(16 * _MIB)
+    options.set_manifest_preallocation_size(64 << 10)
+    options.set_max_log_file_size(128 << 10)
     options.set_keep_log_file_num(30)
     options.set_log_file_time_to_roll(86400)
     return options

@@ -26,7 +26,7 @@ def compact(local: StorageOptions) -> None:
     """Compact the location index of a stopped bookie: `bkctl index compact -c bk_server.conf`.
 
     The command rewrites the RocksDB index `locations` without deleted entries. A running bookie does this
-    every `entryLocationCompactionInterval` seconds. Exit code 4: the bookie is running.
+    after deletions, or every `entryLocationCompactionInterval` seconds. Exit code 4: the bookie is running.
     """
     from bkctl.offline.repair.preconditions import exclusive_access
     from bkctl.storage.index import LOCATIONS_NAME, LocationsIndex

@@ -5,6 +5,7 @@ import errno
 import random
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ import pytest
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.errors import BadInputError
 from bkctl.formats.index import entry_key
+from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
 from bkctl.server.gc.index_compaction import IndexCompaction
 from bkctl.storage.directory_storage import DirectoryFiles, DirectorySettings, DirectoryStorage
 from bkctl.storage.disk_executor import DiskExecutor
@@ -28,7 +30,7 @@ class Directory:
         self.thread = ""
         self._work = work
 
-    def compact_locations(self, stopped: threading.Event) -> None:
+    def compact_indexes(self, stopped: threading.Event) -> None:
         self.count += 1
         self.thread = threading.current_thread().name
         self._work(stopped)
@@ -41,11 +43,11 @@ class Storage:
 
 
 def paths_of(storage: Any) -> list[Path]:
-    return [Path(f"/index-{number}/locations") for number in range(len(storage.directories))]
+    return [Path(f"/index-{number}/current/locations") for number in range(len(storage.directories))]
 
 
 async def compacting(storage: Any, interval_s: float, until: Callable[[], bool]) -> None:
-    compaction = IndexCompaction(storage, paths_of(storage), interval_s)
+    compaction = IndexCompaction(storage, paths_of(storage), interval_s, list)
     task = asyncio.get_running_loop().create_task(compaction.run())
     try:
         async with asyncio.timeout(60):
@@ -91,7 +93,7 @@ def test_the_interval_is_randomly_extended_to_at_most_twice_its_length(
             raise asyncio.CancelledError
 
     async def run() -> None:
-        compaction = IndexCompaction(Storage(), [], 100)  # type: ignore[arg-type]
+        compaction = IndexCompaction(Storage(), [], 100, list)  # type: ignore[arg-type]
         with pytest.raises(asyncio.CancelledError):
             await compaction.run()
         await compaction.close()
@@ -100,6 +102,52 @@ def test_the_interval_is_randomly_extended_to_at_most_twice_its_length(
     monkeypatch.setattr(random, "random", iter([i / 200 for i in range(200)]).__next__)
     asyncio.run(run())
     assert (min(slept), max(slept)) == (100, 100 * (1 + 199 / 200))
+
+
+ROOMY = DirectoryReport("/index-0", DirectoryRole.INDEX, DirectoryState.WRITABLE, 1 << 30, 200 << 20, 0)
+TIGHT = replace(ROOMY, usable_bytes=50 << 20)
+FULL = replace(TIGHT, state=DirectoryState.FULL)
+
+
+@pytest.mark.instant
+@pytest.mark.parametrize(
+    ("interval_s", "disk", "state", "expected_s"),
+    [
+        (None, ROOMY, "has garbage", [10, 312, 614]),
+        (None, ROOMY, "is clean", []),
+        (None, TIGHT, "has garbage", []),
+        (None, FULL, "has garbage", [10, 33, 56]),
+        (None, FULL, "fails", [10, 83, 156]),
+        (None, replace(FULL, role=DirectoryRole.LEDGERS), "has garbage", []),
+        (None, replace(FULL, usable_bytes=1 << 20), "has garbage", []),
+        (0, ROOMY, "has garbage", []),
+        (-1, ROOMY, "has garbage", []),
+    ],
+)
+async def test_without_an_interval_garbage_is_purged_in_a_bounded_share_of_the_time_if_that_fits(
+    monkeypatch, interval_s, disk, state, expected_s
+):
+    loop, started_s, directory = asyncio.get_running_loop(), [], Directory()
+    zero_s = loop.time()
+    directory.has_index_garbage, directory.rewritten_index_bytes_max = state != "is clean", lambda: 100 << 20
+
+    async def run_in(_thread, call, *_arguments, **_options):
+        if call != directory.compact_indexes:
+            return call()
+        started_s.append(loop.time() - zero_s)
+        await asyncio.sleep(2.95)
+        if state == "fails":
+            raise OSError(errno.ENOSPC, "full")
+        return None
+
+    monkeypatch.setattr("bkctl.server.gc.index_compaction.run_in", run_in)
+    storage = Storage(directory)
+    compaction = IndexCompaction(storage, paths_of(storage), interval_s, lambda: [disk])
+    task = loop.create_task(compaction.run())
+    await asyncio.sleep(700)
+    task.cancel()
+    await compaction.close()
+    assert started_s[:3] == pytest.approx(expected_s, abs=2)
 
 
 def test_an_operator_compacts_one_index_once() -> None:
@@ -113,7 +161,7 @@ def test_an_operator_compacts_one_index_once() -> None:
         one, other = Directory(), Directory(work)
         storage: Any = Storage(one, other)
         paths = paths_of(storage)
-        compaction = IndexCompaction(storage, paths, -1)
+        compaction = IndexCompaction(storage, paths, -1, list)
         compaction.start(paths[1:])
         await asyncio.to_thread(begun.wait, 60)
         compaction.start(paths)  # one of them is under way
@@ -163,10 +211,10 @@ def test_deleted_entries_free_their_space_and_the_rest_stays(tmp_path: Path, kno
     storage, database, close = stored(tmp_path, 50)
     for ledger_id in range(known):
         storage.create_ledger(ledger_id, b"")
-    storage.compact_locations(threading.Event())
+    storage.compact_indexes(threading.Event())
     before = table_bytes()
     storage._locations.delete_ledgers(range(10, 40))
-    storage.compact_locations(threading.Event())
+    storage.compact_indexes(threading.Event())
     assert table_bytes() < before * 0.6
     keys = [entry_key(i, 7) for i in range(50)]
     assert [storage._locations.get([key]) != [None] for key in keys] == [not 10 <= i < 40 for i in range(50)]
@@ -186,14 +234,15 @@ def test_a_stop_skips_the_remaining_slices(tmp_path: Path, monkeypatch: pytest.M
             stopped.set()
 
     monkeypatch.setattr(storage._locations, "compact", compact)
+    storage._locations.estimated_count = 10**9
     stop = False
-    storage.compact_locations(stopped)
+    storage.compact_indexes(stopped)
     assert (slices[0][0], slices[-1][1]) == (None, None)
     assert [end for _, end in slices[:-1]] == [first for first, _ in slices[1:]]
     assert 60 <= len(slices) <= 64
     slices.clear()
     stop = True
-    storage.compact_locations(stopped)
+    storage.compact_indexes(stopped)
     assert len(slices) == 5
     close()
 
