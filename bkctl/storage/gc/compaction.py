@@ -67,6 +67,7 @@ from bkctl.storage.gc.log_usage import (
 from bkctl.storage.gc.output_log import OutputLog, Placed, drop_behind
 from bkctl.storage.gc.records import Records
 from bkctl.storage.gc.source_check import Search, SourceCheck, accounts_for, detect_digest, find_stray_entry
+from bkctl.storage.gc.source_locator import SourceLocator
 from bkctl.storage.gc.unindexed import UnindexedRecords
 from bkctl.storage.index.keys import entry_keys
 from bkctl.storage.location_changes import LocationChanges
@@ -296,7 +297,7 @@ class Compactor:
         """Copy the live entries of a source. Return False if it must be kept."""
         path = self._directory / fmt.file_name(source)
         batches, check = _batches_of(self._fs, path), SourceCheck(source)
-        unindexed: set[int] = set()
+        locator, unindexed = SourceLocator(self._storage), set[int]()
         while True:
             try:
                 records = next(batches, None)
@@ -307,7 +308,7 @@ class Compactor:
             ids, unrepaired = (records.ledger_ids, records.entry_ids), self._storage.corruption.unrepaired
             if unrepaired and not unrepaired.keys().isdisjoint(entry_keys(*ids)):
                 return self._mark_corrupt(source, "it has entries that must be repaired first", done)
-            locations = self._storage.locate(*ids)
+            locations = locator.locate(records)
             alive = check.add(records, locations)
             if len(alive) < len(records):
                 # The copy continues, because these ledgers may be cleared before it ends.

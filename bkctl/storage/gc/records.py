@@ -61,7 +61,10 @@ class Records:
 
     def ledger_bytes(self) -> dict[int, int]:
         """Return the bytes of each ledger, including size fields, as in a ledgers map."""
+        if not self:
+            return {}
         order = self.ledger_ids.argsort(kind="stable")
-        starts = np.flatnonzero(np.diff(self.ledger_ids[order], prepend=-1))
+        ascending = self.ledger_ids[order]
+        starts = np.concatenate(([0], np.flatnonzero(ascending[1:] != ascending[:-1]) + 1))
         sums = np.add.reduceat(self.sizes[order] + SIZE_BYTES, starts)
-        return dict(zip(self.ledger_ids[order[starts]].tolist(), sums.tolist(), strict=True))
+        return dict(zip(ascending[starts].tolist(), sums.tolist(), strict=True))

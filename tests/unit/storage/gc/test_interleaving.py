@@ -8,7 +8,7 @@ import pytest
 
 from bkctl.formats import entry_log as fmt
 from bkctl.storage import location_changes
-from bkctl.storage.gc import output_log
+from bkctl.storage.gc import output_log, source_locator
 from bkctl.storage.gc.log_usage import open_log, scan_log, trusted_ledgers_map
 from bkctl.storage.gc.records import Records
 from tests.support.collection import delete_dead, run_to_end
@@ -61,6 +61,7 @@ def model(tmp_path, monkeypatch):
 def test_no_entry_is_lost_or_restored_whatever_happens_between_batches(model, monkeypatch, seed):
     chance = random.Random(seed)
     monkeypatch.setattr(location_changes, "_LEDGERS_MAX", chance.choice((1, 100)))
+    monkeypatch.setattr(source_locator, "_PROBED_ENTRIES_MIN", chance.choice((1, 8)))
     for _ in model.disk.collector.compact([0, 1, 2]):
         ledger_id = chance.randrange(4)
         match chance.randrange(10):
@@ -75,7 +76,8 @@ def test_no_entry_is_lost_or_restored_whatever_happens_between_batches(model, mo
                 model.sweep()
     model.check()
     model.cleared.update(range(4))
-    model.disk.compact(1.1)
+    model.sweep()
+    run_to_end(model.disk.collector.compact(sorted({0, 1, 2} & set(model.disk.logs()))))
     model.check()
     assert not {0, 1, 2} & set(model.disk.logs())
 
@@ -90,6 +92,15 @@ def test_a_ledger_that_is_deleted_during_the_copy_keeps_its_log_unless_it_is_cle
     if is_cleared:
         model.cleared.add(2)
     assert run_to_end(steps).deleted_ids == [0] * is_cleared
+    model.check()
+
+
+def test_indexed_entries_are_moved_even_if_the_state_of_their_ledger_is_lost(model, monkeypatch):
+    monkeypatch.setattr(source_locator, "_PROBED_ENTRIES_MIN", 1)
+    del model.disk.directory.ledgers[1]
+    model.delete(2)
+    model.cleared.update((1, 2))
+    assert run_to_end(model.disk.collector.compact([0, 1])).deleted_ids == [0, 1]
     model.check()
 
 
