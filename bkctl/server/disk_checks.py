@@ -8,14 +8,17 @@ from functools import partial
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.small_files import LogMark
 from bkctl.runtime import running_time
+from bkctl.server.bookie import Bookie
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryState
+from bkctl.server.gc.add_throttle import AddThrottle
 from bkctl.server.gc.collector import GarbageCollector
 from bkctl.server.gc.journals import JournalSpace, trim_backups
 from bkctl.server.gc.pressure import disks_by_path
 from bkctl.server.integrity.unclean_shutdown import mark_dirty
 from bkctl.server.mode import BookieMode
+from bkctl.server.tasks import Spawn
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.pools import Cancel, run_in, start_in
 
@@ -32,10 +35,12 @@ class DiskChecks:
         directories: DirectorySet,
         journals: Sequence[Journal],
         *,
+        bookie: Bookie,
         isolation: FailureIsolation,
         collector: GarbageCollector,
         mode: BookieMode,
         request_checkpoint: Callable[[], None],
+        spawn: Spawn,
         fail: Callable[[BaseException], None],
     ) -> None:
         self._settings = settings
@@ -51,6 +56,7 @@ class DiskChecks:
         self._journal_space = JournalSpace(
             collector.policy, settings.journal_directories, journals, request_checkpoint
         )
+        self._throttle = AddThrottle(bookie, self._add_rate_max, spawn)
         self._trimming: asyncio.Future[bool] | None = None
         self._due = asyncio.Event()
         self._wanted = asyncio.Event()  # the check in progress is outdated
@@ -70,6 +76,7 @@ class DiskChecks:
         while True:
             self._mode.publish_soon()
             self._collector.update_disks(self._policy.reports)
+            self._throttle.update()
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._policy.next_check_s):
                     await self._due.wait()
@@ -88,6 +95,9 @@ class DiskChecks:
             if await self._trim_backups(short, waits=is_full) and (reports := await self._check()) is None:
                 return
         self.apply(reports)
+
+    def _add_rate_max(self) -> float:
+        return min(self._collector.add_rate_max(), self._journal_space.add_rate_max())
 
     def _adapt_journals(self, reports: Sequence[DirectoryReport]) -> list[Journal]:
         return self._journal_space.adapt(disks_by_path(self._collector.policy, reports))

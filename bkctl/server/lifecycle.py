@@ -253,10 +253,12 @@ class BookieServer:
             settings,
             directories,
             self.journals,
+            bookie=self.bookie,
             isolation=self.isolation,
             collector=self.collector,
             mode=self.mode,
             request_checkpoint=checkpoint_wanted.set,
+            spawn=tasks.spawn,
             fail=tasks.fail,
         )
         self.directory_manager = DirectoryManager(

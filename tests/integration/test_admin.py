@@ -5,6 +5,7 @@ import re
 import signal
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -43,6 +44,8 @@ GC_STATUS = {
     "retained_ledgers": 0,
     "skipped": None,
     "error": None,
+    "next_run": ANY,
+    "disks": ANY,
 }
 
 

@@ -22,6 +22,7 @@ from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server import disk_watchdog, read_only
 from bkctl.server.directories import isolation, labels, markers
 from bkctl.server.gc import planner
+from bkctl.server.gc.add_throttle import AddThrottle
 from bkctl.server.lifecycle import BookieServer
 from bkctl.server.requests import memory_limiter
 from bkctl.types import DigestType, LedgerMetadata, MetadataState, Segment
@@ -222,7 +223,7 @@ def retention(home: Path, disks: int, seed: int = 0) -> Iterator[tuple[asyncio.R
         ):
             stack.enter_context(patch.object(module, name, 10 * HOUR_S))
         stack.enter_context(patch.object(planner, "pause_after_s", pause_after_s))
-        stack.enter_context(patch.object(planner, "add_rate_max", return_value=math.inf))
+        stack.enter_context(patch.object(AddThrottle, "update"))
         stack.enter_context(patch.object(read_only, "_BYTES_PER_S_MAX", read_only._BYTES_PER_S_MAX / _SCALE))
         fs, runner = stack.enter_context(small_disks()), stack.enter_context(simulated_machine())
         runner.get_loop()._clock._deadline_s = math.inf

@@ -1,4 +1,4 @@
-"""Slows adds down while garbage collection frees the last space on a disk; see `planner.add_rate_max`."""
+"""Slows adds down while the last space on a disk is being freed; `planner` sets the rate."""
 
 import asyncio
 import math

@@ -28,7 +28,6 @@ from bkctl.formats.pause_reasons import DISK_FULL
 from bkctl.server.bookie import Bookie
 from bkctl.server.disk_monitor import DirectoryReport
 from bkctl.server.gc import planner
-from bkctl.server.gc.add_throttle import AddThrottle
 from bkctl.server.gc.attempts import Attempts
 from bkctl.server.gc.clearance import ClearedLedgers
 from bkctl.server.gc.job import Job
@@ -107,13 +106,13 @@ class GarbageCollector:
         self._workers = [*map(self._new_worker, range(len(self._paths)))]
         self._replaced: list[DirectoryWorker] = []
         self._searches = Job(spawn, self._delete_missing)
-        self._moved_searches = Job(spawn, self._delete_moved)
+        self._moved_searches = Job(spawn, self._search_moved)
+        self._moved_search_s = -math.inf  # when the last one ended
         self._reports: Sequence[DirectoryReport] = ()
         self._disks: Mapping[str, Disk] = {}
         self._changed = asyncio.Event()  # the next collection may be due earlier
         self._search_took_s = 0.0
         self._added_bytes = 0  # at the last search
-        self._throttle = AddThrottle(bookie, self._add_rate_max, spawn)
         self._has_searched = False  # since the start
         self._has_deletions = False  # in the last search
         self._retry_at_s, self._retry_s = math.inf, _RETRY_S
@@ -155,10 +154,9 @@ class GarbageCollector:
         self._shared.load.sample()
         for worker, paths in zip(self._workers, self._paths, strict=True):
             worker.update_disks(*map(self._disks.get, paths))
-        self._throttle.update()
         self._changed.set()
 
-    def _add_rate_max(self) -> float:
+    def add_rate_max(self) -> float:
         """Return the limit on adds, which applies only while space can be expected to return."""
         # The first search follows the start at once, and one that has found deletions is soon repeated.
         expects_deletions = not self.policy.is_interval_fixed and (
@@ -235,11 +233,17 @@ class GarbageCollector:
         last_s = min(schedule.collection_s for schedule in self._schedules)
         return max(0.0, min(last_s + interval_s, self._retry_at_s) - now_s())
 
-    def _is_moved_search_due(self) -> bool:
+    def _is_moved_deletion_due(self) -> bool:
         took_s = self._shared.ledgers.moved_search_s
         since_s = now_s() - min(schedule.moved_replicas_s for schedule in self._schedules)
-        is_due = since_s >= planner.moved_interval_s(self.policy, self._pressed_disks(), took_s)
-        return is_due and not self._moved_searches.is_running
+        return since_s >= planner.moved_interval_s(self.policy, self._pressed_disks(), took_s)
+
+    def _is_moved_search_due(self) -> bool:
+        if self._moved_searches.is_running:
+            return False
+        took_s = self._shared.ledgers.moved_search_s
+        interval_s = planner.moved_search_interval_s(self._pressed_disks(), took_s)
+        return self._is_moved_deletion_due() or now_s() - self._moved_search_s >= interval_s
 
     def _retry_soon(self) -> None:
         if self._retry_at_s == math.inf:
@@ -267,15 +271,19 @@ class GarbageCollector:
         for schedule in self._schedules:
             schedule.collection_s = now_s()
 
-    async def _delete_moved(self) -> None:
+    async def _search_moved(self) -> None:
+        """Delete the moved replicas, or only find them for the status if a setting keeps them."""
         shared = self._shared
 
         async def only_find() -> None:
             await shared.ledgers.find_moved()
 
-        work = shared.ledgers.delete_moved if self.policy.moved_interval_s > 0 else only_find
+        is_requested = self._request.locked() and self.policy.moved_interval_s > 0
+        deletes = is_requested or self._is_moved_deletion_due()
+        work = shared.ledgers.delete_moved if deletes else only_find
         if not await shared.attempts.run(_LEDGERS, "moved", work):
-            for schedule in self._schedules:
+            self._moved_search_s = now_s()
+            for schedule in self._schedules if deletes else ():
                 schedule.moved_replicas_s = now_s()
         if shared.ledgers.moved and not self._request.locked():
             self._start_sweeps()

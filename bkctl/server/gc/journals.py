@@ -1,6 +1,7 @@
 """Keeps a bookie's journals within their file systems, as `planner` decides."""
 
 import logging
+import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
@@ -30,10 +31,11 @@ class JournalSpace:
         self._journals = dict(zip(paths, journals, strict=True))
         self._configured_bytes = [journal.file_bytes_max for journal in journals]
         self._request_checkpoint = request_checkpoint
+        self._disks: Mapping[str, Disk] = {}
 
     def adapt(self, disks: Mapping[str, Disk]) -> list[Journal]:
         """Adapt the journals to their disks, and return those that lack space for their backups."""
-        short = []
+        self._disks, short = disks, []
         for (path, journal), configured_bytes in zip(
             self._journals.items(), self._configured_bytes, strict=True
         ):
@@ -46,9 +48,18 @@ class JournalSpace:
             can_roll = not (journal.ending or journal.waits_for_space)
             if can_roll and planner.should_roll_journal(self._policy, disk, journal.mark().offset):
                 journal.end_file()
-            if disk.pressure and journal.has_unreleased_files:
+            if disk.pressure and journal.unreleased_files > 0:
                 self._request_checkpoint()
         return short
+
+    def add_rate_max(self) -> float:
+        """Return the limit on adds that lets a checkpoint end before a journal has filled its disk."""
+        rates = (
+            planner.journal_rate_max(self._disks[path], journal.unreleased_files)
+            for path, journal in self._journals.items()
+            if path in self._disks
+        )
+        return min(rates, default=math.inf)
 
 
 def trim_backups(journals: Sequence[Journal]) -> bool:

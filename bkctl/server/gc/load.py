@@ -33,6 +33,7 @@ class ClientLoad:
         return now_s() - self._active_s < _ACTIVE_S
 
     def sample(self) -> None:
+        self.is_active()  # otherwise its next call would take old traffic for recent
         if (elapsed_s := now_s() - self._sampled_s) > 0:
             bytes_per_s = (self.added_bytes - self._sampled_bytes) / elapsed_s
             weight = 1 - math.exp(-elapsed_s / _RATE_WINDOW_S)

@@ -85,7 +85,7 @@ def _obstacles(
     found = (
         Obstacle(ObstacleKind.ERROR, f"garbage collection fails: {known.error}") if known.error else None,
         _compaction_obstacle(policy, state, known),
-        _moved_obstacle(policy, known),
+        _moved_obstacle(policy, state, known),
         _collection_obstacle(policy, state, known),
         _kept_obstacle(known),
     )
@@ -247,15 +247,19 @@ def _round_up(value: float) -> int:
     return math.ceil(value / unit) * unit
 
 
-def _moved_obstacle(policy: GcPolicy, known: Circumstances) -> Obstacle | _Setting | None:
+def _moved_obstacle(
+    policy: GcPolicy, state: DirectoryState, known: Circumstances
+) -> Obstacle | _Setting | None:
     if not known.survey.moved_bytes:
         return None
+    values = {"gcOverreplicatedLedgerWaitTime": _MOVED_INTERVAL_S * 1000}
+    changed = replace(policy, moved_interval_s=_MOVED_INTERVAL_S)
     if policy.moved_interval_s <= 0:
-        return _Setting(
-            "keeps the replicas that have moved to other bookies",
-            {"gcOverreplicatedLedgerWaitTime": _MOVED_INTERVAL_S * 1000},
-            replace(policy, moved_interval_s=_MOVED_INTERVAL_S),
-        )
+        return _Setting("keeps the replicas that have moved to other bookies", values, changed)
+    is_rare = policy.is_moved_interval_fixed and policy.moved_interval_s > 2 * _MOVED_INTERVAL_S
+    if state.disk.pressure and is_rare and not known.moved_obstacle:
+        interval = format_span(policy.moved_interval_s * 1000)
+        return _Setting(f"lets the bookie delete moved replicas only every {interval}", values, changed)
     if not known.moved_obstacle:
         return None
     return Obstacle(

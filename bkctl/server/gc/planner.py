@@ -96,13 +96,18 @@ def collection_interval_s(
 
 
 def moved_interval_s(policy: GcPolicy, disks: Collection[Disk], took_s: float) -> float:
-    """Return the interval between the searches for moved replicas, of which the last one lasted `took_s`."""
+    """Return the interval between the deletions of moved replicas, whose last search lasted `took_s`."""
     if policy.moved_interval_s <= 0:
         return math.inf
-    pressure = max((disk.pressure for disk in disks), default=0)
-    if policy.is_moved_interval_fixed or not pressure:
+    if policy.is_moved_interval_fixed:
         return policy.moved_interval_s
-    return min(policy.moved_interval_s, max(_between(_MOVED_INTERVAL_S, pressure), _IDLE_FACTOR * took_s))
+    return min(policy.moved_interval_s, moved_search_interval_s(disks, took_s))
+
+
+def moved_search_interval_s(disks: Collection[Disk], took_s: float) -> float:
+    """Return how often a filling disk is searched for moved replicas, even if a setting keeps them."""
+    pressure = max((disk.pressure for disk in disks), default=0)
+    return max(_between(_MOVED_INTERVAL_S, pressure), _IDLE_FACTOR * took_s) if pressure else math.inf
 
 
 def _overrides_intervals(policy: GcPolicy, disk: Disk) -> bool:
@@ -247,16 +252,33 @@ def pause_after_s(policy: GcPolicy, disk: Disk, copied: Copied, took_s: float, *
     return min(took_s * (1 / _between(_TIME_SHARE, disk.pressure) - 1), _YIELD_S_MAX)
 
 
-def add_rate_max(policy: GcPolicy, disk: Disk, *, is_freeing: bool) -> float:
-    """Return the bytes per second that adds may take from a disk whose space is expected to return.
+# -- backpressure ------------------------------------------------------------------------------------
 
-    The rate is in proportion to the headroom, so it settles at the rate at which space returns. Its minimum
-    is higher unless the bookie `is_freeing` space right now, so that a disk that really fills up soon
-    becomes read-only, and its writers move on.
+
+def add_rate_max(policy: GcPolicy, disk: Disk, *, is_freeing: bool) -> float:
+    """Return the bytes per second that adds may take from a disk whose garbage is expected to be freed."""
+    if policy.rate is not None:  # a fixed rate may never catch up
+        return math.inf
+    return _settling_rate(disk, is_freeing=is_freeing) / disk.ledger_directories
+
+
+def journal_rate_max(disk: Disk, unreleased_files: int) -> float:
+    """Return the bytes per second that a journal may take, of which so many ended files await a checkpoint.
+
+    One such file is normal. With more, the checkpoints lag behind, and the next one frees space.
     """
-    if disk.is_full or not disk.pressure or policy.rate is not None:  # a fixed rate may never catch up
+    return _settling_rate(disk, is_freeing=True) if unreleased_files > 1 else math.inf
+
+
+def _settling_rate(disk: Disk, *, is_freeing: bool) -> float:
+    """Return a rate in proportion to the headroom, which settles at the rate at which space returns.
+
+    Its minimum is higher unless the bookie `is_freeing` space right now, so that a disk that really fills up
+    soon becomes read-only, and its writers move on.
+    """
+    if disk.is_full or not disk.pressure:
         return math.inf
     horizon_s = max(_ADD_HORIZON_S_MIN, 2 * disk.log_bytes / _COPIED_BYTES_PER_S)  # two compactions
     least_bytes = disk.log_bytes / (8 if is_freeing else 2)
-    rate = max(disk.headroom_bytes, least_bytes) / horizon_s / disk.ledger_directories
+    rate = max(disk.headroom_bytes, least_bytes) / horizon_s
     return rate if rate < _ADD_RATE_MAX else math.inf

@@ -126,6 +126,7 @@ def fixed_keys(settings: BookieSettings) -> list[str]:
         "majorCompactionInterval",
         "majorCompactionThreshold",
         "compactionRate",
+        "entryLocationCompactionInterval",
     ]
     limits = {
         "compactionRateByEntries": settings.compaction_entries_per_s > 0,

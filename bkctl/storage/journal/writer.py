@@ -153,9 +153,9 @@ class Journal:
         return self._appended_bytes - self._done_bytes
 
     @property
-    def has_unreleased_files(self) -> bool:
-        """Whether a file has ended that the next checkpoint would release."""
-        return self._needed_id < self._mark[0]
+    def unreleased_files(self) -> int:
+        """The number of ended files that the next checkpoint would release; too high before the first."""
+        return self._mark[0] - self._needed_id
 
     def mark(self) -> LogMark:
         """Return the position before which all records are durable, or ZERO_MARK if there is no file yet."""

@@ -115,6 +115,13 @@ def moved(*, is_confirmed: bool):
     return cause
 
 
+def moved_before_a_search(b: FillingBookie, settings: Mapping[str, str]) -> None:
+    b.start(settings)
+    b.start_other()
+    b.move_ledger()
+    b.fill(UNDER_PRESSURE)
+
+
 def with_undeletable_logs(b: FillingBookie, settings: Mapping[str, str]) -> None:
     b.start(settings)
     b.write(10)
@@ -237,6 +244,7 @@ _BLOCKING = [
     (garbage_at(FULL), {"minUsableSizeForEntryLogCreation": str(DISK_BYTES)}),
     (garbage_at(FULL, is_collected=False), {"gcWaitTime": "3000000"}),
     (moved(is_confirmed=True), {"gcOverreplicatedLedgerWaitTime": "0"}),
+    (moved_before_a_search, {"gcOverreplicatedLedgerWaitTime": "86400000"}),
     (garbage_at(UNDER_PRESSURE), {SUSPENSION_KEY: "false"}),
 ]
 _FREEING = ("delete ledgers", "remove foreign files", "grow the disk")

@@ -47,13 +47,13 @@ def test_a_disk_with_free_space_is_ok() -> None:
 @pytest.mark.parametrize(
     ("found", "state", "words"),
     [
-        (report(DirectoryState.FULL, "ledger directory /d is full"), CheckState.PROBLEM, "bkctl gc run"),
+        (report(DirectoryState.FULL, "ledger directory /d is full"), CheckState.PROBLEM, "delete ledgers"),
         (
             report(DirectoryState.FAILED, "ledger directory /d is gone"),
             CheckState.PROBLEM,
             "remount its disk",
         ),
-        (report(DirectoryState.ALMOST_FULL), CheckState.WARNING, "bkctl gc run"),
+        (report(DirectoryState.ALMOST_FULL), CheckState.WARNING, "delete ledgers"),
     ],
 )
 def test_a_full_or_failed_disk_says_what_to_do(found: DirectoryReport, state: CheckState, words: str) -> None:

@@ -65,6 +65,7 @@ BLOCKING = [
     {"majorCompactionMaxTimeMillis": "1000"},
     {"gcWaitTime": "900000"},
     {"gcOverreplicatedLedgerWaitTime": "0"},
+    {"gcOverreplicatedLedgerWaitTime": "86400000"},
 ]
 ONLY_WHEN_FULL = [{"isForceGCAllowWhenNoSpace": "false"}, {"minUsableSizeForEntryLogCreation": str(99 * GIB)}]
 

@@ -160,6 +160,17 @@ async def test_moved_replicas_go_before_their_daily_search_if_there_is_a_cause(t
         assert w.held() == ({moved} if cause == "nothing" else set())
 
 
+@pytest.mark.parametrize("interval_ms", ["0", "86400000"])
+async def test_a_filling_disk_reports_the_moved_replicas_that_a_setting_keeps(tmp_path, interval_ms):
+    async with bookie_on_small_disks(tmp_path, gcOverreplicatedLedgerWaitTime=interval_ms) as w:
+        moved = await w.written(described(["a"], last=2))
+        await w.server.flush()
+        w.volumes[0].fill_to(0.92)
+        await asyncio.sleep(150)
+        (obstacle,) = (disk.obstacle for disk in w.server.collector.status().disks if disk.obstacle)
+        assert (w.held(), [*obstacle.settings]) == ({moved}, ["gcOverreplicatedLedgerWaitTime"])
+
+
 @pytest.mark.parametrize(
     ("settings", "usage", "is_compacted"),
     [
@@ -309,6 +320,22 @@ async def test_a_journal_fits_a_volume_that_is_smaller_than_its_settings(tmp_pat
                 await asyncio.sleep(0.1)
                 assert w.journal_volume.used_bytes < 8 * MIB
         assert journal_files(w) > 1, "the backups that fit are kept"
+
+
+async def test_adds_wait_for_slow_checkpoints_instead_of_filling_the_journal_volume(tmp_path):
+    async with bookie_on_small_disks(tmp_path, journal_mib=10, diskCheckInterval="10") as w:
+        await write(w, 0, LIVE)
+        checkpoint = w.server.checkpointer.checkpoint
+
+        async def slow_checkpoint(*args, **kwargs):
+            await asyncio.sleep(2)
+            return await checkpoint(*args, **kwargs)
+
+        with patch.object(w.server.checkpointer, "checkpoint", slow_checkpoint):
+            async with never_read_only(w):
+                for entry_id in range(300):  # twice the volume, at up to 6 MiB/s
+                    await w.wire.ask(v2.AddRequest(0, KEY, entry_of(LIVE, entry_id)))
+                    await asyncio.sleep(0.01)
 
 
 @pytest.mark.parametrize("is_running", [True, False])
