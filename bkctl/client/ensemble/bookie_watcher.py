@@ -410,3 +410,7 @@ class BookieWatcher:
         writable = await self._registration.writable() if self._snapshot is None else list(self._snapshot)
         self._shuffle(writable)
         return writable
+
+    async def read_only(self) -> list[BookieId]:
+        """Return the read-only bookies. Raises MetadataStoreError."""
+        return await self._registration.readonly()

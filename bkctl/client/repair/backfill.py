@@ -181,6 +181,10 @@ class _BookieBackfill:
             if self._bookie_id in await self._sender.chooser.writable():
                 for backlog in self._sender.backlogs_of(self._bookie_id):
                     await self._send(backlog)
+            elif self._bookie_id in await self._sender.chooser.read_only():
+                # It accepts nothing now, but it may turn out to lack nothing.
+                for backlog in self._sender.backlogs_of(self._bookie_id):
+                    await self._find_last_entry(backlog)
         except BkctlError as error:
             log.info("cannot send missing replicas to bookie %s: %s", self._bookie_id, error)
             if backlog is not None:  # its ledger may be the cause, so do not let it block the others
@@ -203,10 +207,7 @@ class _BookieBackfill:
             if metadata.value.state is MetadataState.IN_RECOVERY:
                 return
             backlog.missing_replicas.update_metadata(metadata)
-            if self._bookie_id in backlog.missing_replicas.last_entry_unknown:
-                backlog.missing_replicas.set_last_entry(
-                    self._bookie_id, await self._last_entry(backlog.ledger_id)
-                )
+            await self._find_last_entry(backlog)
             missing = backlog.missing_replicas.missing(self._bookie_id, first, BATCH_ENTRIES_MAX)
             if missing is None:
                 return
@@ -225,6 +226,11 @@ class _BookieBackfill:
             else:  # skip the entries that were tried
                 first = ids[:SINGLE_READS][-1] + 1
             await self._sender.pause(_PAUSE * (loop.time() - began))
+
+    async def _find_last_entry(self, backlog: _Backlog) -> None:
+        if self._bookie_id in backlog.missing_replicas.last_entry_unknown:
+            last_entry_id = await self._last_entry(backlog.ledger_id)
+            backlog.missing_replicas.set_last_entry(self._bookie_id, last_entry_id)
 
     async def _last_entry(self, ledger_id: LedgerId) -> int:
         """Return the id of the target bookie's last entry, or -1 if it has none."""

@@ -151,3 +151,24 @@ async def test_a_replaced_bookie_receives_only_the_entries_of_its_own_segment() 
         first = ledger.metadata.last_segment.first_entry_id
         await eventually_async(lambda: _held(bookie, ledger) == first)
     assert [*sorted(bookie.ledgers[ledger.ledger_id])] == [*range(first)]
+
+
+@pytest.mark.parametrize("lacks_entries", [False, True])
+async def test_a_read_only_bookie_is_not_said_to_lack_the_confirmed_entries_that_it_has(
+    lacks_entries: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = FakeCluster(3)
+    async with cluster.client(copies_linger_ms=0) as client:
+        ledger, bookie_id, bookie = await _written_without(cluster, client)
+        await ledger.append_many(payloads(COUNT, COUNT))
+    if not lacks_entries:
+        other = next(each for each in cluster.bookies.values() if each is not bookie)
+        bookie.ledgers[ledger.ledger_id] = dict(other.ledgers[ledger.ledger_id])
+    async with cluster.client() as rival:
+        tree, available = rival.metadata.tree, f"{rival.metadata.root}/available"
+        await tree.delete(f"{available}/{bookie_id}", 0)
+        await tree.create(f"{available}/readonly/{bookie_id}", parents=True)
+        await rival.recover_ledger(ledger.ledger_id)
+        bookie.down = False
+    # It was down while the recovery rewrote the unconfirmed half.
+    assert f"lacks up to {COUNT + COUNT * lacks_entries} entries" in caplog.records[-1].getMessage()
