@@ -1,5 +1,6 @@
 """Describes the disks that are nearly full, and the obstacles that keep their space from returning."""
 
+from bkctl.formats.disk_reserve import resume_bytes
 from bkctl.formats.pause_reasons import DISK_FULL
 from bkctl.formats.space_obstacles import SUSPENSION_KEY, ObstacleKind
 from bkctl.monitoring.disk_use import DiskUse
@@ -13,7 +14,6 @@ _REPORTED_ELSEWHERE = (
     ObstacleKind.KEPT_LOGS,
     ObstacleKind.CORRUPT_LOGS,
 )
-_RESERVE_FACTOR = 1.25  # a full directory needs this multiple of its reserve to become writable again
 
 
 def describe_nearly_full(statistics: BookieStatistics) -> str:
@@ -26,14 +26,19 @@ def describe_nearly_full(statistics: BookieStatistics) -> str:
         f"{each.path} has only {format_bytes(each.free_bytes)} free{_describe_reserve(each, each.free_bytes)}"
         for each in statistics.directories
         if each.kind == "ledgers" and each.free_bytes is not None
-        if each.path in urgent or each.free_bytes < _RESERVE_FACTOR * (each.reserve_bytes or 0)
+        if each.path in urgent or each.free_bytes < _resume_bytes(each)
     )
 
 
 def _describe_reserve(directory: Directory, free_bytes: int) -> str:
     if not directory.reserve_bytes or free_bytes >= 2 * directory.reserve_bytes:
         return ""
-    return f", and the bookie needs a reserve of {format_bytes(directory.reserve_bytes)}"
+    reserve, resume = format_bytes(directory.reserve_bytes), format_bytes(_resume_bytes(directory))
+    return f" (below the reserve of {reserve}, it rejects adds until {resume} are free)"
+
+
+def _resume_bytes(directory: Directory) -> int:
+    return resume_bytes(directory.reserve_bytes or 0, directory.total_bytes or 0)
 
 
 def describe_pause(gc: GcStatistics) -> str:

@@ -10,8 +10,8 @@ system it is the sum of:
 - per journal directory: the preallocation size plus the limit of queued adds.
 
 Acknowledged entries therefore always fit into the entry logs, and a restart has space for its replay. A full
-directory becomes writable again when its usage is below diskUsageThreshold and 1.25 times the reserve is
-free. If all ledger directories were full, their combined usage must also be below diskUsageLwmThreshold.
+directory becomes writable again when its usage is below diskUsageThreshold and `resume_bytes` are free.
+If all ledger directories were full, their combined usage must also be below diskUsageLwmThreshold.
 
 A full ledger directory accepts recovery adds above minUsableSizeForHighPriorityWrites, whose default shrinks
 with the disk. They may also use half of the 64 MiB for index compactions, because a small disk is full only
@@ -30,7 +30,6 @@ keeps no reserve.
 """
 
 import enum
-import math
 import os
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -39,6 +38,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from bkctl.config.bookie import MIB, BookieSettings, is_set
+from bkctl.formats.disk_reserve import resume_bytes
 from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
 from bkctl.server.directories.threads import DirectoryThreads
@@ -46,7 +46,6 @@ from bkctl.server.own_files import FileSizes, bytes_on_device, measure_files
 from bkctl.storage.fs import Fs, read_file
 
 _INDEX_RESERVE_BYTES = 64 * MIB  # for flushing memtables and compacting their files
-_RESUME_FACTOR = 1.25  # multiple of the reserve that must be free before a full directory is writable again
 
 _Result = TypeVar("_Result")
 
@@ -259,12 +258,13 @@ class DiskMonitor:
         was_full = (measured.path, measured.role) in self._full
         reserve, by_usage = measured.reserve_bytes, measured.role is not DirectoryRole.JOURNAL
         what = f"{measured.role} directory {measured.path}"
+        resumes_at = resume_bytes(reserve, measured.total_bytes)
         why = ""
         if by_usage and measured.usage > settings.disk_usage_max:
             limit = f"diskUsageThreshold is {settings.disk_usage_max:.1%}"
             why = f"{what} is full: {measured.usage:.1%} used, {limit}, {_mib(measured.usable_bytes)} usable"
-        elif measured.usable_bytes < (reserve * _RESUME_FACTOR if was_full else reserve):
-            needed = _mib(math.ceil(reserve * _RESUME_FACTOR))
+        elif measured.usable_bytes < (resumes_at if was_full else reserve):
+            needed = _mib(resumes_at)
             why = f"{what} is full: {_mib(measured.usable_bytes)} usable, it accepts adds again at {needed}"
         elif was_full and hold:
             limit = f"diskUsageLwmThreshold is {self._low:.1%}"

@@ -160,7 +160,7 @@ class GarbageCollector:
         """Return the limit on adds, which applies only while space can be expected to return."""
         # The first search follows the start at once, and one that has found deletions is soon repeated.
         expects_deletions = not self.policy.is_interval_fixed and (
-            self._has_deletions or not self._has_searched
+            self._has_deletions or self._searches.is_running or not self._has_searched
         )
         rates = (
             planner.add_rate_max(self.policy, state.disk, is_freeing=worker.is_freeing)

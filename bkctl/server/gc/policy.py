@@ -57,6 +57,7 @@ class GcPolicy:
         rate: None if compactions adapt their speed.
         compacts_when_full: isForceGCAllowWhenNoSpace, or None if it is not set. False suspends compactions on
             a disk that is almost full, and True overrides the fixed intervals there.
+        unflushed_bytes: How much one ledger directory may have accepted without having written it.
         margin_bytes: The free space that a large compaction must leave.
         usable_bytes_min_when_full: A full directory is compacted only with more free bytes.
     """
@@ -75,6 +76,7 @@ class GcPolicy:
     journal_preallocate_bytes: int
     usage_max: float
     usage_warn: float
+    unflushed_bytes: int
     margin_bytes: int
     usable_bytes_min_when_full: int
 
@@ -90,6 +92,9 @@ class GcPolicy:
             )
 
         s, minor, major = settings, CompactionType.MINOR, CompactionType.MAJOR
+        cache_bytes = s.write_cache_mib * MIB // max(1, len(s.ledger_directories))
+        if s.entry_log_room_bytes >= 0:  # the operator expects no more
+            cache_bytes = min(cache_bytes, s.entry_log_room_bytes)
         return cls(
             {
                 minor: compaction(
@@ -112,6 +117,7 @@ class GcPolicy:
             journal_preallocate_bytes=s.journal_preallocate_mib * MIB,
             usage_max=s.disk_usage_max,
             usage_warn=s.disk_usage_warn,
+            unflushed_bytes=cache_bytes,
             margin_bytes=_MARGIN_BYTES if s.entry_log_room_bytes < 0 else s.entry_log_room_bytes,
             usable_bytes_min_when_full=s.entry_log_usable_bytes_min,
         )

@@ -96,6 +96,7 @@ def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
         min(policy.log_bytes_max, file_bytes),
         min(policy.journal_bytes_max, file_bytes),
     )
+    burst_bytes = max(log_bytes, policy.unflushed_bytes)  # of a compaction or a flush
     return Disk(
         total_bytes,
         min(report.usable_bytes for report in reports),
@@ -104,5 +105,5 @@ def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
         ledger_directories=ledgers,
         log_bytes=log_bytes,
         journal_bytes=journal_bytes,
-        working_bytes=ledgers * log_bytes + (journals * journal_bytes if ledgers else 0),
+        working_bytes=ledgers * burst_bytes + (journals * journal_bytes if ledgers else 0),
     )
