@@ -154,7 +154,7 @@ async def test_a_replaced_bookie_receives_only_the_entries_of_its_own_segment() 
 
 
 @pytest.mark.parametrize("lacks_entries", [False, True])
-async def test_a_read_only_bookie_is_not_said_to_lack_the_confirmed_entries_that_it_has(
+async def test_the_backlog_of_a_read_only_bookie_excludes_the_confirmed_entries_that_it_has(
     lacks_entries: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster = FakeCluster(3)
