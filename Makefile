@@ -188,6 +188,9 @@ measure-storage: $(READY) ## measure restarts, open ledgers and churn: MINUTES=6
 bench: maven native ## compare with Apache BookKeeper; resumable, about 75 minutes on an idle machine: BEFORE=CHECKOUT RUNS=3 BENCH="--parts pulsar"
 	$(BIN)/python -m benchmarks.peers run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE)) $(BENCH)
 
+bench-full-volume: maven native ## the share of a small volume that bkctl's and Apache's bookie keep as live data; 11 minutes on an idle machine, needs root
+	$(BIN)/python -m benchmarks.peers.full_volume
+
 bench-table: $(READY) ## update docs/performance.md from what `make bench` has measured
 	$(BIN)/python -m benchmarks.peers page $(or $(DIR),.cache/bench)
 
