@@ -252,7 +252,7 @@ def main() -> None:
     parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
     parser.add_argument("--entry-bytes", type=int, nargs="+", default=[100, 1024])
     parser.add_argument("--mib", type=int, default=192, help="of entry logs in an unthrottled compaction")
-    parser.add_argument("--throttled-mib", type=int, default=48, help="of entry logs in a throttled one")
+    parser.add_argument("--throttled-mib", type=int, default=32, help="of entry logs in a throttled one")
     parser.add_argument("--rate", type=int, default=5000, help="adds per second")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
