@@ -39,6 +39,14 @@ def check_configuration(settings: BookieSettings) -> list[Check]:
     return found
 
 
+def check_collection_pace(settings: BookieSettings) -> list[Check]:
+    """Name the keys that fix the pace of garbage collection. They are common, so this is no warning."""
+    if not (keys := fixed_keys(settings)):
+        return []
+    detail = "limits garbage collection even on a filling disk; remove these keys unless that is intended"
+    return [Check(CheckArea.CONF, "pace", CheckState.INFO, ", ".join(keys), detail)]
+
+
 def unusable_configuration(subject: str, error: str) -> Check:
     """Return the result for a configuration file that fails to load, so that no bookie can start."""
     return Check(CheckArea.CONF, "settings", CheckState.PROBLEM, subject, error, "change that line")
@@ -237,12 +245,6 @@ def _thresholds(settings: BookieSettings) -> list[Check]:
         found.append(
             Check(CheckArea.CONF, "threshold", CheckState.WARNING, "minorCompactionThreshold", detail, fix)
         )
-    elif keys := fixed_keys(settings):
-        detail = (
-            "obeyed even on a filling disk, so the bookie may become read-only before it frees its garbage"
-        )
-        fix = "remove these keys, unless the limit is intended"
-        found.append(Check(CheckArea.CONF, "threshold", CheckState.WARNING, ", ".join(keys), detail, fix))
     return found
 
 

@@ -152,11 +152,12 @@ def _disk(settings: "BookieSettings", _asked: _CachedResults) -> list[Check]:
 
 
 def _conf(settings: "BookieSettings", _asked: _CachedResults) -> list[Check]:
-    from bkctl.doctor.configuration import check_configuration
+    from bkctl.doctor.configuration import check_collection_pace, check_configuration
     from bkctl.doctor.embedded_store import check_store, store_facts
 
     store = store_facts(settings)
-    return check_configuration(settings) + ([] if store is None else check_store(store))
+    found = check_configuration(settings) + check_collection_pace(settings)
+    return found + ([] if store is None else check_store(store))
 
 
 def _limits(settings: "BookieSettings", _asked: _CachedResults) -> list[Check]:

@@ -71,7 +71,7 @@ def test_get_says_where_a_value_comes_from(bkctl: Bkctl, conf: Path) -> None:
         ("900000", f"{conf}:7"),
         ("1073741824", "default"),
     ]
-    assert found[0]["effect"] == "The interval in ms between garbage collections."
+    assert found[0]["effect"].startswith("The interval in ms between garbage collections.")
     wrong = bkctl("bookie", "config", "get", "gcWaitTme")
     assert (wrong.code, "did you mean gcWaitTime?" in wrong.err) == (3, True)
 

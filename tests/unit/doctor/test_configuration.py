@@ -4,7 +4,7 @@ import pytest
 
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.doctor.check import CheckState
-from bkctl.doctor.configuration import check_configuration
+from bkctl.doctor.configuration import check_collection_pace, check_configuration
 from bkctl.doctor.cookies import check_cookies
 from bkctl.offline.cookies import FieldComparison
 
@@ -64,6 +64,14 @@ def test_oxia_without_deletions_is_a_warning_and_its_unusable_token_a_problem() 
     assert found(metadataServiceUri=uri, bkctl__oxiaToken="/missing") == {
         "credentials for Oxia": CheckState.PROBLEM
     }
+
+
+def test_keys_that_fix_the_pace_of_garbage_collection_are_listed_without_a_warning() -> None:
+    keys = {"gcWaitTime": "900000", "compactionRate": "1000"}
+    (check,) = check_collection_pace(load_bookie_settings(None, GOOD | keys))
+    assert (check.subject, check.state) == ("gcWaitTime, compactionRate", CheckState.INFO)
+    assert found(**keys) == {"configuration": CheckState.OK}
+    assert not check_collection_pace(load_bookie_settings(None, GOOD))
 
 
 def test_thresholds_and_places() -> None:
