@@ -4,7 +4,7 @@ import sys
 from collections.abc import Iterator, Sequence
 
 from bkctl.cli.description import Description, emit_descriptions, fields_of, is_described
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row, emit, is_for_people
 from bkctl.cli.shared.disk_lines import disk_fields, disks_of
 from bkctl.monitoring.disk_use import describe_outlook
 from bkctl.runtime.text import format_bytes
@@ -33,7 +33,13 @@ def describe_result(row: Row, *, compacted: bool) -> Iterator[str]:
     """Yield what a finished collection has freed, and why space remains. `compacted`: with a major one."""
     if row.get("freed_bytes") is None:
         return
-    yield f"{row['bookie_id']} freed {format_bytes(row['freed_bytes'])}"
+    reasons = [*_describe_remaining(row, compacted=compacted)]
+    if row["freed_bytes"] or reasons or is_for_people():
+        yield f"{row['bookie_id']} freed {format_bytes(row['freed_bytes'])}"
+    yield from reasons
+
+
+def _describe_remaining(row: Row, *, compacted: bool) -> Iterator[str]:
     for disk in disks_of(row):
         remaining_bytes = disk.garbage_bytes + disk.moved_bytes
         if (remaining_bytes or disk.obstacle) and (outlook := describe_outlook(disk)):
