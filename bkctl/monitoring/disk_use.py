@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from bkctl.formats.disk_parts import PARTS
 from bkctl.runtime.text import format_bytes, format_span
 
 if TYPE_CHECKING:
@@ -60,6 +59,8 @@ class DiskUse:
 
 def decode_disks(status: "pb.GcStatus") -> tuple[DiskUse, ...]:
     """Return the file systems in a status. Earlier releases report none."""
+    from bkctl.formats.disk_parts import PARTS
+
     return tuple(
         DiskUse(
             tuple(disk.paths),
@@ -79,6 +80,8 @@ def decode_disks(status: "pb.GcStatus") -> tuple[DiskUse, ...]:
 
 def used_parts(disk: DiskUse) -> dict[str, int]:
     """Return the size of each part that is not empty. Next to live data, the garbage is always included."""
+    from bkctl.formats.disk_parts import PARTS
+
     sizes: dict[str, int] = {part: getattr(disk, f"{part}_bytes") for part in PARTS if part != "free"}
     shows_garbage = disk.live_bytes and disk.examined
     return {part: size for part, size in sizes.items() if size or (part == "garbage" and shows_garbage)}

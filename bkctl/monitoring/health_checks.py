@@ -36,7 +36,6 @@ from bkctl.monitoring.snapshot import (
 )
 from bkctl.monitoring.sources.hosts import hosts_of
 from bkctl.monitoring.sources.obstacles import cause_of
-from bkctl.monitoring.space_health import describe_nearly_full, describe_obstacles, describe_pause
 from bkctl.monitoring.under_replication import (
     describe_replication,
     ledgers_on,
@@ -199,6 +198,8 @@ def _lost_text(bookie_id: str, snapshot: Snapshot) -> str:
 
 
 def _check_bookie(bookie: Bookie, snapshot: Snapshot) -> Iterator[Problem]:
+    from bkctl.monitoring.space_health import describe_nearly_full
+
     def problem(code: str, severity: Severity, text: str) -> Problem:
         return Problem(code, severity, bookie.bookie_id, text)
 
@@ -325,6 +326,8 @@ def _check_disks(statistics: BookieStatistics) -> Iterator[tuple[str, Severity, 
 
 
 def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Severity, str]]:
+    from bkctl.monitoring.space_health import describe_obstacles, describe_pause
+
     yield from _check_disks(statistics)
     if statistics.gc.kept_logs:
         yield "ENTRY_LOGS_KEPT", Severity.WARNING, "; ".join(statistics.gc.kept_logs)
