@@ -108,7 +108,8 @@ async def test_an_index_forgets_the_old_locations_of_moved_entries(volume):
                 directory.move_entries(
                     0 * ENTRY_IDS + ledger_id, ENTRY_IDS, locations_in(101), [100], changes
                 )
-        assert index_bytes(volume) > 1.3 * before
+        assert directory.has_index_garbage
+        await eventually_async(lambda: not directory.has_index_garbage, "a compaction has begun")
         await assert_shrinks(volume, directory, before, 101)
 
 

@@ -49,6 +49,9 @@ class Reader:
             self.follower = self._start(step.command)
             self.follower.wait_for(shown)
             eventually(lambda: "order 3" in self.follower.printed(), "the follower has four entries")
+        elif step.command == "bkctl health":  # the auditor may not have noticed the lost bookie yet
+            eventually(lambda: self._prints(step.command, shown), "health shows what the page does")
+            self._run(step, shown)
         elif not step.command.startswith("for "):
             self._run(step, shown)
         elif self.writer is None:
@@ -63,6 +66,11 @@ class Reader:
     def _start(self, command, typed=""):
         started = TerminalCommand(self._here(command), self._environment, typed=typed)
         return self._stack.enter_context(contextlib.closing(started))
+
+    def _prints(self, command, shown):
+        started = self._start(command)
+        started.wait()
+        return not missing_lines(shown, "\n".join(map(comparable, started.printed().splitlines())))
 
     def _run(self, step, shown):
         answers = [line.removeprefix(PROMPT) for line in shown if line.startswith(PROMPT)]

@@ -34,6 +34,7 @@ VARYING = {
     r"/tmp/bk\w{8}": "/srv/bookkeeper",
     r"(?m)^(  uptime +).*": r"\g<1>5s",
     r"(?m)^(  version +).*": r"\g<1>1.2.3",
+    r"(?m)^ +(journal|index) +[\d.]+ \w+ +0\.0%\n": "",  # these files are measured in the background
     r"(created with .* on) [a-d], [a-d], [a-d]": r"\1 a, b, c",
 }
 
@@ -107,7 +108,7 @@ def test_bookies(check, bkctl, uri, monkeypatch):
     with tempfile.TemporaryDirectory(prefix="bk", dir="/tmp") as root:  # a path of constant length
         bookie = ThreadedBookie(uri, Path(root), ledgerDirectories=f"{root}/1,{root}/2")
         try:
-            eventually(lambda: bookie.server.mode.policy.reports)
+            eventually(lambda: bookie.server.collector._reports)
             check(
                 "bookies",
                 "bookie list",
