@@ -138,6 +138,15 @@ CASES: list[tuple[str, dict[str, str], str, dict[str, str]]] = [
         "30m",
         {"job": "bookkeeper"},
     ),
+    (
+        "BookieGarbageBlocked",
+        {
+            f'bkctl_gc_obstacle{{paths="/d",kind="setting",{BOOKIE}}}': "1x60",
+            f'bkctl_disk_pressure{{paths="/d",{BOOKIE}}}': "0.5x60",
+        },
+        "20m",
+        {"job": "bookkeeper", "paths": "/d", "kind": "setting"},
+    ),
     ("BookieScrubIncomplete", {f"bkctl_scrub_overdue{{{BOOKIE}}}": "1x90"}, "70m", {"job": "bookkeeper"}),
 ]
 HEALTHY = {
@@ -187,7 +196,7 @@ def test_alerts_are_raised_when_they_should_and_only_then(made: Path) -> None:
     document = {"rule_files": ["plain.yml"], "evaluation_interval": "1m", "tests": tests}
     (made / "cases.yml").write_text(yaml.safe_dump(document))
     assert "SUCCESS" in judged("promtool", "test", "rules", "cases.yml", cwd=made)
-    assert "28 rules found" in judged("promtool", "check", "rules", "bookkeeper.rules.yml", cwd=made)
+    assert "29 rules found" in judged("promtool", "check", "rules", "bookkeeper.rules.yml", cwd=made)
 
 
 def played(series: dict[str, str], raised: dict[str, list[Any]], after: str) -> dict[str, Any]:
