@@ -5,8 +5,8 @@ import errno
 import os
 import shutil
 import threading
-from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +14,9 @@ from bkctl.client.repair.peers import ClientPeers
 from bkctl.formats.directory_record import ServiceState
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
+from bkctl.server.directories.slot import DirectorySlot
 from bkctl.server.lifecycle import BookieServer
+from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import running_bookie
@@ -25,6 +27,40 @@ ONLINE, OFFLINE, RESTORING = ServiceState.ONLINE, ServiceState.OFFLINE, ServiceS
 EREADONLY, EFENCED = ResultCode.EREADONLY.rc, ResultCode.EFENCED.rc
 UNKNOWN = ResultCode.ETOOMANYREQUESTS.rc  # as protocol v2 reports it to a plain read of the Java client
 EIO = ResultCode.EIO.rc
+
+_hanging_threads: set[threading.Thread] = set()
+
+
+@contextmanager
+def hanging() -> Iterator[None]:
+    """Mark the calling thread as blocked by a hung disk, so that `tick` ages its call."""
+    _hanging_threads.add(threading.current_thread())
+    try:
+        yield
+    finally:
+        _hanging_threads.remove(threading.current_thread())
+
+
+def _pools_of(server: BookieServer, slot: DirectorySlot) -> list[DiskExecutor]:
+    return [server.view.threads._disks[slot.number].executor, slot.storage.thread, slot.storage.read_pool]
+
+
+def _hangs(pool: DiskExecutor) -> bool:
+    return not _hanging_threads.isdisjoint(pool._threads)
+
+
+def tick(server: BookieServer, count: int) -> None:
+    """Let `count` seconds pass for the detection of hung disks.
+
+    These ticks take no time, so a healthy background call could last for all of them. A pool therefore makes
+    progress before each tick, unless one of its threads is `hanging`.
+    """
+    for _ in range(count):
+        for slot in server.directories.slots:
+            for pool in _pools_of(server, slot) if slot.in_service else ():
+                if not _hangs(pool):
+                    pool.note_progress()
+        server.isolation._tick()
 
 
 class FailingFs(OsFs):
@@ -50,8 +86,9 @@ class FailingFs(OsFs):
     def _check(self, path: object, *, writes: bool = False) -> None:
         if writes and any(text in str(path) for text in self.hung):
             assert threading.current_thread() is not threading.main_thread(), "the event loop would hang"
-            self.blocked.set()
-            assert self.resumed.wait(600)
+            with hanging():
+                self.blocked.set()
+                assert self.resumed.wait(600)
         if any(text in str(path) for text in (*self.dead, *(self.unwritable if writes else ()))):
             raise OSError(self.number, os.strerror(self.number))
         if writes and self.steps_left is not None and not str(path).endswith(".txn"):
@@ -120,13 +157,14 @@ class Site:
     async def flush_past_timeout(self, server: BookieServer, number: int) -> None:
         """Flush, and let the timeout of a directory expire as soon as a write hangs.
 
-        Only the calls of that directory age, because a short timeout could also expire for a healthy one.
+        Only the calls of that directory age, because a short timeout could also expire for a healthy one. A
+        write of the GC thread does not count, because it has no deadline.
         """
         flushing = asyncio.create_task(server.flush())
-        await eventually_async(self.fs.blocked.is_set)
-        for _ in range(server.settings.directory_timeout_s + 1):
-            server.view.threads._disks[number].executor.tick()
-            server.directories.slots[number].tick()
+        pools = _pools_of(server, server.directories.slots[number])
+        for pool in await eventually_async(lambda: [*filter(_hangs, pools)]):
+            for _ in range(server.settings.directory_timeout_s + 1):
+                pool.tick()
         await flushing
 
     def replace_disk(self, number: int) -> Path:

@@ -14,14 +14,14 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.server.directories import isolation, labels
+from bkctl.server.directories import isolation
 from bkctl.server.event_reporter import EventReporter
 from bkctl.server.read_only_remedies import remedy
 from bkctl.server.requests import directory_reads
 from tests.support.bookie_health import problems_of
 from tests.support.embedded_bookie import OWN_DISK, Wire, add, entry, read
 from tests.support.polling import eventually_async
-from tests.unit.server.directories.helpers import EREADONLY, ME, ONLINE, Site, states
+from tests.unit.server.directories.helpers import EREADONLY, ME, ONLINE, Site, hanging, states, tick
 
 pytestmark = pytest.mark.fault("F50")
 
@@ -33,11 +33,6 @@ UNUSED_LEDGER = 1 << 40
 @pytest.fixture(autouse=True)
 def _no_ticks_of_its_own(monkeypatch):
     monkeypatch.setattr(isolation, "TICK_S", 86_400)
-
-
-def tick(server, count):
-    for _ in range(count):
-        server.isolation._tick()
 
 
 async def tick_until(server, condition):
@@ -58,9 +53,10 @@ class Gate:
         method = getattr(owner, name)
 
         def gated(*arguments, **named):
-            self.arrived += 1
-            if not self._open:
-                self._tickets.acquire()
+            with hanging():
+                self.arrived += 1
+                if not self._open:
+                    self._tickets.acquire()
             return method(*arguments, **named)
 
         setattr(owner, name, gated)
@@ -251,9 +247,8 @@ async def test_adds_only_wait_if_every_directory_stalls(tmp_path):
 )
 @pytest.mark.parametrize("count", [2, 3])
 async def test_directories_that_hung_together_get_time_to_return(
-    tmp_path, monkeypatch, count, alone_ticks, shared_ticks, later_ticks, stays
+    tmp_path, count, alone_ticks, shared_ticks, later_ticks, stays
 ):
-    monkeypatch.setattr(labels, "INTERVAL_S", 86_400)  # a write in progress would age with the ticks
     async with bookie_with(tmp_path, count) as (server, _wire, gate):
 
         async def hang(slot):
