@@ -20,6 +20,7 @@ from bkctl.formats.small_files import decode_last_mark
 from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.disk_executor import offline_error
+from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.types import BookieId
 from tests.sim.disk import Loss
@@ -201,9 +202,7 @@ class Machine:
             disk_check_interval_ms=_NEVER_MS,
             gc_wait_ms=_NEVER_MS,
             major_compaction_ratio=0.99,
-            compaction_entries_per_s=100
-            if name == "b1"
-            else 0,  # so that other work overtakes its compactions
+            compaction_entries_per_s=100 if name == "b1" else 0,  # so that other work overtakes them
         )
         self.create_directories()
 
@@ -414,6 +413,11 @@ class Machine:
                 return server.checkpointer._lock.locked()
             case Phase.COMPACTION:
                 return any(each.collector.sources for each in server.collector._workers)
+            case Phase.RELOCATION:
+                return any(self._has_published(each.collector) for each in server.collector._workers)
+            case Phase.REMOVAL:
+                collectors = (each.collector for each in server.collector._workers)
+                return any(not each._exists(source) for each in collectors for source in each.sources)
             case Phase.SCRUB:
                 return any(each.progress.running for each in server.scrubber._directories.values())
             case Phase.REPAIR:
@@ -425,6 +429,11 @@ class Machine:
                 return self.replacing > 0
             case Phase.REFILL:
                 return server.integrity.status.running
+
+    def _has_published(self, collector: DirectoryCollector) -> bool:
+        outputs = collector._compactor.outputs if collector.sources else ()
+        paths = (f"{collector.directory}/{file_name(log_id)}" for log_id in outputs)
+        return any(path in self._mounts.of(path).files for path in paths)
 
 
 def _open_log_ids(directory: DirectoryStorage) -> set[int]:

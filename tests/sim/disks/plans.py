@@ -25,6 +25,8 @@ class Phase(enum.StrEnum):
     FENCE = "fence"
     FLUSH = "flush"
     COMPACTION = "compaction"
+    RELOCATION = "relocation"  # a compaction has published its log, and points the index to it
+    REMOVAL = "removal"  # a compaction deletes its sources
     SCRUB = "scrub"
     REPAIR = "repair"
     OFFLINE = "offline"  # a directory is offline, and that is not yet recorded
@@ -71,7 +73,9 @@ _CALLS_MAX = {  # about as many I/O calls as the phase makes
     Phase.COMMIT: 2,
     Phase.FENCE: 2,
     Phase.FLUSH: 50,
-    Phase.COMPACTION: 30,
+    Phase.COMPACTION: 40,  # until its relocation
+    Phase.RELOCATION: 8,
+    Phase.REMOVAL: 2,
     Phase.SCRUB: 12,
     Phase.REPAIR: 12,
     Phase.OFFLINE: 14,
@@ -80,6 +84,7 @@ _CALLS_MAX = {  # about as many I/O calls as the phase makes
     Phase.START: 150,
     Phase.STOP: 60,
 }
+_LABEL_CALLS_PER_VOLUME = 16  # of a relocation, which commits two generations if the index is separate
 
 
 class _Generator:
@@ -97,7 +102,20 @@ class _Generator:
         return f"write {name} {self.quorums} {digest} {self.random.randint(1, 5)} {beside}"
 
     def during(self, phase: Phase) -> str:
-        return f"{phase} {self.random.randrange(_CALLS_MAX[phase])}"
+        """Choose an I/O call of a phase.
+
+        The last steps of a compaction are short and the most dangerous. Their calls are counted separately,
+        so that faults reach them however many calls the copy and concurrent work make.
+        """
+        if phase is Phase.COMPACTION:
+            phase = self.one(phase, Phase.RELOCATION, Phase.REMOVAL)
+        return self._call_of(phase)
+
+    def _call_of(self, phase: Phase) -> str:
+        calls_max = _CALLS_MAX[phase]
+        if phase is Phase.RELOCATION and self.layout.separate_indexes:
+            calls_max += _LABEL_CALLS_PER_VOLUME * (2 * self.layout.directories + 1)
+        return f"{phase} {self.random.randrange(calls_max)}"
 
     def rot(self, bookie: str = "A.0", name: str = "A", when: str = "") -> str:
         what = self.one(*ROT_FIELDS, *["sector"] * 4)
@@ -292,11 +310,23 @@ class _Generator:
     def snapshots_at_any_point(self) -> list[str]:
         phase, (*before, work) = self._work("A.0")
         old = [self.write(), *self.some(0.5, "close A" if phase is Phase.COMPACTION else "add A 1"), *before]
+        if phase is Phase.COMPACTION and self.layout.separate_indexes and self.random.random() < 0.5:
+            return [*old, *self._rollback_within_a_compaction()]
         saved = [*self.some(0.3, "pause 12"), f"snapshot A.0 {self.one('', *[self.during(phase)] * 4)}"]
         saved += self.some(0.25, f"update_snapshot A.0 {self.during(phase)}")
         crash = self.some(0.5, self.crash(self.during(phase)))
         rollback = f"rollback A.0 {self.one('all', 'some', 'some', 'index', 'ledgers', 'journal')} crash"
         return [*old, *saved, *crash, work, rollback, *self._start_and_use()]
+
+    def _rollback_within_a_compaction(self) -> list[str]:
+        """Combine entry logs and an index from different steps of one compaction.
+
+        No read follows, because it would trigger a repair even if the bookie had missed the rollback.
+        """
+        copy, relocation, removal = map(self._call_of, (Phase.COMPACTION, Phase.RELOCATION, Phase.REMOVAL))
+        earlier, later = self.one((copy, relocation), (copy, removal), (relocation, removal))
+        rollback = f"rollback A.0 {self.one('index', 'ledgers')} crash"
+        return [f"snapshot A.0 {earlier}", self.crash(later), "gc A.0", rollback, "start"]
 
     def replaced_disks_return(self) -> list[str]:
         renewed = [self.write(), *self.some(0.5, "flush A.0"), "renew A.0", self.write("B")]

@@ -8,6 +8,7 @@ import pytest
 from tests.sim.disks.mutants import MUTANTS
 from tests.sim.disks.plans import PROFILES, ROUNDS, Phase, Plan, plan_of
 from tests.sim.disks.runner import run
+from tests.sim.simulation import ViolationError
 from tests.sim.world import World
 
 _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
@@ -37,6 +38,8 @@ def _planned_faults(plan: Plan, phase: Phase) -> set[str]:
         (Phase.FENCE, "faults during fences"),
         (Phase.FLUSH, "faults during flushes"),
         (Phase.COMPACTION, "faults during compactions"),
+        (Phase.RELOCATION, "faults during compactions"),
+        (Phase.REMOVAL, "faults during compactions"),
         (Phase.REPAIR, "faults during repairs"),
     ],
 )
@@ -82,6 +85,29 @@ def test_the_seeds_reach_every_outcome():
 def test_a_known_defect_still_applies(mutant):
     with mutant.patch():
         pass  # `make sim-mutants` searches for all of them
+
+
+@pytest.mark.parametrize("volume", ["ledgers", "index"])
+def test_a_rollback_across_a_compaction_is_noticed_only_because_of_its_generations(volume):
+    plan = Plan.parse(f"""
+        bookies 2 directories 2 separate_indexes 1 read_cache 0 check_first_adds 1
+        round 1
+        write A 2/2/2 CRC32C 3
+        close A
+        write C 2/2/2 CRC32C 2 A
+        flush A.0
+        delete C
+        snapshot A.0 compaction 0
+        crash A.0 kill removal 1
+        gc A.0
+        rollback A.0 {volume} crash
+        start
+        heal
+    """)
+    assert run(plan).covered["rollback within a generation"]
+    (mutant,) = (each for each in MUTANTS if each.name == "D22")
+    with mutant.patch(), pytest.raises(ViolationError):
+        run(plan)
 
 
 def test_a_plan_gives_the_same_trace_again_from_its_text():
