@@ -27,6 +27,7 @@ processed as if it had just arrived, so a fence that arrived in the meantime app
 Upstream makes no such check, and trusts the first master key that it receives.
 """
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
@@ -40,6 +41,7 @@ from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
 
 _HELD_OVERHEAD_BYTES = 4096  # memory charged per held add, for its lookup and bookkeeping
 _TOO_MUCH_HELD = "adds of unchecked ledgers"  # pause reason
+_THROTTLED = "throttled adds of unchecked ledgers"  # pause reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +131,9 @@ class FenceCheck:
 
     A ledger for which `waits_briefly` is false gets only half of the memory, so that it cannot block the
     others during an outage.
+
+    Attributes:
+        add_bytes: The size of the held adds.
     """
 
     def __init__(
@@ -138,12 +143,15 @@ class FenceCheck:
         held_bytes_max: int,
         waits_briefly: Callable[[LedgerId], bool] = lambda _ledger_id: True,
     ) -> None:
+        self.add_bytes = 0
+        self._add_bytes_max = math.inf
         self._waits_briefly = waits_briefly
         self._lookup = ask
         self._held_bytes_max = held_bytes_max
-        self._held_bytes = 0
+        self._held_bytes = 0  # including the overhead
         self._held: dict[LedgerId, list[tuple[int, Callable[[], None]]]] = {}  # (size, retry) of each add
         self._paused: dict[Pausable, None] = {}  # in the order in which they resume
+        self._throttled: dict[Pausable, None] = {}  # likewise, for `limit_adds`
         self._valid: tuple[LedgerId, AddVerdict] | None = None
 
     def check(self, ledger_id: LedgerId) -> AddVerdict:
@@ -154,22 +162,39 @@ class FenceCheck:
 
     def hold(self, peer: Pausable, ledger_id: LedgerId, size: int, again: Callable[[], None]) -> bool:
         """Call `again` once the verdict is known. If too much is held, pause the peer and return False."""
-        size += _HELD_OVERHEAD_BYTES
+        charged_bytes = size + _HELD_OVERHEAD_BYTES
         bytes_max = self._held_bytes_max if self._waits_briefly(ledger_id) else self._held_bytes_max // 2
-        if self._held_bytes + size > bytes_max and self._held_bytes:
+        if self._held_bytes + charged_bytes > bytes_max and self._held_bytes:
             self._paused[peer] = None
             peer.pause(_TOO_MUCH_HELD)
             return False
-        self._held_bytes += size
+        self._held_bytes += charged_bytes
+        self.add_bytes += size
+        if self.add_bytes > self._add_bytes_max:
+            self._throttled[peer] = None
+            peer.pause(_THROTTLED)
         held = self._held.setdefault(ledger_id, [])
         held.append((size, again))
         if len(held) == 1:
             self._lookup(ledger_id, lambda verdict: self._process_held(ledger_id, verdict))
         return True
 
+    def limit_adds(self, add_bytes_max: float) -> None:
+        """Pause each peer after its next held add while `add_bytes` exceeds this limit.
+
+        Only a later call resumes these peers, so that they do not depend on the metadata store.
+        """
+        self._add_bytes_max = add_bytes_max
+        if self.add_bytes <= add_bytes_max:
+            throttled, self._throttled = self._throttled, {}
+            for peer in throttled:
+                peer.resume(_THROTTLED)
+
     def _process_held(self, ledger_id: LedgerId, verdict: AddVerdict) -> None:
         held = self._held.pop(ledger_id)
-        self._held_bytes -= sum(size for size, _ in held)
+        add_bytes = sum(size for size, _ in held)
+        self.add_bytes -= add_bytes
+        self._held_bytes -= add_bytes + len(held) * _HELD_OVERHEAD_BYTES
         self._valid = (ledger_id, verdict)
         try:
             for _, again in held:

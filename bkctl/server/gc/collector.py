@@ -115,6 +115,7 @@ class GarbageCollector:
         self._added_bytes = 0  # at the last search
         self._has_searched = False  # since the start
         self._has_deletions = False  # in the last search
+        self._last_deletion_s = -math.inf
         self._retry_at_s, self._retry_s = math.inf, _RETRY_S
         self._last_run_s: float | None = None
         self._request = asyncio.Lock()
@@ -158,9 +159,11 @@ class GarbageCollector:
 
     def add_rate_max(self) -> float:
         """Return the limit on adds, which applies only while space can be expected to return."""
-        # The first search follows the start at once, and one that has found deletions is soon repeated.
+        # The first search follows the start at once. Early searches are so frequent that many find nothing,
+        # so deletions count for one regular interval.
+        has_recent_deletions = now_s() - self._last_deletion_s < self.policy.interval_s
         expects_deletions = not self.policy.is_interval_fixed and (
-            self._has_deletions or self._searches.is_running or not self._has_searched
+            has_recent_deletions or self._searches.is_running or not self._has_searched
         )
         rates = (
             planner.add_rate_max(self.policy, state.disk, is_freeing=worker.is_freeing)
@@ -267,6 +270,8 @@ class GarbageCollector:
         self._retry_at_s, shared.attempts.has_garbage = math.inf, True
         await shared.attempts.run(_LEDGERS, "deleted", shared.ledgers.delete_missing)
         self._has_deletions = shared.attempts.has_garbage = shared.counters.deleted_ledgers > before
+        if self._has_deletions:
+            self._last_deletion_s = now_s()
         self._has_searched, self._search_took_s = True, now_s() - began_s
         for schedule in self._schedules:
             schedule.collection_s = now_s()

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import asynccontextmanager
+from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -259,6 +260,57 @@ async def test_adds_are_slowed_down_only_while_an_almost_full_disk_is_being_free
             await write(w, 16, OTHER)
             assert (time.monotonic() - began_s > 0.5) == is_slowed
             assert time.monotonic() - began_s < 10, "the lowest rate is an eighth of a log per second"
+
+
+@pytest.mark.parametrize(("quiet_s", "is_slowed"), [(30, True), (700, False)])
+async def test_adds_stay_slow_between_the_deletions_of_a_retention(tmp_path, quiet_s, is_slowed):
+    async with bookie_on_small_disks(tmp_path) as w:
+        await after_deletions_on_an_almost_full_disk(w)
+        await asyncio.sleep(quiet_s)
+        await w.server.collector.collect()  # which finds nothing
+        await asyncio.sleep(1)
+        began_s = time.monotonic()
+        await write(w, 12, LIVE)
+        assert (time.monotonic() - began_s > 0.5) == is_slowed
+
+
+async def after_deletions_on_an_almost_full_disk(w):
+    """Leave 2 MiB until the bookie is read-only, and no garbage."""
+    await write(w, 1, DEAD)
+    await delete(w, DEAD)
+    await w.server.collector.run_now()
+    w.volumes[0].fill_to(0.92)
+    await asyncio.sleep(1)
+
+
+async def test_the_adds_that_wait_for_the_check_of_a_new_ledger_are_slowed_down_too(tmp_path):
+    async with bookie_on_small_disks(tmp_path, **{"bkctl.checkFirstAdds": "true"}) as w:
+        await after_deletions_on_an_almost_full_disk(w)
+        await write(w, 0, LIVE)
+        check, adds = w.server.bookie.fence_check, w.server.bookie.statistics.adds
+        before = adds.size_bytes
+        with patch.object(
+            check, "_lookup", partial(asyncio.get_running_loop().call_later, 0.2, check._lookup)
+        ):
+            for entry_id in range(14):
+                w.wire.send(v2.AddRequest(0, KEY, entry_of(LIVE, entry_id)).encode())
+                await asyncio.sleep(0.001)
+            await asyncio.sleep(0.2)
+        assert 0 < adds.size_bytes - before < 7 * ENTRY_BYTES
+        assert [v2.decode_response(await w.wire.frame()).rc for _ in range(14)] == [0] * 14
+
+
+async def test_throttled_adds_that_wait_for_the_store_do_not_block_their_connection(tmp_path):
+    async with bookie_on_small_disks(tmp_path, **{"bkctl.checkFirstAdds": "true"}) as w:
+        await after_deletions_on_an_almost_full_disk(w)
+        await write(w, 1, LIVE)
+        check = w.server.bookie.fence_check
+        with patch.object(check, "_lookup"):
+            for entry_id in range(6):
+                w.wire.send(v2.AddRequest(0, KEY, entry_of(OTHER, entry_id)).encode())
+            async with asyncio.timeout(5):
+                await write(w, 2, LIVE)
+        assert check.add_bytes // ENTRY_BYTES == 6
 
 
 async def test_a_bookie_that_starts_under_pressure_collects_at_once(tmp_path):
