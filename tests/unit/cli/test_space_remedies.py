@@ -43,7 +43,7 @@ class Case:
         settings: The configuration file.
         obstacle: The kind that the bookie reports.
         reason: Words of a reason for read-only mode. If given, the remedy is that of `why-readonly`.
-        frees: Whether the garbage and the moved replicas are gone afterwards.
+        frees: Whether the garbage and the moved and retained replicas are gone afterwards.
     """
 
     code: str
@@ -157,6 +157,20 @@ def with_a_corrupt_log(b: FillingBookie, settings: Mapping[str, str]) -> None:
     b.collect("--major")
 
 
+def with_a_deleted_ledger_on_an_old_disk(b: FillingBookie, settings: Mapping[str, str]) -> None:
+    b.start(settings, ledgerDirectories=f"{b.root}/ledgers,{b.root}/second")
+    b.write(100)
+    b.flush()
+    disk = f"{ME} {b.root}/ledgers"
+    assert b.run(f"disk offline {disk} --yes --force").code == 0
+    b.delete_ledger()
+    eventually(lambda: b.bookie.server.directories.statuses[0].released, "the release of the disk")
+    assert b.run(f"disk online {disk} --keep-data").code == 0
+    b.restart()
+    b.collect()
+    assert b.disk.retained_bytes > 100 * ENTRY_BYTES
+
+
 def rejected_writes(name: str, number: int = errno.ENOSPC):
     def cause(b: FillingBookie, settings: Mapping[str, str]) -> None:
         b.start(settings, flushInterval="100")
@@ -202,6 +216,13 @@ def rebuild_indexes(b: FillingBookie, text: str) -> None:
     b.restart()
 
 
+def release_ledgers(b: FillingBookie, text: str) -> None:
+    (command,) = re.findall(r"bkctl (gc release \S+) --dry-run", text)
+    (row,) = items(b.run(f"{command} --dry-run -o json"))
+    result = b.run(f"{command} --confirm {row['retained']}")
+    assert result.code == 0, result
+
+
 STEPS: dict[str, Callable[[FillingBookie, str], object]] = {
     SET: set_values,
     REMOVE: remove_settings,
@@ -214,6 +235,7 @@ STEPS: dict[str, Callable[[FillingBookie, str], object]] = {
     "other bookies": lambda b, _: b.start_other(),
     "removed its cause": lambda *_: patch.stopall(),
     "stop the bookie": rebuild_indexes,
+    "gc release": release_ledgers,
 }
 
 
@@ -302,6 +324,7 @@ CASES = [
         obstacle=ObstacleKind.CORRUPT_LOGS,
         frees=True,
     ),
+    Case("LEDGERS_RETAINED", with_a_deleted_ledger_on_an_old_disk, ("gc release",), frees=True),
     *(Case("DISK_NEARLY_FULL", filled(0.901), (step,)) for step in _FREEING[:2]),
     # The reserve is reached far below diskUsageWarnThreshold.
     Case(
@@ -368,7 +391,8 @@ def printed_remedy(b: FillingBookie, case: Case) -> str:
 def is_freed(b: FillingBookie) -> bool:
     if b.status.phase == "compacting":
         b.bookie.skip_time(5)  # a suggested rate makes it pause
-    return b.disk.garbage_bytes + b.disk.moved_bytes == 0
+    disk = b.disk
+    return disk.garbage_bytes + disk.moved_bytes + disk.retained_bytes == 0
 
 
 def name_of(case: Case) -> str:

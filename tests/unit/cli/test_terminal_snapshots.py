@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from bkctl.server import disk_monitor
+from bkctl.server.gc import space
 from bkctl.storage.fs import OsFs
 from bkctl.types import MetadataState
 from tests.support.polling import eventually
@@ -34,7 +36,6 @@ VARYING = {
     r"/tmp/bk\w{8}": "/srv/bookkeeper",
     r"(?m)^(  uptime +).*": r"\g<1>5s",
     r"(?m)^(  version +).*": r"\g<1>1.2.3",
-    r"(?m)^ +(journal|index) +[\d.]+ \w+ +0\.0%\n": "",  # these files are measured in the background
     r"(created with .* on) [a-d], [a-d], [a-d]": r"\1 a, b, c",
 }
 
@@ -105,10 +106,12 @@ def test_bookies(check, bkctl, uri, monkeypatch):
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
     monkeypatch.setattr(OsFs, "usable_bytes", lambda fs, path: 300 << 30)
     monkeypatch.setattr(OsFs, "total_bytes", lambda fs, path: 500 << 30)
+    monkeypatch.setattr(disk_monitor, "_journal_bytes", lambda path: 2 << 30)
+    monkeypatch.setattr(space, "measure", lambda *_: space.FileBytes(index=3 << 30))
     with tempfile.TemporaryDirectory(prefix="bk", dir="/tmp") as root:  # a path of constant length
         bookie = ThreadedBookie(uri, Path(root), ledgerDirectories=f"{root}/1,{root}/2")
         try:
-            eventually(lambda: bookie.server.collector._reports)
+            eventually(lambda: all(worker.files.index for worker in bookie.server.collector._workers))
             check(
                 "bookies",
                 "bookie list",
