@@ -1,6 +1,7 @@
 """The indexes shrink without an operator or further adds, on real RocksDB and a small index volume."""
 
 import shutil
+import threading
 from pathlib import Path
 
 import numpy as np
@@ -102,14 +103,16 @@ async def test_an_index_shrinks_after_a_restart_unless_the_operator_has_disabled
 async def test_an_index_forgets_the_old_locations_of_moved_entries(volume):
     async with bookie(volume) as server:
         directory = await fill(server)
+        # Without tables in level 0, the moves create too few for RocksDB to start a compaction of its own.
+        directory.compact_indexes(threading.Event())
         before = index_bytes(volume)
         with directory.watch_locations() as changes:
             for ledger_id in LEDGERS:
                 directory.move_entries(
                     0 * ENTRY_IDS + ledger_id, ENTRY_IDS, locations_in(101), [100], changes
                 )
-        assert directory.has_index_garbage
-        await eventually_async(lambda: not directory.has_index_garbage, "a compaction has begun")
+        directory._locations._database.flush()
+        assert index_bytes(volume) > 1.3 * before  # the event loop has not run since the first move
         await assert_shrinks(volume, directory, before, 101)
 
 
