@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from bkctl.errors import ConnectionFault
+from bkctl.formats.disk_parts import DiskUse
 from bkctl.formats.events import Event as Event
 from bkctl.formats.events import Severity as Severity
 from bkctl.formats.scrub import ScrubStatus
-from bkctl.monitoring.disk_use import DiskUse
 from bkctl.runtime.connection_errors import strip_bookie_prefix
 
 T = TypeVar("T")

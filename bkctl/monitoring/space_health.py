@@ -1,9 +1,9 @@
 """Describes the disks that are nearly full, and the obstacles that keep their space from returning."""
 
+from bkctl.formats.disk_parts import DiskUse
 from bkctl.formats.disk_reserve import resume_bytes
 from bkctl.formats.pause_reasons import DISK_FULL
 from bkctl.formats.space_obstacles import SUSPENSION_KEY, ObstacleKind
-from bkctl.monitoring.disk_use import DiskUse
 from bkctl.monitoring.snapshot import BookieStatistics, Directory, GcStatistics
 from bkctl.runtime.text import format_bytes
 

@@ -6,7 +6,8 @@ from itertools import accumulate
 
 from rich.text import Text
 
-from bkctl.monitoring.disk_use import DiskUse, describe_outlook, used_parts
+from bkctl.formats.disk_parts import DiskUse
+from bkctl.monitoring.disk_use import describe_outlook, used_parts
 from bkctl.tui import numbers
 from bkctl.tui.palette import Palette
 

@@ -19,12 +19,11 @@ from bkctl.admin.metrics.exposition import MetricsText
 from bkctl.admin.metrics.summaries import Summaries
 from bkctl.admin.rpc.stats import DiskFigures, cache_counts, disk_figures, rss_bytes
 from bkctl.formats.directory_record import ServiceState
-from bkctl.formats.disk_parts import PARTS
+from bkctl.formats.disk_parts import PARTS, DiskUse
 from bkctl.formats.scrub import PAUSED, SCRUBBING
 from bkctl.formats.space_obstacles import ObstacleKind
 from bkctl.server.component import BookieView, RunningBookie
 from bkctl.server.disk_monitor import DirectoryRole, DirectoryState
-from bkctl.server.gc.status import DiskUse
 from bkctl.storage.rocksdb.usage import total_cpu_s
 
 # Older releases of Apache BookKeeper use the second suffix, as do DataStax's and StreamNative's dashboards.
@@ -219,12 +218,11 @@ def _write_disk_use(out: MetricsText, disk: DiskUse) -> None:
     for part in PARTS:
         out.gauge("bkctl_disk_bytes", getattr(disk, f"{part}_bytes"), labels | {"part": part})
     out.gauge("bkctl_disk_pressure", disk.pressure, labels)
-    out.gauge("bkctl_gc_examined", disk.is_examined, labels)
+    out.gauge("bkctl_gc_examined", disk.examined, labels)
     out.gauge("bkctl_gc_due_bytes", disk.due_bytes, labels)
-    out.gauge("bkctl_gc_due_seconds", math.nan if disk.due_s is None else disk.due_s, labels)
+    out.gauge("bkctl_gc_due_seconds", math.nan if disk.due_in_ms is None else disk.due_in_ms / 1000, labels)
     for kind in ObstacleKind:
-        is_present = disk.obstacle is not None and disk.obstacle.kind is kind
-        out.gauge("bkctl_gc_obstacle", is_present, labels | {"kind": kind})
+        out.gauge("bkctl_gc_obstacle", disk.obstacle == kind, labels | {"kind": kind})
 
 
 def _write_disk_figures(out: MetricsText, figures: DiskFigures, labels: dict[str, str]) -> None:

@@ -14,13 +14,13 @@ from bkctl.admin.rpc.scrub_messages import scrub_message
 from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.directory_record import ServiceState
-from bkctl.formats.disk_parts import PARTS
+from bkctl.formats.disk_parts import PARTS, DiskUse
 from bkctl.runtime.histogram import Histogram
 from bkctl.server.component import BookieView, RunningBookie
 from bkctl.server.directories.directory_set import DirectoryStatus
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
 from bkctl.server.gc.policy import CompactionType
-from bkctl.server.gc.status import DiskUse, GcStatus
+from bkctl.server.gc.status import GcStatus
 from bkctl.server.statistics import OperationStatistics
 from bkctl.storage.journal.statistics import JournalStatistics
 from bkctl.storage.journal.writer import Journal
@@ -318,18 +318,17 @@ def gc_message(status: GcStatus) -> pb.GcStatus:
 
 
 def _disk_use(disk: DiskUse) -> pb.DiskUse:
-    obstacle = disk.obstacle
     return pb.DiskUse(
         paths=disk.paths,
         total_bytes=disk.total_bytes,
         **{f"{part}_bytes": getattr(disk, f"{part}_bytes") for part in PARTS},
         pressure=disk.pressure,
-        examined=disk.is_examined,
+        examined=disk.examined,
         due_bytes=disk.due_bytes,
-        due_in_s=_ago(disk.due_s),
-        obstacle=obstacle.kind if obstacle else None,
-        obstacle_text=obstacle.text if obstacle else None,
-        sufficient_settings=obstacle.settings if obstacle else None,
+        due_in_s=_ago(None if disk.due_in_ms is None else disk.due_in_ms / 1000),
+        obstacle=disk.obstacle,
+        obstacle_text=disk.obstacle_text,
+        sufficient_settings=disk.sufficient_settings,
     )
 
 

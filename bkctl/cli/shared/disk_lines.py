@@ -4,7 +4,8 @@ from collections.abc import Iterator
 
 from bkctl.cli.description import Fields, Highlighted, Line
 from bkctl.cli.render import Row
-from bkctl.monitoring.disk_use import DiskUse, describe_outlook, used_parts
+from bkctl.formats.disk_parts import DiskUse
+from bkctl.monitoring.disk_use import describe_outlook, used_parts
 from bkctl.runtime.text import format_bytes
 
 

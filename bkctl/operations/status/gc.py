@@ -4,7 +4,7 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from bkctl.monitoring.disk_use import DiskUse as DiskUse
+from bkctl.formats.disk_parts import DiskUse as DiskUse
 from bkctl.monitoring.disk_use import decode_disks
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from bkctl.formats.disk_parts import DiskUse
 from bkctl.formats.entry_log import file_name
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole
 from bkctl.server.gc.outlook import Outlook
 from bkctl.server.gc.pressure import Disk, file_systems
-from bkctl.server.gc.status import DiskUse
 from bkctl.server.gc.survey import Survey
 from bkctl.server.own_files import measure_files
 from bkctl.storage.index import ENTRY_LOG_METADATA_NAME, LEDGERS_NAME, LOCATIONS_NAME
@@ -111,6 +111,7 @@ def _use(reports: Sequence[DirectoryReport], disk: Disk, directories: Sequence[D
     due = [(each.outlook.due_s, each.outlook.due_bytes) for each in here if each.outlook.due_s is not None]
     due_s = min(due)[0] if due else None
     due_bytes = sum(size_bytes for its_s, size_bytes in due if its_s <= (due_s or 0) + _SAME_TIME_S)
+    obstacle = next(filter(None, (each.outlook.obstacle for each in here)), None)
     return DiskUse(
         paths,
         disk.total_bytes,
@@ -123,8 +124,10 @@ def _use(reports: Sequence[DirectoryReport], disk: Disk, directories: Sequence[D
         index,
         other_bytes=unassigned,
         pressure=disk.pressure,
-        is_examined=len(surveys) == len(here),
+        examined=len(surveys) == len(here),
         due_bytes=min(due_bytes, garbage),
-        due_s=due_s,
-        obstacle=next(filter(None, (each.outlook.obstacle for each in here)), None),
+        due_in_ms=None if due_s is None else round(due_s * 1000),
+        obstacle=obstacle.kind if obstacle else None,
+        obstacle_text=obstacle.text if obstacle else None,
+        sufficient_settings=obstacle.settings if obstacle else {},
     )

@@ -5,6 +5,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from bkctl.formats.disk_parts import DiskUse
 from bkctl.formats.space_obstacles import ObstacleKind
 from bkctl.server.gc.policy import CompactionType
 from bkctl.storage.gc.log_usage import LogUsage
@@ -67,40 +68,6 @@ class Obstacle:
     kind: ObstacleKind
     text: str
     settings: Mapping[str, str] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class DiskUse:
-    """The use of one file system. The free bytes and the seven kinds of used bytes add up to its size.
-
-    Attributes:
-        paths: The configured journal, ledger and index directories on it.
-        garbage_bytes: The entries of the ledgers that the bookie has deleted, and superseded entries.
-        moved_bytes: The replicas that the last search found to belong on other bookies.
-        retained_bytes: See `server.rollback.retained`.
-        other_bytes: The files of other programs, the file system's own reserve, and `bkctl-reserve`.
-        pressure: See `pressure`.
-        is_examined: False until the first collection since the start. Until then, all entries count as live.
-        due_bytes: The part of the garbage that the next compactions free, in `due_s` seconds. The rest is in
-            logs that are too dense to be worth compacting at the present pressure.
-        due_s: 0 while garbage is being freed, and None if nothing is scheduled.
-    """
-
-    paths: tuple[str, ...]
-    total_bytes: int
-    free_bytes: int
-    live_bytes: int
-    garbage_bytes: int
-    moved_bytes: int
-    retained_bytes: int
-    journal_bytes: int
-    index_bytes: int
-    other_bytes: int
-    pressure: float
-    is_examined: bool
-    due_bytes: int
-    due_s: float | None
-    obstacle: Obstacle | None
 
 
 @dataclass(frozen=True, slots=True)

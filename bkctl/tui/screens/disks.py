@@ -8,7 +8,7 @@ from rich.text import Text
 from textual.app import ComposeResult
 
 from bkctl.filters.values import ValueType
-from bkctl.monitoring.disk_use import DiskUse
+from bkctl.formats.disk_parts import DiskUse
 from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import Bookie, Directory, GcStatistics
 from bkctl.tui import numbers

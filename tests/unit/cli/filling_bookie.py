@@ -10,7 +10,8 @@ from typing import Any
 from unittest.mock import patch
 
 from bkctl.formats import request_v2 as v2
-from bkctl.server.gc.status import DiskUse, GcStatus
+from bkctl.formats.disk_parts import DiskUse
+from bkctl.server.gc.status import GcStatus
 from bkctl.types import LedgerId
 from tests.support.embedded_bookie import KEY, OWN_DISK, Wire
 from tests.support.polling import eventually

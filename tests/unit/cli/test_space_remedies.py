@@ -412,17 +412,17 @@ def test_the_printed_remedy_ends_the_problem(bkctl: Bkctl, uri: str, tmp_path: P
     with filling_bookie(bkctl, uri, tmp_path) as b:
         case.cause(b, case.settings)
         text = printed_remedy(b, case)
-        assert (b.disk.obstacle and b.disk.obstacle.kind) == case.obstacle
+        assert b.disk.obstacle == case.obstacle
 
         for step in case.steps:
             carry_out(b, step, text)
         b.await_disk_check()
         if RESTART in case.steps:  # before time passes, in which even the old settings would free the space
             assert b.run(f"gc run {ME}").code == 0
-            eventually(lambda: b.disk.is_examined and not b.disk.obstacle, "the end of the obstacle")
+            eventually(lambda: b.disk.examined and not b.disk.obstacle, "the end of the obstacle")
         runs = b.status.counters.runs
         b.bookie.skip_time(LONGEST_WAIT_S + 1)
-        eventually(lambda: b.status.counters.runs > runs and b.disk.is_examined, "a collection")
+        eventually(lambda: b.status.counters.runs > runs and b.disk.examined, "a collection")
 
         if case.frees:
             eventually(lambda: is_freed(b), "the space")

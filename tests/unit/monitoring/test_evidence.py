@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from bkctl.formats.disk_parts import DiskUse
 from bkctl.formats.scrub import PAUSED, ScrubStatus, UnrepairedEntries
 from bkctl.formats.service_info import ADMIN_GRPC
-from bkctl.monitoring.disk_use import DiskUse
 from bkctl.monitoring.evidence import Evidence, why_unknown
 from bkctl.monitoring.health_checks import find_problems
 from bkctl.monitoring.health_codes import EXPLANATIONS

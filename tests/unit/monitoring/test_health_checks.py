@@ -10,8 +10,8 @@ import pytest
 from bkctl.cli.app import BkctlGroup, root_command
 from bkctl.cli.shell_names import BKCTL_EQUIVALENTS
 from bkctl.errors import BadInputError, ConnectionFault
+from bkctl.formats.disk_parts import DiskUse
 from bkctl.monitoring import health_checks as problems_module
-from bkctl.monitoring.disk_use import DiskUse
 from bkctl.monitoring.health_checks import (
     COPIED_PER_MS_MIN,
     DISABLED_GRACE_MS,

@@ -10,8 +10,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from bkctl.formats.availability import Availability, Group
+from bkctl.formats.disk_parts import DiskUse
 from bkctl.formats.scrub import SCRUBBING, ScrubStatus
-from bkctl.monitoring.disk_use import DiskUse
 from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.recording import Recorder
 from bkctl.monitoring.settings import PollerSettings

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from bkctl.monitoring.disk_use import DiskUse
+from bkctl.formats.disk_parts import DiskUse
 from bkctl.monitoring.snapshot import Directory, GcStatistics, LedgerQuery
 from bkctl.tui.palette import PALETTES
 from bkctl.tui.screens.overview_layout import divide

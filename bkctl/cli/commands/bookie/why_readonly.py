@@ -18,8 +18,8 @@ from bkctl.types import BookieId
 if TYPE_CHECKING:
     from bkctl.admin.v1 import admin_pb2 as pb
     from bkctl.config.bookie import BookieSettings
+    from bkctl.formats.disk_parts import DiskUse
     from bkctl.metadata.store import MetadataStore
-    from bkctl.monitoring.disk_use import DiskUse
 
 _COLUMNS = [
     Column("bookie_id"),

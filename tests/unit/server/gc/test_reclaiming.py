@@ -168,8 +168,8 @@ async def test_a_filling_disk_reports_the_moved_replicas_that_a_setting_keeps(tm
         await w.server.flush()
         w.volumes[0].fill_to(0.92)
         await asyncio.sleep(150)
-        (obstacle,) = (disk.obstacle for disk in w.server.collector.status().disks if disk.obstacle)
-        assert (w.held(), [*obstacle.settings]) == ({moved}, ["gcOverreplicatedLedgerWaitTime"])
+        (disk,) = (disk for disk in w.server.collector.status().disks if disk.obstacle)
+        assert (w.held(), [*disk.sufficient_settings]) == ({moved}, ["gcOverreplicatedLedgerWaitTime"])
 
 
 @pytest.mark.parametrize(

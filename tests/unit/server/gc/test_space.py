@@ -48,13 +48,13 @@ def test_an_outdated_disk_check_hides_no_data():
 
 def test_entries_are_live_until_the_first_collection():
     logs, _ = uses(1000, replace(FIRST, survey=None))
-    assert (logs.is_examined, logs.live_bytes) == (False, 400)
+    assert (logs.examined, logs.live_bytes) == (False, 400)
 
 
 def test_a_later_compaction_is_not_promised_with_an_earlier_one():
     others = [replace(FIRST, path=f"/{due_s}", outlook=Outlook(5, due_s)) for due_s in (2, 9000)]
     logs, _ = uses(100, FIRST, *others)
-    assert (logs.due_s, logs.due_bytes) == (0, 65)
+    assert (logs.due_in_ms, logs.due_bytes) == (0, 65)
 
 
 def test_a_file_with_two_names_is_measured_once(tmp_path):
