@@ -4,7 +4,8 @@ A batch consists of *records*: each is a signed 32-bit size, followed by an entr
 """
 
 from collections.abc import Iterator, Sequence
-from typing import overload
+from itertools import count, pairwise
+from typing import NamedTuple, cast, overload
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats.frame import LENGTH_BYTES
@@ -12,6 +13,40 @@ from bkctl.native import loop
 
 RawEntries = bytes | memoryview | Sequence[object]
 """What the compiled loops take: the records of a batch read, or the responses to single reads."""
+
+PERIOD_MAX = 64
+
+
+class IdPattern(NamedTuple):
+    """The ids of a batch: bit n of `mask` selects the n-th of each `period` ids, from the first entry on.
+
+    >>> IdPattern.of([3, 4, 7, 8, 11])
+    IdPattern(period=4, mask=3)
+    """
+
+    period: int
+    mask: int
+
+    @classmethod
+    def of(cls, entry_ids: Sequence[int]) -> "IdPattern | None":
+        """Return the pattern of several ascending ids, or None if they have none."""
+        found = find_pattern(entry_ids)
+        return None if found is None else cls(*found)
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether the period is within the limit, and the mask fits it and selects the first entry."""
+        return 0 < self.period <= PERIOD_MAX and self.mask >> self.period == 0 and self.mask & 1 == 1
+
+    def entry_ids(self, first_entry_id: int, skipped: int = 0) -> Iterator[int]:
+        """Yield the selected ids without end, except for the first `skipped` ones."""
+        offsets = [offset for offset in range(self.period) if self.mask >> offset & 1]
+        for number in count(skipped):
+            periods, position = divmod(number, len(offsets))
+            yield first_entry_id + periods * self.period + offsets[position]
+
+
+CONSECUTIVE = IdPattern(1, 1)
 
 
 class EntryBatch(Sequence[bytes]):
@@ -58,7 +93,7 @@ def entries_among(responses: Sequence[object]) -> Sequence[bytes]:
     """Return the responses that are entries instead of errors."""
     if isinstance(responses, EntryBatch):
         return responses
-    return [response for response in responses if isinstance(response, bytes)]
+    return cast(list[bytes], [*filter(bytes.__instancecheck__, responses)])
 
 
 def total_size(entries: Sequence[bytes]) -> int:
@@ -101,3 +136,41 @@ def count_records(records: bytes | memoryview) -> tuple[int, int, int]:
 def copy_records(records: bytes | memoryview) -> list[bytes]:
     """Return the entries of the valid records."""
     return [bytes(records[start:end]) for start, end in _record_bounds(records)]
+
+
+def _are_ascending(entry_ids: Sequence[int]) -> bool:
+    return all(earlier < later for earlier, later in pairwise([-1, *entry_ids]))
+
+
+@loop
+def find_pattern(entry_ids: Sequence[int]) -> tuple[int, int] | None:
+    """Implement `IdPattern.of`, with the shortest period."""
+    if not _are_ascending(entry_ids):
+        return None
+    for step in range(1, len(entry_ids)):
+        period = entry_ids[step] - entry_ids[0]
+        if period > PERIOD_MAX:
+            break
+        if all(entry_ids[n] - entry_ids[n - step] == period for n in range(step, len(entry_ids))):
+            return period, sum(1 << (entry_id - entry_ids[0]) for entry_id in entry_ids[:step])
+    return None
+
+
+@loop
+def merge_replicas(
+    replicas: Sequence[tuple[Sequence[int], RawEntries]],
+) -> tuple[list[int], list[bytes]] | None:
+    """Merge the ascending ids and the responses of several bookies, so that each entry occurs once.
+
+    Returns None if a response is missing or an error, or if two replicas of an entry differ.
+    """
+    merged: dict[int, bytes] = {}
+    for entry_ids, entries in replicas:
+        responses = items_of(entries)
+        if len(responses) < len(entry_ids) or not _are_ascending(entry_ids):
+            return None
+        for entry_id, response in zip(entry_ids, responses, strict=False):
+            if not isinstance(response, bytes) or merged.setdefault(entry_id, response) != response:
+                return None
+    ascending = sorted(merged)
+    return ascending, [merged[entry_id] for entry_id in ascending]

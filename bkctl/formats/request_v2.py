@@ -8,9 +8,13 @@ are:
     read           4 ledger id i64     12 entry id i64, -1: the last one    20 master key if fencing
     batch read     4 ledger id i64     12 first entry id i64                20 request id i64
                    28 count max i32    32 bytes max i64                     40 master key if fencing
+    striped batch  as a batch read     40 period u32                        44 mask u64
     auth           4 protobuf AuthMessage, both directions
     response       4 rc i32            8 ledger id i64                      16 entry id i64
                    read: 24 the entry    batch read: 24 request id i64, then per entry i32 size, entry
+
+The striped batch read is an extension of bkctl. It selects the entries by an `IdPattern`, and cannot fence. A
+bookie that supports it sets STRIPED in a successful response. Other bookies ignore the flag and the pattern.
 
 The structs below include the frame's length field, for the hot paths of the client and the server. `encode`
 returns a whole frame, whereas the decode functions take a frame body.
@@ -23,7 +27,7 @@ from dataclasses import dataclass
 from struct import Struct, error
 
 from bkctl.errors import CorruptDataError
-from bkctl.formats.entry_batch import EntryBatch
+from bkctl.formats.entry_batch import EntryBatch, IdPattern
 from bkctl.formats.frame import LENGTH_BYTES, pack_frame
 
 # The values below are part of the wire protocol and must not change.
@@ -38,6 +42,7 @@ BATCH_READ_ENTRY = 7
 FENCING = 0x0001  # a read fences the ledger; the master key follows
 RECOVERY_ADD = 0x0002  # accepted even if the ledger is fenced
 HIGH_PRIORITY = 0x0004
+STRIPED = 0x4000
 
 MASTER_KEY_BYTES = 20
 
@@ -47,6 +52,7 @@ READ_REQUEST = Struct(">iIqq")  # frame length, header, ledger id, entry id
 BATCH_READ_REQUEST = Struct(">iIqqqiq")  # ... request id, count max, bytes max
 RESPONSE = Struct(">iIiqq")  # frame length, header, rc, ledger id, entry id
 BATCH_READ_RESPONSE = Struct(">iIiqqq")  # ... request id; then per entry ENTRY_SIZE, entry
+ID_PATTERN = Struct(">IQ")
 ENTRY_SIZE = Struct(">i")
 assert (ADD_PREFIX.size, READ_REQUEST.size, BATCH_READ_REQUEST.size) == (28, 24, 44)
 assert (RESPONSE.size, BATCH_READ_RESPONSE.size) == (28, 36)
@@ -102,7 +108,10 @@ class ReadRequest:
 
 @dataclass(frozen=True, slots=True)
 class BatchReadRequest:
-    """A request for up to `count_max` entries (unlimited if <= 0) and `bytes_max` bytes from `entry_id`."""
+    """A request for up to `count_max` entries (unlimited if <= 0) and `bytes_max` bytes from `entry_id`.
+
+    A `pattern` needs the flag STRIPED, and excludes a `master_key`.
+    """
 
     flags: int
     ledger_id: int
@@ -112,11 +121,12 @@ class BatchReadRequest:
     bytes_max: int
     master_key: bytes | None = None
     version: int = VERSION
+    pattern: IdPattern | None = None
 
     def encode(self) -> bytes:
-        key = self.master_key or b""
+        tail = (self.master_key or b"") if self.pattern is None else ID_PATTERN.pack(*self.pattern)
         head = BATCH_READ_REQUEST.pack(
-            BATCH_READ_REQUEST.size - LENGTH_BYTES + len(key),
+            BATCH_READ_REQUEST.size - LENGTH_BYTES + len(tail),
             pack_header(self.version, BATCH_READ_ENTRY, self.flags),
             self.ledger_id,
             self.entry_id,
@@ -124,7 +134,7 @@ class BatchReadRequest:
             self.count_max,
             self.bytes_max,
         )
-        return head + key
+        return head + tail
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,7 +187,7 @@ class BatchReadResponse:
     """The response to a batch read.
 
     `records` holds consecutive entries from `entry_id` on, each prefixed with its size as on disk. It is
-    empty unless rc is 0.
+    empty unless rc is 0. If `striped`, the entries follow the request's pattern instead.
     """
 
     rc: int
@@ -186,6 +196,7 @@ class BatchReadResponse:
     request_id: int
     records: bytes = b""
     version: int = VERSION
+    striped: bool = False
 
     def encode(self) -> bytes:
         return self.encode_head(len(self.records)) + self.records
@@ -194,7 +205,7 @@ class BatchReadResponse:
         """Return the part of the frame that precedes `records_bytes` bytes of records."""
         return BATCH_READ_RESPONSE.pack(
             BATCH_READ_RESPONSE.size - LENGTH_BYTES + records_bytes,
-            pack_header(self.version, BATCH_READ_ENTRY),
+            pack_header(self.version, BATCH_READ_ENTRY, STRIPED if self.striped else 0),
             self.rc,
             self.ledger_id,
             self.entry_id,
@@ -228,7 +239,15 @@ def decode_request(body: bytes) -> Request:
             ledger_id, entry_id, request_id, count_max, bytes_max = _BATCH_READ_BODY.unpack_from(body)
             key = _fence_key(body, 40, version, flags)
             return BatchReadRequest(
-                flags, ledger_id, entry_id, request_id, count_max, bytes_max, key, version
+                flags,
+                ledger_id,
+                entry_id,
+                request_id,
+                count_max,
+                bytes_max,
+                key,
+                version,
+                _pattern(body, flags),
             )
         if opcode == AUTH:
             return _decode_auth(body, version)
@@ -244,7 +263,7 @@ def decode_response(body: bytes) -> Response:
         CorruptDataError: The opcode is unknown or the body is too short.
     """
     try:
-        version, opcode, _ = unpack_header(*HEADER.unpack_from(body))
+        version, opcode, flags = unpack_header(*HEADER.unpack_from(body))
         if opcode == AUTH:
             return _decode_auth(body, version)
         if opcode == ADD_ENTRY:
@@ -256,7 +275,9 @@ def decode_response(body: bytes) -> Response:
         if opcode == BATCH_READ_ENTRY:
             rc, ledger_id, entry_id, request_id = _BATCH_RESPONSE_BODY.unpack_from(body)
             records = body[_BATCH_RESPONSE_BODY.size :]
-            return BatchReadResponse(rc, ledger_id, entry_id, request_id, records, version)
+            return BatchReadResponse(
+                rc, ledger_id, entry_id, request_id, records, version, bool(flags & STRIPED)
+            )
     except error as failure:
         raise CorruptDataError(f"v2 response of {len(body)} bytes: {failure}") from failure
     raise CorruptDataError(f"v2 response with unknown opcode {opcode}")
@@ -275,6 +296,15 @@ def _fence_key(body: bytes, offset: int, version: int, flags: int) -> bytes | No
     if len(key) < MASTER_KEY_BYTES:
         raise CorruptDataError(f"v2 fencing request with {len(key)} of {MASTER_KEY_BYTES} master key bytes")
     return key
+
+
+def _pattern(body: bytes, flags: int) -> IdPattern | None:
+    if flags & (STRIPED | FENCING) != STRIPED or len(body) < _BATCH_READ_BODY.size + ID_PATTERN.size:
+        return None
+    pattern = IdPattern._make(ID_PATTERN.unpack_from(body, _BATCH_READ_BODY.size))
+    if not pattern.is_valid:
+        raise CorruptDataError(f"v2 batch read with period {pattern.period} and mask {pattern.mask:#x}")
+    return pattern
 
 
 def pack_records(entries: Iterable[bytes]) -> bytes:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from bkctl.errors import BkctlError, BookKeeperError, DigestMatchError
 from bkctl.formats.entry import Digester
+from bkctl.formats.entry_batch import merge_replicas, raw
 from bkctl.formats.loss_record import LossRecord
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.reads import verified_entry
@@ -78,15 +79,8 @@ def _are_identical_and_intact(
     ledger_id: int, requests: EntryRequests, responses: EntryResponses, digester: Digester
 ) -> bool:
     """Decide the common case, in which all replicas have the same bytes, with one digest for each entry."""
-    replicas = [(ids, responses[bookie_id]) for bookie_id, ids in requests.items()]
-    if replicas and replicas.count(replicas[0]) == len(replicas):
-        return not digester.verify_batch(ledger_id, *replicas[0]).invalid
-    by_bookie = [dict(zip(ids, results, strict=True)) for ids, results in replicas]
-    merged: dict[int, bytes | BookKeeperError] = {}
-    for entries in by_bookie:
-        merged |= entries
-    agree = all(entries.items() <= merged.items() for entries in by_bookie)
-    return agree and not digester.verify_batch(ledger_id, [*merged], [*merged.values()]).invalid
+    merged = merge_replicas([(ids, raw(responses[bookie_id])) for bookie_id, ids in requests.items()])
+    return merged is not None and not digester.verify_batch(ledger_id, *merged).invalid
 
 
 def _contents(

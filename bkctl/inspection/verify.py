@@ -40,10 +40,12 @@ from bkctl.inspection.replica_faults import (
     detect_digester,
     find_bad_replicas,
 )
+from bkctl.quorum.reads import ids_on, write_sets
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.spans import Extent
 from bkctl.replicas.reader import BATCH_BYTES, ReplicaReader
-from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Versioned
+from bkctl.runtime.batches import batched
+from bkctl.types import BookieId, BookieIndex, DigestType, LedgerId, LedgerMetadata, Versioned
 
 _REREAD_S = 1.0  # the metadata is not read more often
 _SMALL_ENTRIES = 1_024
@@ -218,7 +220,7 @@ class _Verifier:
     def _adopt(self) -> None:
         metadata = self._stored.value
         self._firsts = [segment.first_entry_id for segment in metadata.segments]
-        self._schedule = RoundRobinSchedule.of(metadata)
+        self._write_sets = write_sets(RoundRobinSchedule.of(metadata))
         self._record = LossRecord.of(metadata)
 
     async def run(self, on_bad: Callable[[BadRange], None], on_checked: Callable[[int], None]) -> None:
@@ -230,7 +232,7 @@ class _Verifier:
             else scope.sample.entry_ids(scope.ledger_id, scope.first, last)
         )
         if scope.bookies:
-            ids = (entry_id for entry_id in ids if self._requests_for([entry_id]))
+            ids = chain.from_iterable(map(self._requested_among, batched(ids, _SMALL_ENTRIES)))
         ahead = ReadAhead(self._stored.value, self._reader.limits, self._fetch_limited, self._extent_of)
 
         def found(runs: Iterator[BadRange]) -> None:
@@ -282,16 +284,20 @@ class _Verifier:
         requests: dict[BookieId, list[int]] = {}
         start = 0
         while start < len(batch):
-            # These entries share their bookies: all of a segment, unless the ledger is striped.
             following, end = bisect_right(self._firsts, batch[start]), len(batch)
-            if self._schedule.striped:
-                end = start + 1
-            elif following < len(segments):
+            if following < len(segments):
                 end = bisect_left(batch, self._firsts[following], start)
-            for index in self._schedule.write_set(EntryId(batch[start])):
-                requests.setdefault(segments[following - 1].ensemble[index], []).extend(batch[start:end])
+            ensemble = segments[following - 1].ensemble
+            for offset in range(len(ensemble)):
+                index = BookieIndex((batch[start] + offset) % len(ensemble))
+                if ids := ids_on(index, self._write_sets, batch[start:end]):
+                    requests.setdefault(ensemble[index], []).extend(ids)
             start = end
         return {b: ids for b, ids in requests.items() if b in wanted} if wanted else requests
+
+    def _requested_among(self, batch: Sequence[int]) -> list[int]:
+        """Return the entries of the batch that one of the selected bookies should have."""
+        return sorted(set().union(*self._requests_for(batch).values()))
 
     async def _fetch_limited(self, batch: Sequence[int]) -> _Fetched:
         await self._reader.limiter.acquire(len(batch))

@@ -1,4 +1,4 @@
-/* Verifies and unpacks the entries of a batch. Python versions: formats/entry.py and formats/entry_batch.py. */
+/* Verifies, merges and unpacks batches of entries. Python versions: formats/entry.py and formats/entry_batch.py. */
 
 #include "loops.h"
 
@@ -219,4 +219,85 @@ PyObject *unpack_batch(PyObject *module, PyObject *arguments)
     }
     close_entries(&entries);
     return found;
+}
+
+/* The entries that one bookie has returned, and the position of a merge in them. */
+typedef struct {
+    PyObject *ids, *id; /* a tuple, and its current item, which is NULL after the last one */
+    Entries entries;
+    Py_ssize_t position, size;
+    long long entry_id;
+    const unsigned char *entry;
+} Replica;
+
+/* Move to the next entry. Return 0 if its id is not ascending or it is missing, or on error. */
+static int advance(Replica *replica)
+{
+    replica->id = NULL;
+    if (replica->position == PyTuple_Size(replica->ids))
+        return 1;
+    long long previous = replica->entry_id;
+    replica->id = PyTuple_GetItem(replica->ids, replica->position++);
+    replica->entry_id = PyLong_AsLongLong(replica->id);
+    return replica->entry_id > previous && next_entry(&replica->entries, &replica->entry, &replica->size) && replica->entry;
+}
+
+/* Append each id and each entry once, in ascending order. Return 0 if the replicas disagree, or on error. */
+static int merge(Replica *replicas, Py_ssize_t count, PyObject *entry_ids, PyObject *entries)
+{
+    for (;;) {
+        const Replica *lowest = NULL;
+        for (const Replica *each = replicas; each < replicas + count; each++)
+            lowest = each->id && (!lowest || each->entry_id < lowest->entry_id) ? each : lowest;
+        if (!lowest)
+            return 1;
+        const unsigned char *entry = lowest->entry;
+        Py_ssize_t size = lowest->size;
+        long long entry_id = lowest->entry_id;
+        if (PyList_Append(entry_ids, lowest->id) < 0
+            || append_stolen(entries, PyBytes_FromStringAndSize((const char *)entry, size)) < 0)
+            return 0;
+        for (Replica *each = replicas; each < replicas + count; each++) {
+            if (!each->id || each->entry_id != entry_id)
+                continue;
+            int is_equal = each == lowest || (each->size == size && memcmp(each->entry, entry, (size_t)size) == 0);
+            if (!is_equal || !advance(each))
+                return 0;
+        }
+    }
+}
+
+/* Open a pair of ids and entries. Return -1 on error. Otherwise the caller must release `ids` and `entries`. */
+static int open_replica(Replica *replica, PyObject *pair)
+{
+    PyObject *source = PyTuple_GetItem(pair, 1);
+    *replica = (Replica){.ids = source ? PySequence_Tuple(PyTuple_GetItem(pair, 0)) : NULL, .entry_id = -1};
+    if (replica->ids && open_entries(&replica->entries, source) < 0)
+        Py_CLEAR(replica->ids);
+    return replica->ids ? 0 : -1;
+}
+
+PyObject *merge_replicas(PyObject *module, PyObject *arguments)
+{
+    (void)module;
+    PyObject *pairs;
+    if (!PyArg_ParseTuple(arguments, "O:merge_replicas", &pairs) || !(pairs = PySequence_Tuple(pairs)))
+        return NULL;
+    Py_ssize_t count = PyTuple_Size(pairs), opened = 0;
+    Replica *replicas = PyMem_Malloc((size_t)count * sizeof *replicas);
+    PyObject *merged = replicas ? Py_BuildValue("[][]") : PyErr_NoMemory();
+    int agree = merged != NULL;
+    while (agree && opened < count)
+        agree = open_replica(&replicas[opened], PyTuple_GetItem(pairs, opened)) == 0 && advance(&replicas[opened++]);
+    agree = agree && merge(replicas, count, PyTuple_GetItem(merged, 0), PyTuple_GetItem(merged, 1));
+    while (opened--) {
+        close_entries(&replicas[opened].entries);
+        Py_DECREF(replicas[opened].ids);
+    }
+    PyMem_Free(replicas);
+    Py_DECREF(pairs);
+    if (agree)
+        return merged;
+    Py_XDECREF(merged);
+    return PyErr_Occurred() ? NULL : Py_NewRef(Py_None);
 }

@@ -38,20 +38,25 @@ static void list_entries(Fetch *fetch, int64_t spare, int64_t ahead_max)
 {
     ReadCache *cache = fetch->cache;
     int64_t recent_bytes = fetch->recent_bytes ? fetch->recent_bytes : GUESS_BYTES_MAX;
-    int total = fetch->starts[0] = 0, sequential = 0;
+    int total = fetch->starts[0] = 0, sequential = 0, striped = 0;
     for (int n = 0; n < fetch->count; n++) {
         const Read *read = &fetch->reads[n];
         uint64_t hash = hash_ids(read->first);
         int64_t ahead = 0;
         sequential |= hash && cache->sequences[hash % SEQUENCES] == hash;
-        if (n + 1 == fetch->count || distance(read, read + 1)) {
-            if (sequential && !is_batch(read))
+        int64_t gap = n + 1 < fetch->count ? distance(read, read + 1) : -1;
+        if (gap) {
+            /* Small gaps indicate a striped ledger. Most ids ahead of it are on other bookies, and would need lookups. */
+            int is_small_gap = (uint64_t)gap < STRIDE_MAX;
+            if (sequential && !is_batch(read) && !striped && !is_small_gap)
                 ahead = least(least(ahead_max, spare), AHEAD_BYTES_MAX / recent_bytes);
             spare -= ahead;
             sequential = 0;
+            striped = is_small_gap;
         }
+        IdCursor cursor = ids_of(read);
         for (int k = 0; k < read->count + ahead; k++) {
-            Ids ids = {read->first.ledger_id, read->first.entry_id + k};
+            Ids ids = next_ids(read, &cursor);
             fetch->records[total] = NULL;
             fetch->entries[total++] = (Entry){ids, cached_location(cache, ids), least(recent_bytes, GUESS_BYTES_MAX), -1, 0, 0};
         }

@@ -1,7 +1,7 @@
-/* Outcome, the future that a caller gets for each appended entry or record. It behaves like asyncio.Future, at a third
- * of the cost.
+/* Outcome, the future that a caller gets for each appended entry or record, and for each concurrent read. It behaves
+ * like asyncio.Future, at a third of the cost.
  *
- * The Python versions in client/transport/append_queue.py and streams/outcomes.py use a real Future. This type saves
+ * The Python versions in client/transport/append_queue.py and runtime/tasks.py use a real Future. This type saves
  * time in three ways: it does not query the event loop's debug mode, one event loop callback runs the callbacks of many
  * appends, and the result object is created only on demand. Rare cases, such as errors and cancellation, are delegated
  * to an inner Future. */
@@ -16,7 +16,7 @@ typedef struct {
     PyObject *loop;
     PyObject *callback, *context; /* the first callback, or NULL */
     PyObject *further;            /* a list of further such pairs, or NULL */
-    PyObject *first;              /* if STORED: the position of the record `distance` slots earlier, or NULL */
+    PyObject *first;              /* if STORED: the result, or the position `distance` slots before it, or NULL */
     PyObject *future;             /* created on demand */
     PyObject *weak_references;
     long long distance; /* if `first` is NULL, the entry id */
@@ -65,7 +65,7 @@ static void deallocate(Outcome *self)
 
 /* -- the result ------------------------------------------------------------------------------------------------- */
 
-/* Return the entry id, or the position `first` advanced by `distance` slots. */
+/* Return the entry id, the entry that was read, or the position `first` advanced by `distance` slots. */
 static PyObject *position(Outcome *self)
 {
     if (!self->first)
@@ -462,4 +462,43 @@ PyObject *settle_records(PyObject *module, PyObject *arguments)
 failed:
     Py_DECREF(waiting);
     return NULL;
+}
+
+/* Give an entry to the outcomes that wait for it, and remove them from `waiters`. Return 0, or -1 on error. */
+static int settle_read(const Names *names, PyObject *waiters, PyObject *entry, PyObject *waiting)
+{
+    PyObject *entry_id = PyTuple_GetItem(entry, 0), *outcomes = entry_id ? PyObject_GetItem(waiters, entry_id) : NULL;
+    Py_ssize_t count = outcomes ? PyList_Size(outcomes) : -1;
+    int failed = count < 0;
+    for (Py_ssize_t i = 0; !failed && i < count; i++) {
+        Outcome *outcome = (Outcome *)PyList_GetItem(outcomes, i);
+        if (!outcome || (PyObject *)Py_TYPE((PyObject *)outcome) != names->outcome_type || outcome->distance) {
+            PyErr_SetString(PyExc_TypeError, "settle_reads: expected a result of new_outcome");
+            failed = 1;
+        } else if (outcome->state == PENDING) {
+            outcome->first = Py_NewRef(entry);
+            failed = settle(outcome, waiting) < 0;
+        }
+    }
+    Py_XDECREF(outcomes);
+    return failed ? -1 : PyDict_DelItem(waiters, entry_id);
+}
+
+PyObject *settle_reads(PyObject *module, PyObject *arguments)
+{
+    const Names *names = PyModule_GetState(module);
+    PyObject *waiters, *entries, *waiting, *type, *value, *traceback;
+    if (!PyArg_ParseTuple(arguments, "O!O!:settle_reads", &PyDict_Type, &waiters, &PyList_Type, &entries)
+        || !(waiting = PyList_New(0)))
+        return NULL;
+    int failed = 0;
+    for (Py_ssize_t i = 0; !failed && i < PyList_Size(entries); i++)
+        failed = settle_read(names, waiters, PyList_GetItem(entries, i), waiting) < 0;
+    PyErr_Fetch(&type, &value, &traceback); /* even after an error, the settled outcomes must wake their tasks */
+    if (PyList_Size(waiting))
+        failed |= run_soon(names, ((Outcome *)PyList_GetItem(waiting, 0))->loop, waiting) < 0;
+    if (type)
+        PyErr_Restore(type, value, traceback);
+    Py_DECREF(waiting);
+    return failed ? NULL : Py_NewRef(Py_None);
 }

@@ -6,6 +6,7 @@
 enum { LENGTH_BYTES = 4, V3_FIRST_BYTE = 0x0A };
 enum { V2_READ = 0x02020000, V2_READ_BYTES = 24, V2_HEAD_BYTES = 28 };
 enum { V2_BATCH = 0x02070000, V2_BATCH_BYTES = 44, V2_BATCH_HEAD_BYTES = 36 };
+enum { STRIPED = 0x4000, V2_STRIPED_BYTES = 56 };
 
 /* Parse the request between `at` and `end` into `key`. Return its header, after the size byte, or NULL. */
 static const unsigned char *read_request(const unsigned char *at, const unsigned char *end, unsigned char *key)
@@ -51,6 +52,17 @@ PyObject *plain_read(PyObject *module, PyObject *arguments)
     return result;
 }
 
+/* Return whether this is a batch read, either of consecutive entries or with a valid pattern, which is then stored. */
+static int decode_pattern(const unsigned char *body, int64_t frame_bytes, Read *read)
+{
+    if (frame_bytes != V2_STRIPED_BYTES)
+        return frame_bytes == V2_BATCH_BYTES && read_u32(body) == V2_BATCH;
+    read->period = read_u32(body + 40);
+    read->mask = (uint64_t)read_i64(body + 44);
+    return read_u32(body) == (V2_BATCH | STRIPED) && read->period > 0 && read->period <= PERIOD_MAX && (read->mask & 1)
+           && read->mask >> (read->period - 1) <= 1;
+}
+
 Py_ssize_t decode_read(const unsigned char *frame, Py_ssize_t available, int version2, int batch_bytes_max, Read *read)
 {
     int64_t size = available < LENGTH_BYTES ? INT64_MAX : LENGTH_BYTES + (int64_t)read_u32(frame);
@@ -58,10 +70,10 @@ Py_ssize_t decode_read(const unsigned char *frame, Py_ssize_t available, int ver
         return 0;
     const unsigned char *body = frame + LENGTH_BYTES;
     unsigned char key[IDS_BYTES];
-    *read = (Read){.count = 1};
+    *read = (Read){.count = 1, .mask = 1, .period = 1};
     if (version2 && size == V2_READ_BYTES && read_u32(body) == V2_READ) {
         read->first = read_ids(body + 4);
-    } else if (version2 && size == V2_BATCH_BYTES && read_u32(body) == V2_BATCH) {
+    } else if (version2 && decode_pattern(body, size, read)) {
         int64_t bytes_max = read_i64(body + 32) < batch_bytes_max ? read_i64(body + 32) : batch_bytes_max;
         read->first = read_ids(body + 4);
         read->count = (int32_t)read_u32(body + 28);
@@ -72,7 +84,8 @@ Py_ssize_t decode_read(const unsigned char *frame, Py_ssize_t available, int ver
         return 0;
     }
     memcpy(read->frame, frame, (size_t)size);
-    int valid_ids = read->first.ledger_id >= 0 && read->first.entry_id >= 0 && read->first.entry_id < INT64_MAX - ENTRIES_MAX;
+    int valid_ids = read->first.ledger_id >= 0 && read->first.entry_id >= 0
+                    && read->first.entry_id < INT64_MAX - ENTRIES_MAX * (int64_t)read->period;
     return valid_ids && read->count > 0 && read->count <= BATCH_ENTRIES_MAX ? (Py_ssize_t)size : 0;
 }
 
@@ -83,7 +96,7 @@ static int is_version2(const Read *read)
 
 int is_batch(const Read *read)
 {
-    return read_u32(read->frame + LENGTH_BYTES) == V2_BATCH;
+    return (read_u32(read->frame + LENGTH_BYTES) | STRIPED) == (V2_BATCH | STRIPED);
 }
 
 int unpack_read(PyObject *packed, Read *read)

@@ -85,7 +85,7 @@ void cache_location(ReadCache *cache, Ids ids, int64_t location);
 
 /* -- plain_reads.c ------------------------------------------------------------------------------------------- */
 
-enum { FRAME_BYTES_MAX = 48, ENVELOPE_BYTES_MAX = 96 };
+enum { FRAME_BYTES_MAX = 56, ENVELOPE_BYTES_MAX = 96, PERIOD_MAX = 64 };
 
 /* A decoded plain read. Python queues these structs as opaque bytes between `serve_reads` and a fetch. */
 typedef struct {
@@ -93,7 +93,30 @@ typedef struct {
     Ids first;
     int64_t lac;              /* for version 3 */
     int32_t count, bytes_max; /* limits for the records; the first one may be larger */
+    uint64_t mask, period;    /* an IdPattern of formats/entry_batch.py */
 } Read;
+
+/* Iterates over the entries that a read selects. */
+typedef struct {
+    Ids period_start;
+    uint64_t unvisited; /* the rest of the mask in this period */
+} IdCursor;
+
+static inline IdCursor ids_of(const Read *read)
+{
+    return (IdCursor){read->first, read->mask};
+}
+
+static inline Ids next_ids(const Read *read, IdCursor *cursor)
+{
+    if (!cursor->unvisited) {
+        cursor->period_start.entry_id += (int64_t)read->period;
+        cursor->unvisited = read->mask;
+    }
+    Ids ids = {read->first.ledger_id, cursor->period_start.entry_id + __builtin_ctzll(cursor->unvisited)};
+    cursor->unvisited &= cursor->unvisited - 1;
+    return ids;
+}
 
 /* Response frames, as pieces that refer to the records. */
 typedef struct {

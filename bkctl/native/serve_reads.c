@@ -136,8 +136,9 @@ static Verdict serve(Source *source, Read *read, int version2, Responses *respon
     const unsigned char *records[BATCH_ENTRIES_MAX];
     char unflushed[BATCH_ENTRIES_MAX];
     int found = 0, any_unflushed = 0, complete;
+    IdCursor cursor = ids_of(read);
     for (int n = 0; n < read->count; n++) {
-        Ids ids = {read->first.ledger_id, read->first.entry_id + n};
+        Ids ids = next_ids(read, &cursor);
         records[n] = unflushed_record(source, ids);
         any_unflushed |= unflushed[n] = records[n] != NULL;
         if (found == n && (records[n] || (records[n] = cached_record(source->read_cache, ids))))

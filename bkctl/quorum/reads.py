@@ -9,7 +9,9 @@ Source: upstream ReadOpBase, PendingReadOp.
 
 import enum
 from collections.abc import Collection, Sequence
-from typing import NamedTuple, cast
+from functools import lru_cache
+from itertools import chain
+from typing import NamedTuple, TypeVar, cast
 
 from bkctl.errors import (
     BookieHandleNotAvailableError,
@@ -17,9 +19,12 @@ from bkctl.errors import (
     DigestMatchError,
 )
 from bkctl.formats.entry import Digester
+from bkctl.native import loop
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
+
+_Id = TypeVar("_Id", bound=int)
 
 
 class Entry(NamedTuple):
@@ -58,19 +63,56 @@ def first_error(before: BookKeeperError | None, error: BookKeeperError) -> BookK
 Groups = dict[BookieIndex, list[EntryId]]  # the entries to request from each bookie
 
 
-def replicas_in_order(
+def replica_orders(
     schedule: RoundRobinSchedule,
-    entry_id: EntryId,
     start_index: int,
     avoid: Collection[BookieIndex],
     near: Collection[BookieIndex],
-) -> list[BookieIndex]:
-    """Return the order in which to try the replicas of an entry; see SegmentRead."""
-    write_set = list(schedule.write_set(entry_id))
-    if not schedule.striped:
-        size = schedule.ensemble_size
-        write_set = [BookieIndex((start_index + i) % size) for i in range(size)]
-    return sorted(write_set, key=lambda index: (index in avoid, index not in near))
+) -> Sequence[Sequence[BookieIndex]]:
+    """Return the order of the replicas for each write set, indexed by the entry id modulo their number.
+
+    Every Qw-th bookie from `start_index` on is preferred. Together they have all entries, and each of them
+    reads a contiguous part of its entry log, instead of skipping the entries that others serve.
+
+    >>> replica_orders(RoundRobinSchedule(4, 2, 2), 0, avoid=(), near=())
+    ((0, 1), (2, 1), (2, 3), (0, 3))
+    """
+    return _replica_orders(schedule, start_index % schedule.ensemble_size, tuple(avoid), tuple(near))
+
+
+@lru_cache(maxsize=256)
+def _replica_orders(
+    schedule: RoundRobinSchedule, start_index: int, avoid: tuple[int, ...], near: tuple[int, ...]
+) -> Sequence[Sequence[BookieIndex]]:
+    def rank(index: BookieIndex) -> tuple[int, ...]:
+        distance = (index - start_index) % schedule.ensemble_size
+        return index in avoid, index not in near, distance % schedule.write_quorum_size, distance
+
+    return tuple(tuple(sorted(write_set, key=rank)) for write_set in write_sets(schedule))
+
+
+@lru_cache(maxsize=256)
+def write_sets(schedule: RoundRobinSchedule) -> Sequence[Sequence[BookieIndex]]:
+    """Return the distinct write sets, of which an unstriped ledger has one."""
+    count = schedule.ensemble_size if schedule.striped else 1
+    return tuple(schedule.write_set(EntryId(entry_id)) for entry_id in range(count))
+
+
+def ids_on(
+    index: BookieIndex, bookies: Sequence[Collection[BookieIndex]], entry_ids: Sequence[_Id]
+) -> list[_Id]:
+    """Return those of `entry_ids` that `bookies`, which has the positions of each write set, assigns to one.
+
+    >>> ids_on(0, write_sets(RoundRobinSchedule(3, 2, 2)), range(6))
+    [0, 2, 3, 5]
+    """
+    return select_ids(entry_ids, bytes([index in positions for positions in bookies]))
+
+
+@loop
+def select_ids(entry_ids: Sequence[_Id], selected: bytes) -> list[_Id]:
+    """Return the ids whose byte in `selected`, at the id modulo its length, is not zero."""
+    return [entry_id for entry_id in entry_ids if selected[entry_id % len(selected)]]
 
 
 def entry_ids_between(first: int, last: int) -> Sequence[EntryId]:
@@ -81,9 +123,9 @@ def entry_ids_between(first: int, last: int) -> Sequence[EntryId]:
 class SegmentRead:
     """The state of one read of ascending entries within a segment.
 
-    `start_index` rotates the replica order, so that consecutive reads of an unstriped ledger go to different
-    bookies. The positions in `near` are tried first, and those in `avoid` last. With `parallel`, all replicas
-    are read at once and the first valid response wins.
+    `start_index` rotates the replica order, so that consecutive reads go to different bookies. The positions
+    in `near` are tried first, and those in `avoid` last. With `parallel`, all replicas are read at once and
+    the first valid response wins.
     """
 
     def __init__(
@@ -99,19 +141,15 @@ class SegmentRead:
         parallel: bool = False,
     ) -> None:
         assert entry_ids[0] >= 0, entry_ids
-        self._schedule = schedule
         self._digester = digester
         self._ledger_id = ledger_id
         self.entry_ids = entry_ids
-        self._bodies = [b""] * len(entry_ids)  # empty until the entry is read
-        self._verified: Sequence[bytes] = self._bodies  # or the one response that had all entries
-        self._missing = len(entry_ids)
+        self._bodies: dict[EntryId, bytes] = {}
+        self._verified: Sequence[bytes] | None = None  # all entries in order, once they are read
         self.last_add_confirmed = INVALID_ENTRY_ID  # the highest that an entry has carried
-        self._start_index = start_index
-        self._avoid = avoid
-        self._near = near
-        self._parallel = parallel
-        self._tried: dict[int, int] = {}  # replicas tried, for entries that needed more than one
+        self._orders = replica_orders(schedule, start_index, avoid, near)
+        self._tried_first = schedule.write_quorum_size if parallel else 1
+        self._tried: dict[int, int] = {}  # replicas tried, for entries that needed further ones
         self._failures: dict[int, int] = {}  # how many of those have failed
         self._errors: dict[int, BookKeeperError] = {}
         self.error: BookKeeperError | None = None
@@ -121,35 +159,18 @@ class SegmentRead:
     @property
     def done(self) -> bool:
         """Whether all entries were read or `error` is set."""
-        return self._missing == 0 or self.error is not None
+        return self._verified is not None or self.error is not None
 
     def verified(self) -> Sequence[bytes]:
         """Return the entries in order, for `Digester.unpack`. The read must have succeeded."""
-        assert self._missing == 0
+        assert self._verified is not None
         return self._verified
-
-    def _order(self, entry_id: int) -> list[BookieIndex]:
-        return replicas_in_order(
-            self._schedule, EntryId(entry_id), self._start_index, self._avoid, self._near
-        )
 
     def start(self) -> Groups:
         """Return the initial reads: one replica of each entry, or all replicas with `parallel`."""
-        ids = [*self.entry_ids]
-        if self._parallel:
-            everywhere: Groups = {}
-            for at, entry_id in enumerate(ids):
-                self._tried[at] = self._schedule.write_quorum_size
-                for index in self._order(entry_id):
-                    everywhere.setdefault(index, []).append(entry_id)
-            return everywhere
-        if not self._schedule.striped:
-            return {self._order(0)[0]: ids}
-        groups: Groups = {}
-        first_of = [self._order(entry_id)[0] for entry_id in range(self._schedule.ensemble_size)]
-        for entry_id in ids:
-            groups.setdefault(first_of[entry_id % len(first_of)], []).append(entry_id)
-        return groups
+        first = [order[: self._tried_first] for order in self._orders]
+        indexes = dict.fromkeys(chain.from_iterable(first))
+        return {index: ids for index in indexes if (ids := ids_on(index, first, self.entry_ids))}
 
     def record_response(
         self, index: BookieIndex, entry_ids: Sequence[EntryId], responses: Sequence[bytes | BookKeeperError]
@@ -159,50 +180,47 @@ class SegmentRead:
             return {}
         invalid, lac = self._digester.verify_batch(self._ledger_id, entry_ids, responses)
         self.last_add_confirmed = max(self.last_add_confirmed, EntryId(lac))
-        if len(entry_ids) == len(responses) == self._missing == len(self._bodies) and not invalid:
-            self._verified, self._missing = cast(Sequence[bytes], responses), 0
+        if len(entry_ids) == len(responses) == len(self.entry_ids) and not invalid:
+            self._verified = cast(Sequence[bytes], responses)  # a batch stays in its receive buffer
             return {}
         groups: Groups = {}
-        position = {entry_id: at for at, entry_id in enumerate(self.entry_ids)}
-        invalid_ids = {entry_ids[each] for each in invalid}
-        for entry_id, response in zip(entry_ids, responses, strict=True):
-            at = position[entry_id]
-            if self._bodies[at] or self.error is not None:
-                continue
-            if entry_id in invalid_ids:
+        received = dict(zip(entry_ids, responses, strict=True))
+        for entry_id in map(entry_ids.__getitem__, invalid):
+            response = received.pop(entry_id)
+            if entry_id not in self._bodies and self.error is None:
                 error = self._digester.error_of(response, self._ledger_id, entry_id)
                 if isinstance(error, DigestMatchError):
                     self.digest_mismatches.append((index, entry_id))
-                self._fail(at, error, groups)
-            else:
-                self._bodies[at] = cast(bytes, response)
-                self._missing -= 1
+                self._fail(entry_id, error, groups)
+        self._bodies |= cast(dict[EntryId, bytes], received)
+        if len(self._bodies) == len(self.entry_ids):
+            self._verified = [*map(self._bodies.__getitem__, self.entry_ids)]
         return groups
 
-    def _fail(self, at: int, error: BookKeeperError, groups: Groups) -> None:
-        self._errors[at] = first_error(self._errors.get(at), error)
-        self._failures[at] = self._failures.get(at, 0) + 1
-        if self._failures[at] < self._tried.get(at, 1):
+    def _fail(self, entry_id: EntryId, error: BookKeeperError, groups: Groups) -> None:
+        self._errors[entry_id] = first_error(self._errors.get(entry_id), error)
+        self._failures[entry_id] = self._failures.get(entry_id, 0) + 1
+        if self._failures[entry_id] < self._tried.get(entry_id, self._tried_first):
             return  # a read of another replica is still in flight
-        if not self._try_next_replica(at, groups):
-            self.error, self.failed_entry_id = self._errors[at], self.entry_ids[at]
+        if not self._try_next_replica(entry_id, groups):
+            self.error, self.failed_entry_id = self._errors[entry_id], entry_id
 
-    def _try_next_replica(self, at: int, groups: Groups) -> bool:
-        tried = self._tried.get(at, 1)
-        if tried == self._schedule.write_quorum_size:
+    def _try_next_replica(self, entry_id: EntryId, groups: Groups) -> bool:
+        order = self._orders[entry_id % len(self._orders)]
+        tried = self._tried.get(entry_id, self._tried_first)
+        if tried == len(order):
             return False
-        self._tried[at] = tried + 1
-        entry_id = self.entry_ids[at]
-        groups.setdefault(self._order(entry_id)[tried], []).append(entry_id)
+        self._tried[entry_id] = tried + 1
+        groups.setdefault(order[tried], []).append(entry_id)
         return True
 
     def speculate(self) -> Groups:
         """Return speculative reads of the next replica for the entries that have no response yet."""
         groups: Groups = {}
         if not self.done:
-            for at, body in enumerate(self._bodies):
-                if not body and at not in self._failures:
-                    self._try_next_replica(at, groups)
+            for entry_id in self.entry_ids:
+                if entry_id not in self._bodies and entry_id not in self._failures:
+                    self._try_next_replica(entry_id, groups)
         return groups
 
 

@@ -1,15 +1,9 @@
-"""Creates and completes the futures that a stream's writer returns for single records."""
+"""Completes the futures that a stream's writer returns for single records."""
 
 from typing import Any
 
 from bkctl.formats.dlsn import Dlsn
 from bkctl.native import loop
-
-
-@loop
-def new_outcome(event_loop: Any) -> Any:
-    """Return a future for one record. The compiled form, in native/outcome.c, imitates asyncio.Future."""
-    return event_loop.create_future()
 
 
 @loop

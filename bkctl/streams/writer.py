@@ -29,10 +29,10 @@ from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_record import TXID_MAX, Codec, payload_sizes
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.quorum.add_pipeline import Payload
-from bkctl.runtime.tasks import cancel, supervised
+from bkctl.runtime.tasks import cancel, new_outcome, supervised
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.lock import WriterLock
-from bkctl.streams.outcomes import new_outcome, settle_records
+from bkctl.streams.outcomes import settle_records
 from bkctl.streams.recovery import StreamLedgers
 from bkctl.streams.store import stream_taken_error
 from bkctl.streams.writer_state import NextAction, WriterState

@@ -15,10 +15,11 @@ Source: upstream PerChannelBookieClient.
 """
 
 from collections.abc import Callable, Sequence
-from itertools import repeat
+from dataclasses import dataclass, field
+from struct import Struct
 
 from bkctl.errors import BookKeeperError, ReadError, WriteError
-from bkctl.formats.entry_batch import EntryBatch
+from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch, IdPattern
 from bkctl.formats.frame import FRAME_BYTES_MAX, LENGTH_BYTES, V3_FIRST_BYTE, FrameDecoder
 from bkctl.formats.request_v2 import (
     ADD_ENTRY,
@@ -29,6 +30,7 @@ from bkctl.formats.request_v2 import (
     READ_HEADER,
     READ_REQUEST,
     RESPONSE,
+    STRIPED,
     BatchReadRequest,
     decode_response,
     unpack_header,
@@ -41,23 +43,30 @@ _GOOD_ADD = b"\x00\x00\x00\x18\x02\x01\x00\x00\x00\x00\x00\x00"  # prefix of a s
 _GOOD_READ = RESPONSE.pack(0, READ_HEADER, 0, 0, 0)[LENGTH_BYTES:12]  # the same for a read, after the length
 _V3 = bytes([V3_FIRST_BYTE])
 _READ_REQUEST_LENGTH = READ_REQUEST.size - LENGTH_BYTES
+_IDS = Struct(">qq")
+
+_Waiting = dict[bytes, tuple[int, ...]]
+"""The requests that wait for each entry, oldest first. The key is the packed ledger id and entry id."""
+_Arrived = dict[int, tuple[list[int], list[bytes | BookKeeperError]]]
+"""The entry ids and the responses that have arrived for each request."""
 
 
+@dataclass(slots=True)
 class _PendingRead:
-    """Reads that were sent together.
+    """Reads that were sent together. With `in_parts`, their responses are delivered instead of kept."""
 
-    `part` holds the responses since the last event, or is None if all are delivered at once.
-    """
+    ledger_id: int
+    entry_ids: list[int]
+    in_parts: bool
+    arrived_ids: list[int] = field(default_factory=list)
+    responses: list[bytes | BookKeeperError] = field(default_factory=list)
 
-    __slots__ = ("entry_ids", "ledger_id", "missing_count", "part", "request_id", "results")
-
-    def __init__(self, request_id: int, ledger_id: int, entry_ids: Sequence[int], in_parts: bool) -> None:
-        self.request_id = request_id
-        self.ledger_id = ledger_id
-        self.entry_ids = entry_ids
-        self.results: list[bytes | BookKeeperError | None] = [None] * len(entry_ids)
-        self.missing_count = len(entry_ids)
-        self.part: list[tuple[int, bytes | BookKeeperError]] | None = [] if in_parts else None
+    def ordered_responses(self) -> list[bytes | BookKeeperError]:
+        """Return all responses in the order of `entry_ids`, because cached entries overtake the others."""
+        if self.arrived_ids == self.entry_ids:
+            return self.responses
+        by_id = dict(zip(self.arrived_ids, self.responses, strict=True))
+        return [*map(by_id.__getitem__, self.entry_ids)]
 
 
 class ClientConnectionV2:
@@ -76,12 +85,13 @@ class ClientConnectionV2:
         self._explain_rejection = explain_rejection
         self._cutter = FrameDecoder(frame_bytes_max)
         self._request_count = 0
-        self._reads: dict[tuple[int, int], list[tuple[_PendingRead, int]]] = {}
-        self._pending: dict[int, _PendingRead | None] = {}  # by request id; None for a batch read
-        self._begun: list[_PendingRead] = []  # those with an undelivered `part`
+        self._waiting: _Waiting = {}
+        self._arrived: _Arrived = {}  # during `receive`
+        self._pending: dict[int, _PendingRead | IdPattern] = {}  # by request id; a batch read has a pattern
         # The request id, ledger id and entry id of the only read in flight. It is not in the tables above.
         self.sole_read: tuple[int, int, int] | None = None
         self.ignored_count = 0
+        self.ignores_patterns = False  # whether the bookie has shown that it lacks striped batch reads
 
     def read_entries(
         self,
@@ -98,10 +108,10 @@ class ClientConnectionV2:
         or error).
         """
         assert entry_ids, ledger_id
-        pending = self._expect(self._next_id(), ledger_id, entry_ids, in_parts)
+        self._track_sole_read()
+        request_id = self._next_id()
         header = READ_HEADER | HIGH_PRIORITY if high_priority else READ_HEADER
-        columns = repeat(_READ_REQUEST_LENGTH), repeat(header), repeat(ledger_id), entry_ids
-        return pending.request_id, b"".join(map(READ_REQUEST.pack, *columns))
+        return request_id, self._expect(request_id, header, _PendingRead(ledger_id, [*entry_ids], in_parts))
 
     def read_entry(self, ledger_id: int, entry_id: int) -> tuple[int, bytes]:
         """Request one entry, and set `sole_read` if no other response is expected; see `read_entries`."""
@@ -111,56 +121,53 @@ class ClientConnectionV2:
         self.sole_read = request_id, ledger_id, entry_id
         return request_id, READ_REQUEST.pack(_READ_REQUEST_LENGTH, READ_HEADER, ledger_id, entry_id)
 
-    def _expect(
-        self, request_id: int, ledger_id: int, entry_ids: Sequence[int], in_parts: bool = False
-    ) -> _PendingRead:
-        """Register reads so that they receive their responses after earlier reads of the same entries."""
-        self._track_sole_read()
-        pending = self._pending[request_id] = _PendingRead(request_id, ledger_id, entry_ids, in_parts)
-        reads = self._reads
-        for index, key in enumerate(zip(repeat(ledger_id), entry_ids)):
-            if key in reads:
-                reads[key].append((pending, index))
-            else:
-                reads[key] = [(pending, index)]
-        return pending
+    def _expect(self, request_id: int, header: int, pending: _PendingRead) -> bytes:
+        """Register reads behind the earlier reads of the same entries, and return their frames."""
+        frames = request_reads(self._waiting, request_id, header, pending.ledger_id, pending.entry_ids)
+        self._pending[request_id] = pending
+        return frames
 
     def _track_sole_read(self) -> None:
         """Track `sole_read` normally, because another request follows or its caller left the response."""
         if self.sole_read is not None:
             (request_id, ledger_id, entry_id), self.sole_read = self.sole_read, None
-            self._expect(request_id, ledger_id, (entry_id,))
+            self._expect(request_id, READ_HEADER, _PendingRead(ledger_id, [entry_id], in_parts=False))
 
     def batch_read(
-        self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int
+        self,
+        ledger_id: int,
+        first_entry_id: int,
+        count_max: int,
+        bytes_max: int,
+        pattern: IdPattern = CONSECUTIVE,
     ) -> tuple[int, bytes]:
         """Return a request id and the frame of a batch read.
 
         The response is a non-empty `EntryBatch` starting at `first_entry_id`. `bytes_max` limits the whole
-        response, including its header and a four-byte size per entry.
+        response, including its header and a four-byte size per entry. If the bookie ignores `pattern`, the
+        response is a ReadError.
         """
         self._track_sole_read()
         request_id = self._next_id()
-        self._pending[request_id] = None
-        request = BatchReadRequest(0, ledger_id, first_entry_id, request_id, count_max, bytes_max)
-        return request_id, request.encode()
+        self._pending[request_id] = pattern
+        fields = ledger_id, first_entry_id, request_id, count_max, bytes_max
+        if pattern == CONSECUTIVE:
+            return request_id, BatchReadRequest(0, *fields).encode()
+        return request_id, BatchReadRequest(STRIPED, *fields, pattern=pattern).encode()
 
     def forget(self, request_id: int) -> None:
         """Stop expecting the response to a request."""
         self._track_sole_read()
         pending = self._pending.pop(request_id, None)
-        if pending is None:
+        if not isinstance(pending, _PendingRead):
             return
-        for entry_id in set(pending.entry_ids):
-            key = (pending.ledger_id, entry_id)
-            kept = [waiter for waiter in self._reads.get(key, ()) if waiter[0] is not pending]
-            if kept:
-                self._reads[key] = kept
-            else:
-                self._reads.pop(key, None)
+        for entry_id in pending.entry_ids:
+            key = _IDS.pack(pending.ledger_id, entry_id)
+            if kept := tuple(other for other in self._waiting.pop(key, ()) if other != request_id):
+                self._waiting[key] = kept
 
     def receive(self, chunk: bytes) -> list[Event]:
-        """Decode received bytes, and return the resulting events in order.
+        """Decode received bytes, and return the resulting events in order, with single reads last.
 
         Raises:
             CorruptDataError: The bytes are not v2 responses. The connection must be closed.
@@ -175,30 +182,35 @@ class ClientConnectionV2:
                 if runs:
                     events.append(AddsStored(*runs[0]) if len(runs) == 1 else AddRunsStored(runs))
             elif buffer.startswith(_GOOD_READ, start + LENGTH_BYTES):
-                found, start = read_responses(buffer, start, self._cutter.body_bytes_max)
-                for ids, entry in found:
-                    self._take_read(events, ids, entry)
+                limit = self._cutter.body_bytes_max
+                start = read_responses(self._waiting, self._arrived, buffer, start, limit)
             end = self._cutter.frame_end(buffer, start)
             if not end:
                 break
             self._take_frame(events, buffer, start, end)
             start = end
         self._cutter.keep(buffer, start)
-        if self._begun:
-            events += self._parts()
+        if self._arrived:
+            self._deliver_reads(events)
         return events
 
-    def _parts(self) -> list[Event]:
-        begun, self._begun = self._begun, []
-        events: list[Event] = []
-        for pending in begun:
-            part, pending.part = pending.part, []
-            if pending.missing_count:
-                events.append(PartialResponse(pending.request_id, part))
-            else:
-                del self._pending[pending.request_id]
-                events.append(Response(pending.request_id, part))
-        return events
+    def _deliver_reads(self, events: list[Event]) -> None:
+        for request_id, (entry_ids, responses) in self._arrived.items():
+            pending = self._pending[request_id]
+            assert isinstance(pending, _PendingRead)
+            pending.arrived_ids += entry_ids
+            if is_complete := len(pending.arrived_ids) == len(pending.entry_ids):
+                del self._pending[request_id]
+            if pending.in_parts:
+                part = [*zip(entry_ids, responses, strict=True)]
+                events.append(
+                    Response(request_id, part) if is_complete else PartialResponse(request_id, part)
+                )
+                continue
+            pending.responses += responses
+            if is_complete:
+                events.append(Response(request_id, pending.ordered_responses()))
+        self._arrived.clear()
 
     def _next_id(self) -> int:
         self._request_count += 1
@@ -219,7 +231,8 @@ class ClientConnectionV2:
             value: bytes | BookKeeperError = buffer[start + RESPONSE.size : end]
             if rc:
                 value = self._error(rc, ReadError, "read", ledger_id, entry_id)
-            self._take_read(events, (ledger_id, entry_id), value)
+            if not _match_response(self._waiting, self._arrived, ledger_id, entry_id, value):
+                self.ignored_count += 1
         elif opcode == ADD_ENTRY and rc:
             error = self._error(rc, WriteError, "write", ledger_id, entry_id)
             events.append(AddRejected(ledger_id, entry_id, error))
@@ -231,34 +244,19 @@ class ClientConnectionV2:
             decode_response(buffer[start + LENGTH_BYTES : end])  # raises, unless it is AUTH
             self.ignored_count += 1
 
-    def _take_read(self, events: list[Event], ids: tuple[int, int], value: bytes | BookKeeperError) -> None:
-        waiters = self._reads.get(ids)
-        if waiters is None:
-            self.ignored_count += 1
-            return
-        pending, index = waiters.pop(0)
-        if not waiters:
-            del self._reads[ids]
-        pending.missing_count -= 1
-        if pending.part is not None:
-            if not pending.part:
-                self._begun.append(pending)
-            pending.part.append((ids[1], value))
-            return
-        pending.results[index] = value
-        if not pending.missing_count:
-            del self._pending[pending.request_id]
-            events.append(Response(pending.request_id, pending.results))
-
     def _take_batch(self, events: list[Event], frame: memoryview) -> None:
-        _, _, rc, ledger_id, entry_id, request_id = BATCH_READ_RESPONSE.unpack_from(frame)
-        if request_id not in self._pending:
+        _, header, rc, ledger_id, entry_id, request_id = BATCH_READ_RESPONSE.unpack_from(frame)
+        pattern = self._pending.get(request_id)
+        if not isinstance(pattern, IdPattern):
             self.ignored_count += 1
             return
         del self._pending[request_id]
         value: EntryBatch | BookKeeperError = EntryBatch(frame[BATCH_READ_RESPONSE.size :])
         if rc:
             value = self._error(rc, ReadError, "read", ledger_id, entry_id)
+        elif pattern != CONSECUTIVE and not header & STRIPED:
+            self.ignores_patterns = True
+            value = ReadError(f"bookie {self._peer} does not support striped batch reads")
         elif not value:
             value = ReadError(f"{self._where(ledger_id, entry_id)}: batch read without an entry")
         events.append(Response(request_id, value))
@@ -275,23 +273,51 @@ class ClientConnectionV2:
 
 
 @loop
-def read_responses(
-    buffer: bytes, start: int, body_bytes_max: int
-) -> tuple[list[tuple[tuple[int, int], bytes]], int]:
-    """Decode the complete, successful read responses at `start` that are within the size limit.
+def request_reads(
+    waiting: _Waiting, request_id: int, header: int, ledger_id: int, entry_ids: Sequence[int]
+) -> bytes:
+    """Add a request to `waiting` for each of its entries, and return the frames that read them."""
+    frames = [READ_REQUEST.pack(_READ_REQUEST_LENGTH, header, ledger_id, entry_id) for entry_id in entry_ids]
+    for entry_id in entry_ids:
+        key = _IDS.pack(ledger_id, entry_id)
+        waiting[key] = *waiting.get(key, ()), request_id
+    return b"".join(frames)
 
-    Returns a list of ((ledger id, entry id), entry), and the offset after them.
+
+@loop
+def read_responses(
+    waiting: _Waiting, arrived: _Arrived, buffer: bytes, start: int, body_bytes_max: int
+) -> int:
+    """Match the read responses at `start` to their requests, and return the offset after them.
+
+    It stops at a frame that is incomplete, too large, unexpected, or not a successful read response.
     """
-    found = []
     while len(buffer) - start >= RESPONSE.size:
         length, header, rc, ledger_id, entry_id = RESPONSE.unpack_from(buffer, start)
         end = start + LENGTH_BYTES + length
         good = header == READ_HEADER and not rc and length <= body_bytes_max
         if not good or not start + RESPONSE.size <= end <= len(buffer):
             break
-        found.append(((ledger_id, entry_id), buffer[start + RESPONSE.size : end]))
+        if not _match_response(waiting, arrived, ledger_id, entry_id, buffer[start + RESPONSE.size : end]):
+            break
         start = end
-    return found, start
+    return start
+
+
+def _match_response(
+    waiting: _Waiting, arrived: _Arrived, ledger_id: int, entry_id: int, response: bytes | BookKeeperError
+) -> bool:
+    """Give a response to the oldest request that waits for its entry, and return whether there is one."""
+    key = _IDS.pack(ledger_id, entry_id)
+    if key not in waiting:
+        return False
+    request_id, *later = waiting.pop(key)
+    if later:
+        waiting[key] = tuple(later)
+    entry_ids, responses = arrived.setdefault(request_id, ([], []))
+    entry_ids.append(entry_id)
+    responses.append(response)
+    return True
 
 
 @loop

@@ -7,13 +7,14 @@ This is more hostile than TCP, which preserves order. These channels replace the
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from bkctl.client.transport.channel import AddSink
 from bkctl.client.transport.handshake import NO_CREDENTIALS
 from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, RequestTimeoutError
 from bkctl.formats.availability import Availability
-from bkctl.formats.entry_batch import EntryBatch
+from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch
 from bkctl.formats.request_v2 import pack_records
 from bkctl.server.requests.reads import LAST_ENTRY
 from bkctl.types import BookieId
@@ -31,7 +32,7 @@ Reply = Callable[[object], None]
 class ObjectChannel:
     """A replacement for `BookieChannel`, with the methods that the client calls."""
 
-    supports_batch_reads = True
+    supports_batch_reads = supports_patterns = True
 
     def __init__(self, carrier: "ObjectCarrier", program: "Program", bookie_id: BookieId) -> None:
         self.program = program
@@ -169,11 +170,11 @@ class ObjectChannel:
         self._request(partial(_read_entries, ledger_id, entry_ids), deliver)
 
     async def batch_read(
-        self, ledger_id: int, first_entry_id: int, count_max: int, _bytes_max: int
+        self, ledger_id: int, first_entry_id: int, count_max: int, _bytes_max: int, pattern=CONSECUTIVE
     ) -> EntryBatch:
         def read(node: BookieNode, reply: Reply) -> None:
             found: list[bytes] = []
-            for entry_id in range(first_entry_id, first_entry_id + count_max):
+            for entry_id in islice(pattern.entry_ids(first_entry_id), count_max):
                 entry = node.read(ledger_id, entry_id)
                 if isinstance(entry, BookKeeperError):
                     reply(found or entry)

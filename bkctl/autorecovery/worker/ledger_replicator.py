@@ -151,7 +151,7 @@ class LedgerReplicator:
 
         A bookie that rejects the entries of an open segment is added to `rejecting`.
         """
-        failed: list[BkctlError] = []
+        failed: dict[EntryId, BkctlError] = {}  # by segment, so that each attempt reports the same error
         segments = groupby(
             fragments, lambda fragment: fragment.segment
         )  # a segment's replacements must differ
@@ -171,11 +171,11 @@ class LedgerReplicator:
                             no_source
                             and await adopt_stray_replica(store, self._bookie_check, ledger_id, fragment)
                         ):
-                            failed.append(error)
+                            failed.setdefault(fragment.segment.first_entry_id, error)
 
         await run_concurrently(some() for _ in range(min(_SEGMENTS_AT_ONCE, len(fragments))))
         if failed:
-            raise failed[0]
+            raise failed[min(failed)]
 
     def writer_wait_s(self, ledger_id: LedgerId, last_entry_id: EntryId) -> float:
         """Return the rest of a writer's grace period, which restarts whenever `last_entry_id` changes."""

@@ -1,35 +1,93 @@
-"""Reads consecutive entries from one bookie with batch reads, if it supports them."""
+"""Reads many entries from one bookie: with batch reads where it can, and else with pipelined single reads."""
 
+import asyncio
 from collections.abc import Sequence
 
 from bkctl.client.transport.channel import BookieChannel
-from bkctl.errors import BookKeeperError, RequestTimeoutError
+from bkctl.errors import BookKeeperError, RequestTimeoutError, TooManyRequestsError
+from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
+
+SINGLE_READS_MIN = 64
+SINGLE_READS_MAX = 1000  # a bookie with many more rejects them, or also pauses the connection's adds
+_PROMPT_S = 0.1  # far below the timeouts of reads
+
+Responses = Sequence[bytes | BookKeeperError]
 
 
-def is_run(entry_ids: Sequence[int]) -> bool:
-    """Return whether ascending ids are several consecutive ones."""
-    return len(entry_ids) > 1 and entry_ids[-1] - entry_ids[0] == len(entry_ids) - 1
+class BatchReader:
+    """Reads from one bookie, and adapts the number of single reads in flight to its speed.
+
+    A bookie may serve them sequentially, and must finish the last one within the timeout. Concurrent calls
+    share the limit, but each of them may always have `SINGLE_READS_MIN` reads in flight.
+    """
+
+    def __init__(self) -> None:
+        self._in_flight = 0
+        self._limit = SINGLE_READS_MIN
+        self._limit_max = SINGLE_READS_MAX
+
+    async def read(
+        self, channel: BookieChannel, ledger_id: int, entry_ids: Sequence[int], bytes_max: int
+    ) -> tuple[Responses, BookKeeperError | None]:
+        """Read ascending entries. `bytes_max` limits each batch read, but not the result.
+
+        Returns:
+            An entry or an error for each id, and the failure if the bookie did not respond. That failure is
+            also the error of the remaining entries.
+        """
+        found: list[bytes | BookKeeperError] = []
+        try:
+            while batch := await read_batch(channel, ledger_id, entry_ids[len(found) :], bytes_max):
+                if len(batch) == len(entry_ids):
+                    return batch, None
+                found += batch
+            while len(found) < len(entry_ids):
+                end = len(found) + max(SINGLE_READS_MIN, self._limit - self._in_flight)
+                found += await self._read_singly(channel, ledger_id, entry_ids[len(found) : end])
+        except BookKeeperError as failure:
+            self._limit = SINGLE_READS_MIN
+            return found + [failure] * (len(entry_ids) - len(found)), failure
+        return found, None
+
+    async def _read_singly(
+        self, channel: BookieChannel, ledger_id: int, entry_ids: Sequence[int]
+    ) -> Responses:
+        """Return the responses, or none if the bookie has rejected reads that exceeded the minimum."""
+        clock = asyncio.get_running_loop().time
+        sent_s, limit = clock(), self._limit
+        self._in_flight += len(entry_ids)
+        try:
+            responses = await channel.read_entries(ledger_id, entry_ids)
+        finally:
+            self._in_flight -= len(entry_ids)
+        if limit > SINGLE_READS_MIN and TooManyRequestsError in map(type, responses):
+            self._limit = self._limit_max = SINGLE_READS_MIN
+            return ()
+        if clock() - sent_s > _PROMPT_S:
+            self._limit = max(SINGLE_READS_MIN, self._limit - len(entry_ids) // 2)
+        else:
+            self._limit = min(self._limit_max, self._limit + len(entry_ids))
+        return responses
 
 
-async def read_in_batches(
+async def read_batch(
     channel: BookieChannel, ledger_id: int, entry_ids: Sequence[int], bytes_max: int
 ) -> Sequence[bytes]:
-    """Return as many of the first entries as batch reads of at most `bytes_max` provide, possibly none.
+    """Return as many of the first entries as one batch read of at most `bytes_max` provides, possibly none.
 
-    They end at an entry that the bookie cannot return, and only a single read tells why.
+    A batch needs several ids that follow a pattern. It ends at an entry that the bookie cannot return, and
+    only a single read reports why.
 
     Raises:
         RequestTimeoutError: The bookie did not respond, so single reads would only wait again.
     """
-    found: Sequence[bytes] = ()
-    if not is_run(entry_ids) or not channel.supports_batch_reads:
-        return found
+    pattern = IdPattern.of(entry_ids) if channel.supports_batch_reads else None
+    if pattern is None or not (pattern == CONSECUTIVE or channel.supports_patterns):
+        return ()
     try:
-        while (left := len(entry_ids) - len(found)) > 0:
-            batch = await channel.batch_read(ledger_id, entry_ids[-left], left, bytes_max)
-            found = [*found, *batch] if found else batch
+        batch = await channel.batch_read(ledger_id, entry_ids[0], len(entry_ids), bytes_max, pattern)
     except RequestTimeoutError:
         raise
-    except BookKeeperError:  # the bookie is too old, or the next entry has failed
-        pass
-    return found if len(found) <= len(entry_ids) else found[: len(entry_ids)]
+    except BookKeeperError:  # the bookie is too old, or the first entry has failed
+        return ()
+    return batch if len(batch) <= len(entry_ids) else batch[: len(entry_ids)]

@@ -12,7 +12,8 @@ from typing import Any
 
 from bkctl.client.read.ranges import RangeReader
 from bkctl.errors import BookKeeperError
-from bkctl.quorum.reads import Entry, SegmentRead, replicas_in_order, verified_entry
+from bkctl.native import loop
+from bkctl.quorum.reads import Entry, SegmentRead, ids_on, replica_orders
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerMetadata
 
 # With a few groups in flight, the client and the bookies work in parallel. Smaller groups increase the cost
@@ -105,10 +106,11 @@ class CoalescedReader:
                 self._fallback(waiters, before, self._segments.read(ensemble, entry_ids))
                 continue
             avoid, near = self._segments.quarantined(ensemble), self._segments.chooser.local_indexes(ensemble)
-            for group_ids in self._groups_of(entry_ids):
-                index = self._choose(ensemble, group_ids[0], avoid, near)
-                waiters = {entry_id: wanted[entry_id] for entry_id in group_ids}
-                self._send(_Group(self, before, ensemble, index, waiters))
+            for some in self._split(entry_ids):
+                chosen = self._choose(ensemble, avoid, near)
+                for (index,) in dict.fromkeys(chosen):
+                    if waiters := {entry_id: wanted[entry_id] for entry_id in ids_on(index, chosen, some)}:
+                        self._send(_Group(self, before, ensemble, index, waiters))
 
     def _by_segment(self, entry_ids: Sequence[EntryId]) -> Iterator[Sequence[EntryId]]:
         start = 0
@@ -118,28 +120,22 @@ class CoalescedReader:
                 yield entry_ids[start:end]
             start = end
 
-    def _groups_of(self, entry_ids: Sequence[EntryId]) -> Iterator[Sequence[EntryId]]:
-        """Split entries of one segment into evenly sized groups that share a write set."""
-        columns, schedule = [entry_ids], self._segments.schedule
-        if schedule.striped:
-            size = schedule.ensemble_size
-            columns = [[e for e in entry_ids if e % size == rest] for rest in range(size)]
-        for column in columns:
-            count = -(-len(column) // _GROUP_ENTRIES_MAX)
-            for n in range(count):
-                yield column[n * len(column) // count : (n + 1) * len(column) // count]
+    def _split(self, entry_ids: Sequence[EntryId]) -> Iterator[Sequence[EntryId]]:
+        """Split entries evenly, so that each part is about one group for each bookie that it needs."""
+        schedule = self._segments.schedule
+        part_entries_max = _GROUP_ENTRIES_MAX * schedule.ensemble_size // schedule.write_quorum_size
+        count = -(-len(entry_ids) // part_entries_max)
+        for n in range(count):
+            yield entry_ids[n * len(entry_ids) // count : (n + 1) * len(entry_ids) // count]
 
     def _choose(
-        self,
-        ensemble: Sequence[BookieId],
-        entry_id: EntryId,
-        avoid: Sequence[BookieIndex],
-        near: Sequence[BookieIndex],
-    ) -> BookieIndex:
-        """Return the least busy of the preferred bookies for a group that starts with `entry_id`."""
+        self, ensemble: Sequence[BookieId], avoid: Sequence[BookieIndex], near: Sequence[BookieIndex]
+    ) -> list[tuple[BookieIndex]]:
+        """Return the least busy of the preferred bookies for each write set."""
         self._groups += 1
-        order = replicas_in_order(self._segments.schedule, entry_id, self._groups, avoid, near)
-        return min(order, key=lambda i: (i in avoid, i not in near, self._busy[ensemble[i]]))
+        orders = replica_orders(self._segments.schedule, self._groups, avoid, near)
+        ranks = [(i in avoid, i not in near, self._busy[bookie_id]) for i, bookie_id in enumerate(ensemble)]
+        return [(min(order, key=ranks.__getitem__),) for order in orders]
 
     def _send(self, group: _Group) -> None:
         bookie_id, entry_ids = group.ensemble[group.index], [*group.waiters]
@@ -172,21 +168,16 @@ class CoalescedReader:
         self, group: _Group, responses: list[tuple[EntryId, bytes | BookKeeperError]]
     ) -> dict[EntryId, bytes | BookKeeperError]:
         """Deliver the entries that pass verification, and return the other responses."""
-        digester, ledger_id, lac = self._segments.digester, self._segments.ledger_id, self._lac
-        bad = {}
-        for entry_id, response in responses:
-            entry = verified_entry(digester, ledger_id, entry_id, response)
-            if entry is None:
-                bad[entry_id] = response
-                continue
-            if entry[2] > lac:
-                lac = entry[2]
-            for future in group.waiters.pop(entry_id):
-                if not future.done():
-                    future.set_result(entry)
+        digester = self._segments.digester
+        entry_ids, bodies = zip(*responses, strict=True)
+        invalid, lac = digester.verify_batch(self._segments.ledger_id, entry_ids, bodies)
+        bad = dict(map(responses.__getitem__, invalid))
+        if bad:
+            bodies = tuple(body for entry_id, body in responses if entry_id not in bad)
+        settle_reads(group.waiters, digester.unpack(Entry, bodies))
         if lac > self._lac:
-            self._lac = lac
-            self._confirmed(lac)
+            self._lac = EntryId(lac)
+            self._confirmed(self._lac)
         return bad
 
     def failed(self, group: _Group, error: BookKeeperError) -> None:
@@ -231,3 +222,12 @@ class CoalescedReader:
         self._busy[group.ensemble[group.index]] -= before - left
         if not left and not late.done():
             late.set_result(response)
+
+
+@loop
+def settle_reads(waiters: Waiters, entries: list[Entry]) -> None:
+    """Give each entry to its futures, which come from `new_outcome`, and remove them from `waiters`."""
+    for entry in entries:
+        for future in waiters.pop(entry.entry_id):
+            if not future.done():
+                future.set_result(entry)

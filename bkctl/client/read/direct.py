@@ -9,7 +9,7 @@ from typing import Any
 
 from bkctl.client.read.ranges import RangeReader
 from bkctl.client.transport.channel import BookieChannel
-from bkctl.quorum.reads import Entry, SegmentRead, replicas_in_order, verified_entry
+from bkctl.quorum.reads import Entry, SegmentRead, replica_orders, verified_entry
 from bkctl.types import INVALID_ENTRY_ID, BookieIndex, EntryId, LedgerMetadata
 
 # This many sequential reads go to the same bookie, so that it detects the sequential access and its CPU
@@ -151,9 +151,8 @@ class DirectReader:
             self._segments.quarantined(segment.ensemble),
             self._chooser.local_indexes(segment.ensemble),
         )
-        schedule, pool = self._segments.schedule, self._segments.pool
-        first_ids = range(schedule.ensemble_size if schedule.striped else 1)
-        orders = [replicas_in_order(schedule, EntryId(e), self._rotation, avoid, near) for e in first_ids]
+        pool = self._segments.pool
+        orders = replica_orders(self._segments.schedule, self._rotation, avoid, near)
         self._targets = [(index, pool.channel(segment.ensemble[index])) for index, *_ in orders]
 
     def good(self, entry_id: EntryId, response: Any) -> Entry | None:

@@ -15,6 +15,7 @@ from bkctl.client.read.direct import DirectRead, DirectReader
 from bkctl.client.read.ranges import RangeReader
 from bkctl.errors import BookKeeperError
 from bkctl.quorum.reads import Entry, SegmentRead
+from bkctl.runtime.tasks import new_outcome
 from bkctl.types import EntryId, LedgerMetadata
 
 _RELEASE_AGAIN_S = 0.1
@@ -63,11 +64,12 @@ class ReadDispatcher:
 
     def read(self, entry_id: EntryId) -> asyncio.Future[Entry]:
         """Start a read, and return a future for the entry."""
-        future: asyncio.Future[Entry] = self._loop.create_future()
-        if self._sequential and not self._wanted and self._read_directly(entry_id, future):
-            return future
+        future: asyncio.Future[Entry]
         if not self._wanted:
+            if self._sequential and self._read_directly(entry_id, future := self._loop.create_future()):
+                return future
             self._loop.call_soon(self._dispatch)
+        future = new_outcome(self._loop)
         self._wanted.setdefault(entry_id, []).append(future)
         return future
 

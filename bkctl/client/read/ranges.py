@@ -6,23 +6,20 @@ arrive promptly.
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
-from bkctl.client.read.batch_reads import is_run, read_in_batches
+from bkctl.client.read.batch_reads import BatchReader, Responses
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError
 from bkctl.formats.entry import Digester
-from bkctl.quorum.reads import Groups, SegmentRead, replicas_in_order
+from bkctl.quorum.reads import Groups, SegmentRead, replica_orders
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
-
-# The limit of single reads in flight. An older bookie serves them sequentially, must finish the last one
-# within the timeout, and rejects a long queue. Its add responses also wait behind these reads.
-_SINGLE_READS = 100
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +44,7 @@ class RangeReader:
         self.settings = settings
         self.slow_s = settings.speculative_read_timeout_ms / 1000  # delay of a speculative read
         self._count = 0
+        self._batch_readers = defaultdict[BookieId, BatchReader](BatchReader)
 
     def quarantined(self, ensemble: tuple[BookieId, ...]) -> list[BookieIndex]:
         """Return the ensemble positions of the quarantined bookies."""
@@ -71,10 +69,11 @@ class RangeReader:
     async def read_prefix(self, ensemble: tuple[BookieId, ...], entry_ids: Sequence[EntryId]) -> SegmentRead:
         """Read the first of consecutive entries, and as many others as fit into one batch read.
 
-        This needs no knowledge of their sizes, because the bookie applies the limit.
+        This needs no knowledge of their sizes, because the bookie applies the limit. The ledger must not be
+        striped.
         """
         avoid, near = self.quarantined(ensemble), self.chooser.local_indexes(ensemble)
-        index = replicas_in_order(self.schedule, entry_ids[0], self._count, avoid, near)[0]
+        ((index, *_),) = replica_orders(self.schedule, self._count, avoid, near)
         channel = self.pool.channel(ensemble[index])
         if channel.supports_batch_reads:
             self._count += 1
@@ -167,22 +166,11 @@ class RangeReader:
             )
         return read
 
-    async def _read_from(
-        self, bookie_id: BookieId, entry_ids: list[EntryId]
-    ) -> Sequence[bytes | BookKeeperError]:
-        """Return the entry or an error for each id. Use batch reads if the bookie supports them."""
-        channel = self.pool.channel(bookie_id)
-        found: list[bytes | BookKeeperError] = []
-        at_once = _SINGLE_READS if is_run(entry_ids) else len(entry_ids)
-        try:
-            batch = await read_in_batches(channel, self.ledger_id, entry_ids, self.settings.frame_bytes_max)
-            if len(batch) == len(entry_ids):
-                return batch
-            found += batch
-            while len(found) < len(entry_ids):
-                some = entry_ids[len(found) : len(found) + at_once]
-                found += await channel.read_entries(self.ledger_id, some)
-        except BookKeeperError as error:
+    async def _read_from(self, bookie_id: BookieId, entry_ids: list[EntryId]) -> Responses:
+        """Return the entry or an error for each id."""
+        responses, failure = await self._batch_readers[bookie_id].read(
+            self.pool.channel(bookie_id), self.ledger_id, entry_ids, self.settings.frame_bytes_max
+        )
+        if failure is not None:
             self.chooser.report_failure(bookie_id)
-            return found + [error] * (len(entry_ids) - len(found))
-        return found
+        return responses

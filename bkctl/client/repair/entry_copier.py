@@ -7,10 +7,11 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import NamedTuple, cast
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
+from bkctl.client.read.batch_reads import read_batch
 from bkctl.client.read.in_parts import Part, read_in_parts
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.channel import BookieChannel
@@ -20,6 +21,7 @@ from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.frame import LENGTH_BYTES
 from bkctl.formats.request_v2 import ADD_ENTRY, ADD_PREFIX, RECOVERY_ADD, VERSION, pack_header
 from bkctl.quorum.lac import NEGATIVE
+from bkctl.quorum.reads import ids_on, write_sets
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
@@ -85,9 +87,7 @@ class EntryCopier:
         for index, bookie_id in sorted(sources.items(), key=rank):
             if len(found) == len(entry_ids):
                 break
-            wanted = [e for e in entry_ids if e not in found] if found else entry_ids
-            if schedule.striped:
-                wanted = [e for e in wanted if index in schedule.write_set(e)]
+            wanted = ids_on(index, write_sets(schedule), [*filterfalse(found.__contains__, entry_ids)])
             if not wanted or bookie_id in failed:
                 continue
             if first in found and sum(map(len, found.values())) >= BATCH_BYTES:
@@ -212,18 +212,9 @@ class _SourceRead:
         Raises:
             BookKeeperError: The bookie did not respond.
         """
-        is_run = entry_ids[-1] - entry_ids[0] == len(entry_ids) - 1
-        if is_run and self._channel.supports_batch_reads:
-            try:
-                bodies = await self._channel.batch_read(
-                    self._ledger_id, entry_ids[0], len(entry_ids), BATCH_BYTES
-                )
-                if found := self._intact(entry_ids, bodies):
-                    return found
-            except RequestTimeoutError:
-                raise
-            except BookKeeperError:  # the bookie is too old or lacks the first entry; single reads tell which
-                pass
+        batch = await read_batch(self._channel, self._ledger_id, entry_ids, BATCH_BYTES)
+        if found := self._intact(entry_ids, batch):
+            return found
         if found := await self._read(entry_ids[:1]):
             return found | await self._read_following(found[entry_ids[0]], entry_ids[1:])
         results = await self.examine(entry_ids[1:SINGLE_READS]) if len(entry_ids) > 1 else {}

@@ -104,6 +104,11 @@ class Capabilities:
         """Return whether the bookie may support `release`, and no first request or probe is in flight."""
         return not (self.too_old_for(release) or release in self._unanswered or release in self._probes)
 
+    def may_send_patterns(self) -> bool:
+        """Return whether the bookie may support striped batch reads. Each new connection tries them."""
+        connection = self._connections.get(Release.BATCH_READS)
+        return connection is None or not connection.machine.ignores_patterns
+
     def send(self, release: Release, request: Request, timeout_ms: int) -> Awaitable[Any]:
         """Send a request that `release` introduced. After the first response, this needs no task.
 

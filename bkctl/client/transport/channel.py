@@ -28,6 +28,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.availability import Availability
 from bkctl.formats.bookie_identity import BookieTarget
+from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
 from bkctl.quorum.fast_path import FastPath
 from bkctl.quorum.responses import note_stored
 from bkctl.types import INVALID_ENTRY_ID, BookieId
@@ -269,14 +270,24 @@ class BookieChannel:
         """Whether to use `batch_read`. Bookies before 4.17 lack it, which the first attempt reveals."""
         return self._capabilities.may_send(Release.BATCH_READS)
 
+    @property
+    def supports_patterns(self) -> bool:
+        """Whether `batch_read` may skip entries. The first response reveals if the bookie cannot."""
+        return self._capabilities.may_send_patterns()
+
     async def batch_read(
-        self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int
+        self,
+        ledger_id: int,
+        first_entry_id: int,
+        count_max: int,
+        bytes_max: int,
+        pattern: IdPattern = CONSECUTIVE,
     ) -> Sequence[bytes]:
-        """Read consecutive entries: at least one, and as many as the bookie has within the limits."""
+        """Read the entries of `pattern`: at least one, and as many as the bookie has within the limits."""
         bytes_max = min(bytes_max, self._response_bytes_max)
 
         def request(machine: ClientConnectionV2) -> tuple[int, bytes]:
-            return machine.batch_read(ledger_id, first_entry_id, count_max, bytes_max)
+            return machine.batch_read(ledger_id, first_entry_id, count_max, bytes_max, pattern)
 
         return cast(Sequence[bytes], await self._read(self._request, Release.BATCH_READS, request))
 

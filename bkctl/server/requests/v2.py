@@ -228,9 +228,7 @@ class RequestProcessor:
             _check_version(request.version)
             if request.flags & v2.FENCING:
                 await self.reads.fenced(request.ledger_id, _fence_key(request))
-            records = await self._batches.batch(
-                peer, request.ledger_id, request.entry_id, request.count_max, bytes_max, held_bytes
-            )
+            records = await self._batches.batch(peer, request, bytes_max, held_bytes)
         except BookKeeperError as error:
             self._bookie.statistics.reads.count_failure(error)
             reject = partial(_reject_batch, peer, request)
@@ -244,8 +242,9 @@ class RequestProcessor:
 
 
 def _batch_head(request: v2.BatchReadRequest, rc: int, records_bytes: int) -> bytes:
+    striped = request.pattern is not None and not rc
     response = v2.BatchReadResponse(
-        rc, request.ledger_id, request.entry_id, request.request_id, version=request.version
+        rc, request.ledger_id, request.entry_id, request.request_id, version=request.version, striped=striped
     )
     return response.encode_head(records_bytes)
 

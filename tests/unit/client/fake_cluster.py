@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from itertools import islice
 from typing import Any
 
 from bkctl.client.bookkeeper import BookKeeper
@@ -18,7 +19,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import read_header
-from bkctl.formats.entry_batch import EntryBatch
+from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch
 from bkctl.formats.request_v2 import ADD_PREFIX, RECOVERY_ADD, pack_records
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
@@ -37,6 +38,7 @@ class FakeBookie:
         self.forced: list[int] = []
         self.silent = False
         self.before_4_17 = False
+        self.supports_patterns = True
         self.lists = True  # else it leaves such requests unanswered, as Java's DbLedgerStorage does
         self.down = False
         self.refuse: BookKeeperError | None = None
@@ -174,15 +176,21 @@ class FakeChannel:
     def supports_batch_reads(self) -> bool:
         return not self._bookie.before_4_17
 
+    @property
+    def supports_patterns(self) -> bool:
+        return self._bookie.supports_patterns
+
     async def batch_read(
-        self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int
+        self, ledger_id: int, first_entry_id: int, count_max: int, bytes_max: int, pattern=CONSECUTIVE
     ) -> EntryBatch:
         """Like a bookie: a prefix, here of at most 400 entries, and within `bytes_max`."""
         assert self.supports_batch_reads
-        self._bookie.reads.append(list(range(first_entry_id, first_entry_id + count_max)))
+        assert self.supports_patterns or pattern == CONSECUTIVE
+        entry_ids = [*islice(pattern.entry_ids(first_entry_id), count_max)]
+        self._bookie.reads.append(entry_ids)
         await self._reached()
         found: list[bytes] = []
-        for entry_id in range(first_entry_id, first_entry_id + min(count_max, 400)):
+        for entry_id in entry_ids[:400]:
             answer = self._bookie.read(ledger_id, entry_id)
             if isinstance(answer, BookKeeperError):
                 if not found:

@@ -66,17 +66,6 @@ async def test_each_batch_goes_to_one_bookie_and_a_long_read_uses_all_bookies() 
         assert [(ids[0], ids[-1]) for ids in asked[:4]] == [(0, 499), (400, 899), (800, 899), (900, 1399)]
 
 
-async def test_bookies_without_batch_reads_get_at_most_100_single_reads_at_once() -> None:
-    cluster = FakeCluster(3)
-    ledger_id = await cluster.closed_ledger(1000)
-    for bookie in cluster.bookies.values():
-        bookie.before_4_17 = True
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
-        assert [entry.payload async for entry in reader.entries()] == payloads(1000)
-        assert max(len(ids) for bookie in cluster.bookies.values() for ids in bookie.reads) == 100
-
-
 async def test_an_entry_with_a_bad_digest_is_read_from_another_replica(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

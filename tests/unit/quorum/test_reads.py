@@ -48,9 +48,10 @@ def test_without_striping_a_range_is_requested_from_one_bookie() -> None:
     assert _range(start_index=4, avoid=[I1]).start() == {2: [0, 1, 2, 3, 4, 5]}
 
 
-def test_a_striped_range_is_grouped_by_the_first_of_each_write_set() -> None:
-    assert _range(2).start() == {0: [0, 3], 1: [1, 4], 2: [2, 5]}
-    assert _range(2, avoid=[I1]).start() == {0: [0, 3], 2: [1, 2, 4, 5]}
+def test_a_striped_range_is_grouped_on_few_bookies() -> None:
+    assert _range(2).start() == {0: [0, 2, 3, 5], 2: [1, 4]}
+    assert _range(2, start_index=1).start() == {1: [0, 1, 3, 4], 0: [2, 5]}
+    assert _range(2, avoid=[I0]).start() == {1: [0, 3], 2: [1, 2, 4, 5]}
     assert _range(start_index=4, near=[I0]).start() == {0: [0, 1, 2, 3, 4, 5]}
     assert _range(start_index=4, avoid=[I0], near=[I0]).start() == {1: [0, 1, 2, 3, 4, 5]}
 

@@ -13,9 +13,11 @@ from bkctl.errors import (
     ReadError,
     WriteError,
 )
+from bkctl.formats.entry_batch import IdPattern
 from bkctl.formats.frame import FrameDecoder, pack_frame
 from bkctl.formats.request_v2 import (
     HIGH_PRIORITY,
+    STRIPED,
     AddResponse,
     AuthPacket,
     BatchReadRequest,
@@ -186,18 +188,37 @@ def test_the_answers_to_some_reads_are_reported_as_they_come() -> None:
 
 @pytest.mark.parametrize("cut_off", [0, 1, 900, 1035, 1036])
 def test_good_answers_to_reads_are_cut_up_to_the_first_other_frame(loops: Any, cut_off: int) -> None:
+    def decode(*arguments):
+        waiting, arrived = {}, {1: ([], [])}
+        loops.request_reads(waiting, 1, 0, 5, [0, 1, 2, 9, 0])
+        end = loops.read_responses(waiting, arrived, *arguments)
+        return [*zip(*arrived[1], strict=True)], end
+
     good = [ReadResponse(0, 5, entry_id, bytes([entry_id]) * 1008).encode() for entry_id in range(3)]
     data = b"??" + b"".join(good)
-    found = [((5, entry_id), bytes([entry_id]) * 1008) for entry_id in range(3)]
+    found = [(entry_id, bytes([entry_id]) * 1008) for entry_id in range(3)]
     whole = 3 - (cut_off + 1035) // 1036
-    assert loops.read_responses(data[: len(data) - cut_off], 2, 1032) == (found[:whole], 2 + whole * 1036)
+    assert decode(data[: len(data) - cut_off], 2, 1032) == (found[:whole], 2 + whole * 1036)
     for other in (ReadResponse(1, 5, 9), AddResponse(0, 5, 9), ReadResponse(0, 5, 9, version=1)):
-        assert loops.read_responses(data + other.encode() + good[0], 2, 1032) == (found, len(data))
+        assert decode(data + other.encode() + good[0], 2, 1032) == (found, len(data))
     short = (23).to_bytes(4) + good[0][4:]  # shorter than its ids
     endless = b"\xff" * 4 + good[0][4:]
     for broken in (short, endless):
-        assert loops.read_responses(broken, 0, 1 << 20) == ([], 0)
-    assert loops.read_responses(good[0], 0, 1031) == ([], 0)  # above the limit
+        assert decode(broken, 0, 1 << 20) == ([], 0)
+    assert decode(good[0], 0, 1031) == ([], 0)  # above the limit
+
+
+@pytest.mark.parametrize("supported", [True, False])
+def test_a_striped_batch_counts_only_if_the_bookie_confirms_its_pattern(supported: bool) -> None:
+    connection, pattern = ClientConnectionV2("b1"), IdPattern(3, 0b101)
+    failing, _ = connection.batch_read(5, 0, 10, 1000, pattern)
+    connection.receive(BatchReadResponse(2, 5, 0, failing).encode())
+    request_id, frame = connection.batch_read(5, 0, 10, 1000, pattern)
+    assert _requests(frame) == [BatchReadRequest(STRIPED, 5, 0, request_id, 10, 1000, pattern=pattern)]
+    response = BatchReadResponse(0, 5, 0, request_id, pack_records([b"a", b"b"]), striped=supported)
+    ((_, value),) = connection.receive(response.encode())
+    assert value == [b"a", b"b"] if supported else isinstance(value, ReadError)
+    assert connection.ignores_patterns is not supported
 
 
 def test_a_lone_read_is_answered_like_any_other() -> None:
@@ -357,12 +378,12 @@ def test_events_do_not_depend_on_how_the_stream_is_cut(
 
 
 def _without_errors(seen: list[Any]) -> list[Any]:
-    """Errors of two connections are never equal: their types stand for them."""
+    """Errors of two connections are never equal: their types stand for them. Reads are sorted last."""
     return [
         (event.request_id, [type(v) if isinstance(v, BookKeeperError) else v for v in event.value])
         if isinstance(event, Response)
         else event
-        for event in seen
+        for event in sorted(seen, key=lambda event: isinstance(event, Response))
     ]
 
 

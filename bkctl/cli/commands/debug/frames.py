@@ -13,7 +13,12 @@ from bkctl.formats.result_code import BY_RC, BY_STATUS
 from bkctl.offline.digests import KnownDigests
 
 _NAMES = {v2.ADD_ENTRY: "add", v2.READ_ENTRY: "read", v2.AUTH: "auth", v2.BATCH_READ_ENTRY: "batch_read"}
-_FLAGS = {v2.FENCING: "fencing", v2.RECOVERY_ADD: "recovery_add", v2.HIGH_PRIORITY: "high_priority"}
+_FLAGS = {
+    v2.FENCING: "fencing",
+    v2.RECOVERY_ADD: "recovery_add",
+    v2.HIGH_PRIORITY: "high_priority",
+    v2.STRIPED: "striped",
+}
 _ENTRIES = ("body", "lastEntryBody")  # message fields; an explicit LAC has its ids at the same offsets
 
 
@@ -57,7 +62,8 @@ def _version_2(body: bytes, known: KnownDigests, payload: PayloadForm | None) ->
             return head | {"ledger_id": packet.ledger_id, "entry_id": packet.entry_id}
         case v2.BatchReadRequest():
             names = ("ledger_id", "entry_id", "request_id", "count_max", "bytes_max")
-            return head | {name: getattr(packet, name) for name in names}
+            pattern = {} if packet.pattern is None else packet.pattern._asdict()
+            return head | {name: getattr(packet, name) for name in names} | pattern
         case v2.AuthPacket():
             return head | {
                 "direction": None,
@@ -85,7 +91,8 @@ def _is_request(body: bytes, opcode: int, flags: int) -> bool:
         return len(body) != v2.RESPONSE.size - LENGTH_BYTES
     if opcode == v2.READ_ENTRY:
         return len(body) == v2.READ_REQUEST.size - LENGTH_BYTES + key
-    return len(body) == v2.BATCH_READ_REQUEST.size - LENGTH_BYTES + key
+    pattern = v2.ID_PATTERN.size if flags & v2.STRIPED else 0
+    return len(body) == v2.BATCH_READ_REQUEST.size - LENGTH_BYTES + (key or pattern)
 
 
 def _version_3(body: bytes, known: KnownDigests, payload: PayloadForm | None) -> dict[str, Any]:

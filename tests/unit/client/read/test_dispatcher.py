@@ -289,7 +289,7 @@ async def test_a_defect_reaches_the_waiting_callers(where: str) -> None:
     broken = (
         [(FakePool, "channel")]
         if where == "channel"
-        else [(coalesced, "verified_entry"), (SegmentRead, "record_response")]
+        else [(coalesced, "settle_reads"), (SegmentRead, "record_response")]
     )
     async with cluster.client() as client:
         reader = await client.open_ledger(ledger_id)

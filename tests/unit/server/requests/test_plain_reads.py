@@ -11,10 +11,12 @@ from unittest.mock import patch
 import pytest
 
 from bkctl import native
+from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.entry import Digester
+from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
 from bkctl.formats.index import ID_MAX, entry_key
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
@@ -36,6 +38,13 @@ needs_compiled_jobs = pytest.mark.skipif(sys.platform != "linux", reason="compil
 
 MIB = 1 << 20
 LEDGERS, ENTRIES = 4, 40
+PATTERNS = [IdPattern(period, mask) for period in range(1, 8) for mask in range(1, 1 << period, 2)]
+
+
+def striped_read(ledger_id, entry_id, pattern, count_max, bytes_max=MIB):
+    """Return a striped batch read whose request id identifies its pattern."""
+    fields = ledger_id, entry_id, PATTERNS.index(pattern), count_max, bytes_max
+    return v2.BatchReadRequest(v2.STRIPED, *fields, pattern=pattern)
 
 
 def v3_read(txn_id, ledger_id, entry_id):
@@ -56,7 +65,9 @@ def entries_in(body):
         return [((found.ledgerId, found.entryId), found.body or None)]
     found = v2.decode_response(body)
     entries = [found.entry] if isinstance(found, v2.ReadResponse) else v2.unpack_records(found.records)
-    return [((found.ledger_id, found.entry_id + n), each or None) for n, each in enumerate(entries or [b""])]
+    pattern = PATTERNS[found.request_id] if getattr(found, "striped", False) else CONSECUTIVE
+    pairs = zip(pattern.entry_ids(found.entry_id), entries or [b""], strict=False)
+    return [((found.ledger_id, entry_id), each or None) for entry_id, each in pairs]
 
 
 class History:
@@ -138,7 +149,8 @@ class History:
         for number in range(chance.randrange(1, 25)):
             ids = chance.choice(ledger_ids), chance.randrange(ENTRIES + 2)
             limits = chance.choice([0, 1, 3, 10, 100]), chance.choice([-1, 444, 443, 5000, MIB, MIB, ID_MAX])
-            in_v2 = chance.choice([read(*ids), v2.BatchReadRequest(0, *ids, number, *limits)])
+            striped = striped_read(*ids, chance.choice(PATTERNS), *limits)
+            in_v2 = chance.choice([read(*ids), striped, v2.BatchReadRequest(0, *ids, number, *limits)])
             frames.append(v3.encode(v3_read(number, *ids)) if version3 else in_v2.encode())
         return self.wires[version3], frames
 
@@ -272,6 +284,29 @@ async def test_stored_entries_never_need_the_general_path(tmp_path, monkeypatch,
         assert (hits, server.statistics.disk_reads) == ([(90, 90)] * 2, 180)
 
 
+@pytest.mark.parametrize("path", ["fast", "general"])
+async def test_a_striped_batch_has_the_entries_of_its_pattern_within_the_limits(tmp_path, monkeypatch, path):
+    if path == "fast":
+        monkeypatch.delattr(RequestProcessor, "_batch_read")
+    else:
+        monkeypatch.setattr(plain_reads, "_serve_reads", None)
+    async with running_bookie(tmp_path) as server:
+        wire, record_bytes = await Wire.to(server), 4 + len(entry(7, 0, b"payload"))
+        await exchange(wire, [add(7, n, b"payload").encode() for n in range(80)])
+        for _source in ("write cache", "disk"):
+            for pattern in PATTERNS:
+                server.storage.directory_for(7).read_cache.discard((), [7])
+                selected = [3 + n for n in range(70) if pattern.mask >> n % pattern.period & 1]
+                for bytes_max, count in (MIB, 10), (36 + 5 * record_bytes - 1, 4), (0, 1):
+                    (body,) = await exchange(wire, [striped_read(7, 3, pattern, 10, bytes_max).encode()])
+                    assert entries_in(body) == [((7, n), entry(7, n, b"payload")) for n in selected[:count]]
+            await server.checkpointer.checkpoint()
+        if path == "general":  # the ids of the pattern exceed 63 bits
+            await wire.ask(add(7, ID_MAX - 3, b""))
+            (body,) = await exchange(wire, [striped_read(7, ID_MAX - 3, IdPattern(7, 1), 0).encode()])
+            assert [ids for ids, found in entries_in(body) if found] == [(7, ID_MAX - 3)]
+
+
 @pytest.fixture
 def disk(tmp_path):
     with closing(Disk(tmp_path, log_bytes=MIB, read_cache_bytes=MIB)) as disk:
@@ -307,6 +342,28 @@ def test_a_sequential_reader_gets_read_ahead_without_the_index(disk, monkeypatch
         fetches -= len(missed)
         assert (response or disk.directory.fetch(missed, MIB)[1]).endswith(entry_of(1, entry_id))
     assert fetches == 0
+
+
+@pytest.mark.parametrize("period", [0, 1, 2, 63, 64, 65, 2**32 - 1])
+def test_both_paths_reject_the_same_patterns(disk, period):
+    disk.add(1, 0)
+    for mask in 0, 1, 2, 3, 5, 2**63 + 1:
+        frame = v2.BatchReadRequest(v2.STRIPED, 1, 0, 0, 1, MIB, pattern=IdPattern(period, mask)).encode()
+        if serve(disk, frame)[0]:
+            assert v2.decode_request(frame[4:]).pattern == (period, mask)
+        else:
+            with pytest.raises(CorruptDataError, match="period"):
+                v2.decode_request(frame[4:])
+
+
+def test_single_reads_of_a_stripe_cause_no_lookup_of_other_entries(disk, monkeypatch):
+    stripe = [entry_id for entry_id in range(300) if entry_id % 3]
+    disk.add(1, *stripe)
+    disk.flush()
+    monkeypatch.setattr(disk.directory._locations, "get", None)
+    for start in range(0, 200, 25):
+        _, missed = serve(disk, b"".join(read(1, n).encode() for n in stripe[start : start + 25]))
+        assert disk.directory.fetch(missed, MIB)[2] == 25
 
 
 @pytest.mark.parametrize("stride", [1, 3])
