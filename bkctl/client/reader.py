@@ -378,7 +378,7 @@ class LedgerReader:
 
     async def _read_batch(self, ids: Sequence[int]) -> Sequence[bytes]:
         """Read entries of one segment. The ids must be ascending."""
-        before, entry_ids = self.metadata, cast(Sequence[EntryId], ids)
+        before, entry_ids = self.metadata, cast("Sequence[EntryId]", ids)
         read = await self._segments.read(before.segment_at(entry_ids[0]).ensemble, entry_ids)
         return await self._check_batch(before, read)
 

@@ -245,11 +245,11 @@ class Digester:
 
     def unpack(self, kind: type[_Kind], verified: Sequence[bytes]) -> list[_Kind]:
         """Return the result of `open_one` for each verified entry, as a tuple of this type."""
-        return cast(list[_Kind], unpack_batch(kind, self._payload_offset, raw(verified)))
+        return cast("list[_Kind]", unpack_batch(kind, self._payload_offset, raw(verified)))
 
     def payloads(self, verified: Sequence[bytes]) -> list[bytes]:
         """Return the payload of each verified entry."""
-        return cast(list[bytes], unpack_batch(None, self._payload_offset, raw(verified)))
+        return cast("list[bytes]", unpack_batch(None, self._payload_offset, raw(verified)))
 
     def payload_bytes(self, verified: Sequence[bytes]) -> int:
         """Return the total size of the payloads of verified entries."""

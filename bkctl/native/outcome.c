@@ -186,6 +186,18 @@ static PyObject *wait_or_return(Outcome *self)
     return NULL;
 }
 
+/* The same step for interpreters that use this slot, which needs no StopIteration. */
+static PySendResult send_step(Outcome *self, PyObject *unused, PyObject **value)
+{
+    (void)unused;
+    if (self->state == PENDING) {
+        *value = wait_or_return(self);
+        return PYGEN_NEXT;
+    }
+    *value = result(self, NULL);
+    return *value ? PYGEN_RETURN : PYGEN_ERROR;
+}
+
 /* -- callbacks -------------------------------------------------------------------------------------------------- */
 
 int run_soon(const Names *names, PyObject *loop, PyObject *waiting)
@@ -382,7 +394,7 @@ static PyType_Slot slots[] = {
     {Py_tp_dealloc, (void *)deallocate},   {Py_tp_traverse, (void *)visit_all}, {Py_tp_clear, (void *)clear_all},
     {Py_tp_repr, (void *)represent},       {Py_am_await, (void *)itself},    {Py_tp_iter, (void *)itself},
     {Py_tp_iternext, (void *)wait_or_return}, {Py_tp_methods, methods},         {Py_tp_members, members},
-    {Py_tp_getset, computed},              {0, NULL},
+    {Py_tp_getset, computed},              {Py_am_send, (void *)send_step},  {0, NULL},
 };
 
 PyType_Spec outcome_spec = {

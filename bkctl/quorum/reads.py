@@ -117,7 +117,7 @@ def select_ids(entry_ids: Sequence[_Id], selected: bytes) -> list[_Id]:
 
 def entry_ids_between(first: int, last: int) -> Sequence[EntryId]:
     """Return the ids first..last, inclusive."""
-    return cast(Sequence[EntryId], range(first, last + 1))
+    return cast("Sequence[EntryId]", range(first, last + 1))
 
 
 class SegmentRead:
@@ -181,7 +181,7 @@ class SegmentRead:
         invalid, lac = self._digester.verify_batch(self._ledger_id, entry_ids, responses)
         self.last_add_confirmed = max(self.last_add_confirmed, EntryId(lac))
         if len(entry_ids) == len(responses) == len(self.entry_ids) and not invalid:
-            self._verified = cast(Sequence[bytes], responses)  # a batch stays in its receive buffer
+            self._verified = cast("Sequence[bytes]", responses)  # a batch stays in its receive buffer
             return {}
         groups: Groups = {}
         received = dict(zip(entry_ids, responses, strict=True))

@@ -289,7 +289,7 @@ class BookieChannel:
         def request(machine: ClientConnectionV2) -> tuple[int, bytes]:
             return machine.batch_read(ledger_id, first_entry_id, count_max, bytes_max, pattern)
 
-        return cast(Sequence[bytes], await self._read(self._request, Release.BATCH_READS, request))
+        return cast("Sequence[bytes]", await self._read(self._request, Release.BATCH_READS, request))
 
     async def read_last(self, ledger_id: int, *, fence_key: bytes | None = None) -> bytes:
         """Read the bookie's last entry of a ledger; see `read_entry`."""
