@@ -7,11 +7,12 @@ arrive promptly.
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
-from bkctl.client.read.batch_reads import BatchReader, Responses
+from bkctl.client.read.batch_reads import BatchReader
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError
@@ -22,6 +23,9 @@ from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
 
 log = logging.getLogger(__name__)
+
+_Request = Callable[[], Awaitable[Groups]]
+"""Waits for one bookie's response, records it, and returns the reads to send next."""
 
 
 class RangeReader:
@@ -109,7 +113,9 @@ class RangeReader:
         initial = read.start()
         assert [*initial] == [index], initial
         if isinstance(response, asyncio.Future):
-            return await self._run(read, ensemble, {}, self._await_response(read, ensemble, index, response))
+            return await self._run(
+                read, ensemble, {}, partial(self._await_response, read, ensemble, index, response)
+            )
         return await self._run(read, ensemble, self._on_response(read, ensemble, index, response))
 
     def _on_response(
@@ -131,46 +137,92 @@ class RangeReader:
         read: SegmentRead,
         ensemble: tuple[BookieId, ...],
         groups: Groups,
-        late: Coroutine[Any, Any, Groups] | None = None,
+        late: _Request | None = None,
     ) -> SegmentRead:
         """Send `groups` and all follow-up reads. `late` awaits the response of a slow first bookie."""
-        running: set[asyncio.Task[Groups]] = set()
-
-        async def request(index: BookieIndex, entry_ids: list[EntryId]) -> Groups:
-            return read.record_response(index, entry_ids, await self._read_from(ensemble[index], entry_ids))
-
-        def start(groups: Groups) -> None:
-            running.update(asyncio.create_task(request(*group)) for group in groups.items())
-
-        start(groups)
-        wait_s = self.slow_s
-        if late is not None:
-            running.add(asyncio.create_task(late))
-            start(read.speculate())
-            wait_s *= 2
-        try:
-            while not read.done:
-                done, _ = await asyncio.wait(running, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
-                if not done:
-                    start(read.speculate())
-                    wait_s *= 2
-                for task in done:
-                    running.discard(task)
-                    start(task.result())
-        finally:
-            if running:
-                await cancel(running)
+        if not read.done:
+            await _Requests(read, partial(self._request, read, ensemble), self.slow_s).run(groups, late)
         for index, entry_id in read.digest_mismatches:
             log.warning(
                 "ledger %d entry %d: bad digest on bookie %s", self.ledger_id, entry_id, ensemble[index]
             )
         return read
 
-    async def _read_from(self, bookie_id: BookieId, entry_ids: list[EntryId]) -> Responses:
-        """Return the entry or an error for each id."""
+    async def _request(
+        self, read: SegmentRead, ensemble: tuple[BookieId, ...], index: BookieIndex, entry_ids: list[EntryId]
+    ) -> Groups:
+        """Read entries from one bookie, and return the reads to send next."""
+        bookie_id = ensemble[index]
         responses, failure = await self._batch_readers[bookie_id].read(
             self.pool.channel(bookie_id), self.ledger_id, entry_ids, self.settings.frame_bytes_max
         )
         if failure is not None:
             self.chooser.report_failure(bookie_id)
-        return responses
+        return read.record_response(index, entry_ids, responses)
+
+
+class _Requests:
+    """The requests of one read. A task wakes the reader itself, an iteration sooner than `asyncio.wait`."""
+
+    def __init__(
+        self,
+        read: SegmentRead,
+        request: Callable[[BookieIndex, list[EntryId]], Awaitable[Groups]],
+        slow_s: float,
+    ) -> None:
+        self._read = read
+        self._request = request
+        self._slow_s = slow_s
+        self._loop = asyncio.get_running_loop()
+        self._tasks: list[asyncio.Task[Groups]] = []
+        self._woken: asyncio.Future[None] = self._loop.create_future()
+
+    async def run(self, groups: Groups, late: _Request | None) -> None:
+        """Send reads until the read is done; see `RangeReader._run`."""
+        self._send(groups)
+        if late is not None:
+            self._start(late)
+            self._speculate()
+        try:
+            while not self._read.done:
+                timer = self._loop.call_later(self._slow_s, self._wake)
+                try:
+                    await self._woken
+                finally:
+                    timer.cancel()
+                self._woken = self._loop.create_future()
+                self._continue()
+        finally:
+            if self._tasks:
+                await cancel(self._tasks)
+                self._tasks.clear()  # their tracebacks refer to this object
+
+    def _continue(self) -> None:
+        """Send the follow-up reads of the finished requests, or speculative reads if there are none."""
+        finished = [task for task in self._tasks if task.done()]
+        if not finished:
+            self._speculate()
+        for task in finished:
+            self._tasks.remove(task)
+            self._send(task.result())
+
+    def _speculate(self) -> None:
+        self._send(self._read.speculate())
+        self._slow_s *= 2
+
+    def _send(self, groups: Groups) -> None:
+        for index, entry_ids in groups.items():
+            self._start(partial(self._request, index, entry_ids))
+
+    def _start(self, request: _Request) -> None:
+        self._tasks.append(self._loop.create_task(self._wake_after(request)))
+
+    async def _wake_after(self, request: _Request) -> Groups:
+        try:
+            return await request()
+        finally:
+            self._wake()
+
+    def _wake(self) -> None:
+        if not self._woken.done():
+            self._woken.set_result(None)
