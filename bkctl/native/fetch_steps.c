@@ -83,7 +83,7 @@ static int select_for_check(Fetch *fetch, PyObject *exempt_ledgers)
 
 /* glibc returns free memory to the kernel once it exceeds twice the largest mapped block that was ever freed; see
  * mallopt(3). Freeing one larger block lets a thread keep its buffers, whose page faults cost a third of a batch read. */
-static void raise_trim_threshold(size_t size)
+void raise_trim_threshold(size_t size)
 {
     static size_t largest;
     if (size > largest) {

@@ -127,6 +127,9 @@ static inline void regain_gil(PyThreadState *released)
         PyEval_RestoreThread(released);
 }
 
+/* Let the allocator keep twice this much free memory, instead of returning it to the kernel. This needs the GIL. */
+void raise_trim_threshold(size_t size);
+
 /* The wire and disk formats are big-endian and unaligned. */
 static inline uint32_t read_u32(const unsigned char *at)
 {
