@@ -57,11 +57,8 @@ class Stripe:
         return entry_id if behind == 0 or behind > self._size - self._replicas else entry_id - behind
 
     def entry_ids(self) -> Iterator[int]:
-        """Yield the entry ids of the stripe in ascending order."""
-        entry_id = self.next_at(self.first)
-        while entry_id <= self.last:
-            yield entry_id
-            entry_id = self.next_at(entry_id + 1)
+        """Iterate over the entry ids of the stripe in ascending order."""
+        return self.schedule.stored_on(self.index, self.first, self.last + 1)
 
     def entries(self, gaps: Iterable[Gap] | None = None) -> EntrySet:
         """Return the entries of the stripe, or only those in `gaps`."""

@@ -8,6 +8,8 @@ Source: upstream RoundRobinDistributionSchedule, with two differences:
 
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
+from itertools import compress, cycle
+from typing import cast
 
 from bkctl.errors import IncorrectParameterError
 from bkctl.types import BookieIndex, EntryId, LedgerMetadata
@@ -66,11 +68,10 @@ class RoundRobinSchedule:
         return entry_id + max(0, distance - self.write_quorum_size + 1)
 
     def stored_on(self, index: BookieIndex, first_entry_id: int, end: int) -> Iterator[EntryId]:
-        """Yield the entries from `first_entry_id` up to but excluding `end` that belong on `index`."""
-        entry_id = self.next_stored(index, first_entry_id)
-        while entry_id < end:
-            yield EntryId(entry_id)
-            entry_id = self.next_stored(index, entry_id + 1)
+        """Iterate over the entries from `first_entry_id` up to but excluding `end` that belong on `index`."""
+        period = range(first_entry_id, first_entry_id + self.ensemble_size)
+        selected = [self.next_stored(index, entry_id) == entry_id for entry_id in period]
+        return cast("Iterator[EntryId]", compress(range(first_entry_id, end), cycle(selected)))
 
     @property
     def entry_coverage(self) -> int:

@@ -6,6 +6,7 @@ fragment; here every entry counts if the bookie lists its entries.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry_set import EntrySet, Range
@@ -46,15 +47,9 @@ class LedgerFragment:
         return replace(self, gaps=tuple(gaps), gone=True)
 
     def entry_ids(self) -> Iterator[EntryId]:
-        """Yield the entries that the bookie or its replacement must receive."""
-        for gap in self.gaps:
-            if not self.stripe.schedule.striped:
-                yield from map(EntryId, range(gap.first, gap.last + 1))
-                continue
-            entry_id = self.stripe.next_at(gap.first)
-            while entry_id <= gap.last:
-                yield EntryId(entry_id)
-                entry_id = self.stripe.next_at(entry_id + 1)
+        """Iterate over the entries that the bookie or its replacement must receive."""
+        stored_on = self.stripe.schedule.stored_on
+        return chain.from_iterable(stored_on(self.index, gap.first, gap.last + 1) for gap in self.gaps)
 
 
 def find_missing_fragments(

@@ -383,7 +383,7 @@ class FragmentReplicator:
         sources: SegmentReader,
         target: BookieId,
         copies: dict[EntryId, bytes],
-        stored: Callable[[int, int], None],
+        stored: Callable[[set[EntryId]], None],
     ) -> None:
         """Write the entries to `target`. Raises _TargetRejectedError unless all of them are synced."""
         try:

@@ -114,7 +114,7 @@ class ThrottledBatch:
     def sent(self) -> None:
         self._sent_s = self._clock()
 
-    def stored(self, _first: int, _last: int) -> None:
+    def stored(self, _entry_ids: object) -> None:
         """Record a response. This is the callback of `EntryCopier.store`."""
         if self._sent_s is not None:  # only the first response shows how long clients wait
             self._adaptive.record_response(self._sent_s, self._clock())

@@ -244,6 +244,12 @@ class _BookieBackfill:
         """Store the entries on the bookie. Raises BookKeeperError if none is stored."""
         if self._sender.pool.channel(self._bookie_id, replication=True).outstanding_bytes:
             raise RequestTimeoutError(f"bookie {self._bookie_id} has not read the previous batch yet")
-        stored = partial(backlog.missing_replicas.stored, self._bookie_id)
+        stored = partial(self._record_stored, backlog)
         key = backlog.digester.master_key
         await self._sender.entries.store(self._bookie_id, backlog.ledger_id, key, bodies, stored)
+
+    def _record_stored(self, backlog: _Backlog, entry_ids: set[EntryId]) -> None:
+        firsts = sorted(entry_id for entry_id in entry_ids if entry_id - 1 not in entry_ids)
+        lasts = sorted(entry_id for entry_id in entry_ids if entry_id + 1 not in entry_ids)
+        for first, last in zip(firsts, lasts, strict=True):
+            backlog.missing_replicas.stored(self._bookie_id, first, last)

@@ -166,11 +166,11 @@ class EntryCopier:
         ledger_id: LedgerId,
         master_key: bytes,
         bodies: Mapping[EntryId, bytes],
-        stored: Callable[[int, int], None] | None = None,
+        stored: Callable[[set[EntryId]], None] | None = None,
     ) -> BookKeeperError | None:
         """Send entries to a bookie as recovery adds, and wait until each is synced or rejected.
 
-        `stored` is called with the first and last entry of each run that was synced.
+        `stored` is called with the ids of the synced entries, as their responses arrive.
 
         Returns:
             The last rejection, or None if all entries were stored.
@@ -184,9 +184,10 @@ class EntryCopier:
         router, batch = self._routers[key], _Batch(bodies, stored)
         channel = self._pool.channel(bookie_id, replication=True)
         channel.attach(ledger_id, router)
+        router.deliver_stored()  # earlier responses do not count for this batch
         router.in_flight.append(batch)
         try:
-            channel.send_adds(ledger_id, _frames(master_key, bodies.values()))
+            channel.send_adds(ledger_id, _frames(master_key, [*map(bodies.__getitem__, sorted(bodies))]))
             async with running_time.timeout(self._settings.add_timeout_ms / 1000):
                 return await batch.done
         except TimeoutError:
@@ -279,21 +280,32 @@ def _frames(master_key: bytes, bodies: Collection[bytes]) -> bytes:
 class _BatchRouter:
     """The AddSink that routes responses to the batches in flight for one ledger and one bookie.
 
-    An entry is in at most one batch.
+    An entry is in at most one batch. The runs of a striped ledger are short, so those of one event loop
+    iteration are processed together.
     """
 
     def __init__(self) -> None:
         self.in_flight: list[_Batch] = []
+        self._runs: list[range] = []
 
     def adds_stored(self, _bookie_id: BookieId, first_entry_id: int, last_entry_id: int) -> None:
+        if not self._runs:
+            asyncio.get_running_loop().call_soon(self.deliver_stored)
+        self._runs.append(range(first_entry_id, last_entry_id + 1))
+
+    def deliver_stored(self) -> None:
+        entry_ids = set(chain.from_iterable(self._runs))
+        self._runs.clear()
         for batch in [*self.in_flight]:
-            batch.adds_stored(first_entry_id, last_entry_id)
+            batch.adds_stored(entry_ids)
 
     def add_failed(self, _bookie_id: BookieId, entry_id: int, error: BookKeeperError) -> None:
+        self.deliver_stored()
         for batch in [*self.in_flight]:
             batch.add_failed(entry_id, error)
 
     def channel_lost(self, _bookie_id: BookieId, error: BookKeeperError) -> None:
+        self.deliver_stored()
         for batch in [*self.in_flight]:
             batch.lost(error)
 
@@ -311,22 +323,20 @@ def no_replica_error(
 class _Batch:
     """Tracks the responses to one batch of entries that was sent to a bookie."""
 
-    def __init__(self, entry_ids: Collection[EntryId], stored: Callable[[int, int], None] | None) -> None:
+    def __init__(self, entry_ids: Collection[EntryId], stored: Callable[[set[EntryId]], None] | None) -> None:
         self._stored = stored
         self._unanswered = set(entry_ids)
-        self._first, self._last = min(entry_ids), max(entry_ids)
         self._any_stored = False
         self._rejection: BookKeeperError | None = None
         self.done: asyncio.Future[BookKeeperError | None] = asyncio.get_running_loop().create_future()
 
-    def adds_stored(self, first_entry_id: int, last_entry_id: int) -> None:
-        first, last = max(first_entry_id, self._first), min(last_entry_id, self._last)
-        if self._unanswered.isdisjoint(range(first, last + 1)):
+    def adds_stored(self, entry_ids: set[int]) -> None:
+        if not (own := self._unanswered & entry_ids):
             return
         if self._stored is not None:
-            self._stored(first, last)
+            self._stored(own)
         self._any_stored = True
-        self._unanswered.difference_update(range(first, last + 1))
+        self._unanswered -= own
         self._check()
 
     def add_failed(self, entry_id: int, error: BookKeeperError) -> None:
