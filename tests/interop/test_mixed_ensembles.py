@@ -1,10 +1,13 @@
 """Mixed ensembles: bookies of both kinds hold one ledger."""
 
+import asyncio
 from collections.abc import Callable, Iterator
 
 import pytest
 
 from bkctl.errors import NoSuchLedgerOnMetadataServerError
+from bkctl.inspection.verify import VerificationScope, verify_ledger
+from bkctl.replicas.reader import ReplicaReader
 from bkctl.types import MetadataState
 from tests.interop.apache import Apache, JavaDriver, JavaError
 from tests.interop.mixed import two_of_each
@@ -59,6 +62,27 @@ def test_what_one_client_wrote_the_other_reads(sides: Sides, writer: Side, shape
     assert writer.close_ledger() == COUNT - 1
     for reader in others(sides, writer):
         assert reader.see(ledger_id) == whole(COUNT)
+
+
+@pytest.mark.parametrize("write", [1, 2, 3])
+def test_stripes_are_read_in_batches_only_from_the_bookies_that_support_it(sides: Sides, write: int) -> None:
+    async def verify(ledger_id):
+        turn = asyncio.Event()
+        turn.set()
+        reader, scope = ReplicaReader(client.pool.channel), VerificationScope(ledger_id)
+        return await verify_ledger(client, reader, scope, print, lambda _: None, turn)
+
+    client = sides.ours.client
+    for writer in sides.v2, sides.ours:
+        ledger_id = writer.create(Shape(4, write, write))
+        writer.add(COUNT)
+        writer.close_ledger()
+        assert {side.see(ledger_id) for side in sides} == {whole(COUNT)}
+        result = sides.ours.run(verify(ledger_id))
+        assert (result.state, result.copies) == ("ok", write * COUNT)
+    for bookie_id in sides.ours.metadata(ledger_id).last_segment.ensemble:
+        channel = client.pool.channel(bookie_id)
+        assert (channel.supports_batch_reads and channel.supports_patterns) == bookie_id.startswith("b")
 
 
 @pytest.mark.parametrize("digest", ["CRC32C", "CRC32", "MAC", "DUMMY"])

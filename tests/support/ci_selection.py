@@ -203,7 +203,9 @@ INTEROP: Features = {
             "test_two_recoverers_one_of_each_kind_find_one_end",
         ],
         "interop/test_reused_address.py": ["test_a_java_recovery_fails_instead_of_truncating_the_ledger"],
-        "interop/test_mixed_ensembles.py": [],
+        "interop/test_mixed_ensembles.py": [
+            "test_stripes_are_read_in_batches_only_from_the_bookies_that_support_it"
+        ],
         "interop/test_mixed_failures.py": [],
     },
     "Autorecovery": {
