@@ -1,7 +1,7 @@
 /* Outcome, the future that a caller gets for each appended entry or record, and for each concurrent read. It behaves
  * like asyncio.Future, at a third of the cost.
  *
- * The Python versions in client/transport/append_queue.py and runtime/tasks.py use a real Future. This type saves
+ * The Python versions in client/transport/append_queue.py and outcome.py use a real Future. This type saves
  * time in three ways: it does not query the event loop's debug mode, one event loop callback runs the callbacks of many
  * appends, and the result object is created only on demand. Rare cases, such as errors and cancellation, are delegated
  * to an inner Future. */

@@ -1,17 +1,9 @@
-"""Helpers for asyncio tasks and futures."""
+"""Helpers for asyncio tasks."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from typing import Any
-
-from bkctl.native import loop
-
-
-@loop
-def new_outcome(event_loop: Any) -> Any:
-    """Return a future that a compiled loop can complete. Its type, in native/outcome.c, imitates a Future."""
-    return event_loop.create_future()
 
 
 async def cancel(tasks: Iterable["asyncio.Future[Any] | None"]) -> None:

@@ -4,7 +4,7 @@ from typing import Any
 
 from bkctl.formats.log_record import PAYLOAD_BYTES_MAX, RECORD_HEADER_BYTES, TXID_MAX
 from bkctl.native import loop
-from bkctl.runtime.tasks import new_outcome
+from bkctl.native.outcome import new_outcome
 
 
 @loop

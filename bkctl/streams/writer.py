@@ -28,8 +28,9 @@ from bkctl.errors import (
 from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_record import TXID_MAX, Codec, payload_sizes
 from bkctl.metadata.retry import STORE_UNAVAILABLE
+from bkctl.native.outcome import new_outcome
 from bkctl.quorum.add_pipeline import Payload
-from bkctl.runtime.tasks import cancel, new_outcome, supervised
+from bkctl.runtime.tasks import cancel, supervised
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.outcomes import settle_records

@@ -14,8 +14,8 @@ from bkctl.client.read.coalesced import CoalescedReader, Waiters
 from bkctl.client.read.direct import DirectRead, DirectReader
 from bkctl.client.read.ranges import RangeReader
 from bkctl.errors import BookKeeperError
+from bkctl.native.outcome import new_outcome
 from bkctl.quorum.reads import Entry, SegmentRead
-from bkctl.runtime.tasks import new_outcome
 from bkctl.types import EntryId, LedgerMetadata
 
 _RELEASE_AGAIN_S = 0.1
