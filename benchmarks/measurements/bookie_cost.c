@@ -14,8 +14,9 @@
 #include <time.h>
 #include <unistd.h>
 
-static struct { int64_t timed, held_ns, takes, syncs; } *counters; /* the measurement sets `timed` */
+static struct { int64_t timed, held_ns, takes, syncs, pid; } *counters; /* the measurement sets `timed` */
 static int (*signal_condition)(pthread_cond_t *);
+static int is_child; /* an index process has its own GIL, so only its syncs count */
 static char *taken;
 static __thread int64_t taken_ns;
 
@@ -23,6 +24,9 @@ __attribute__((constructor)) static void start(void)
 {
     signal_condition = dlsym(RTLD_NEXT, "pthread_cond_signal");
     counters = mmap(NULL, sizeof *counters, PROT_READ | PROT_WRITE, MAP_SHARED, open(getenv("COUNTERS"), O_RDWR), 0);
+    if (!counters->pid)
+        counters->pid = getpid();
+    is_child = counters->pid != getpid();
 }
 
 static int64_t thread_ns(void)
@@ -34,6 +38,8 @@ static int64_t thread_ns(void)
 
 int pthread_cond_signal(pthread_cond_t *condition)
 {
+    if (is_child)
+        return signal_condition(condition);
     if (!taken)
         taken = (char *)condition;
     if ((char *)condition == taken) {

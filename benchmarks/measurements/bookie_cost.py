@@ -37,7 +37,7 @@ from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.certificates import authority
 
 KIB, MIB = 1 << 10, 1 << 20
-_COUNTERS = struct.Struct("4q")  # as in bookie_cost.c
+_COUNTERS = struct.Struct("5q")  # as in bookie_cost.c
 _DIGESTER = Digester(DigestType.CRC32C, b"")
 # The defaults, where the tests' bookies differ. The ledgers have no metadata, so nothing may check for it.
 _SETTINGS = (
@@ -71,6 +71,7 @@ class Load(NamedTuple):
     rate: int = 0
     reads: bool = False
     connections: int = 1
+    stride: int = 1  # between the entry ids, which have gaps if a ledger is striped
 
 
 LOADS = {
@@ -81,6 +82,9 @@ LOADS = {
     "20-writers": Load(15_000, ledgers=20, outstanding=20),
     "100-writers": Load(40_000, ledgers=100),
     "add-1k": Load(100_000, outstanding=1000),
+    "100-ledgers": Load(100_000, ledgers=100, outstanding=1000),
+    "100-ledgers-striped": Load(100_000, ledgers=100, outstanding=1000, stride=2),
+    "100-ledgers-small": Load(200_000, ledgers=100, outstanding=1000, entry_bytes=100),
     "add-64k": Load(4000, entry_bytes=64 * KIB),
     "read-1k": Load(40_000, reads=True),
     "read-64k": Load(3000, entry_bytes=64 * KIB, reads=True),
@@ -104,21 +108,25 @@ class Probe:
 
         def add(number: int) -> bytes:
             entry_id, ledger = divmod(number, load.ledgers)
+            entry_id *= load.stride
             return b"".join(_DIGESTER.pack_adds(first + ledger, entry_id, entry_id - 1, 0, payloads)[0])
 
         def read(number: int) -> bytes:
-            return v2.ReadRequest(0, first + number % load.ledgers, number // load.ledgers).encode()
+            return v2.ReadRequest(
+                0, first + number % load.ledgers, number // load.ledgers * load.stride
+            ).encode()
 
         with ExitStack() as stack:
             peers = [stack.enter_context(self._connect()) for _ in range(load.connections)]
             stored = load.entries if load.reads else load.ledgers
             _exchange(peers, Load(stored), add, v2.RESPONSE.size)
+            # They are built first, because a slow client would add the bookie's idle work to each entry.
+            requests = [
+                read(number) if load.reads else add(stored + number) for number in range(load.entries)
+            ]
+            entry_bytes = HEADER_BYTES + _DIGESTER.digest_bytes + load.entry_bytes if load.reads else 0
             before, began_s = self._totals(), time.monotonic()
-            if load.reads:
-                entry_bytes = HEADER_BYTES + _DIGESTER.digest_bytes + load.entry_bytes
-                latencies_s = _exchange(peers, load, read, v2.RESPONSE.size + entry_bytes)
-            else:
-                latencies_s = _exchange(peers, load, lambda number: add(stored + number), v2.RESPONSE.size)
+            latencies_s = _exchange(peers, load, requests.__getitem__, v2.RESPONSE.size + entry_bytes)
             took_s, after = time.monotonic() - began_s, self._totals()
         found = {name: (after[name] - before[name]) / load.entries for name in after}
         percentiles = statistics.quantiles(latencies_s, n=100)
@@ -141,7 +149,7 @@ class Probe:
         return self._context.wrap_socket(peer, server_hostname=host)
 
     def _totals(self) -> dict[str, float]:
-        _, held_ns, takes, syncs = _COUNTERS.unpack(self._counters.read_bytes())
+        _, held_ns, takes, syncs, _ = _COUNTERS.unpack(self._counters.read_bytes())
         cpu_us, wake_ups = dict[int, float](), 0
         for task in Usage(self.pid).threads():
             cpu_us[int(task.name)] = int((task / "schedstat").read_text().split()[0]) / 1000
@@ -194,7 +202,7 @@ def probed(checkout: Path, *, tls: bool, gil: bool, settings: Sequence[str] = ()
         library, counters = home / "counters.so", home / "counters"
         source = Path(__file__).with_suffix(".c")
         subprocess.run(["cc", "-O2", "-fPIC", "-shared", source, "-o", library, "-ldl"], check=True)
-        counters.write_bytes(_COUNTERS.pack(gil, 0, 0, 0))
+        counters.write_bytes(_COUNTERS.pack(gil, 0, 0, 0, 0))
         made = bkctl("cluster", "init", "-u", uri)
         assert made.returncode == 0, made.stderr
         if tls:

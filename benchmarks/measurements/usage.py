@@ -21,6 +21,10 @@ class Usage:
     def rss_bytes(self) -> int:
         return sum(process.memory_info().rss for process in self._all)
 
+    def peak_rss_bytes(self) -> int:
+        statuses = (Path(f"/proc/{process.pid}/status").read_text() for process in self._all)
+        return sum(int(status.partition("VmHWM:")[2].split()[0]) << 10 for status in statuses)
+
     def index_rss_bytes(self) -> int:
         return sum(process.memory_info().rss for process in self._index)
 
