@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import math
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
@@ -18,11 +20,17 @@ from bkctl.storage.fs import NO_SPACE
 log = logging.getLogger(__name__)
 
 _RETRY_S = 1.0
+_DEFERRAL_S = 1.0
 _SUBJECT = "checkpoint"
 
 
 class CheckpointSchedule:
-    """Takes a checkpoint every flushInterval, and whenever the event `wanted` is set."""
+    """Takes a checkpoint every flushInterval, and whenever the event `wanted` is set.
+
+    Fast writers fill a write cache many times a second, and the labels and log marks take five syncs or more
+    each time. Within `_DEFERRAL_S` of a checkpoint, the caches are therefore only flushed if that is allowed.
+    The next checkpoint then follows within that time, even if the adds have stopped.
+    """
 
     def __init__(
         self,
@@ -61,20 +69,29 @@ class CheckpointSchedule:
 
     async def run(self) -> None:
         """Take checkpoints until cancelled."""
+        now_s = asyncio.get_running_loop().time
+        timeout_s, defer_until_s = self._interval_s, -math.inf
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._interval_s):
+                async with asyncio.timeout(timeout_s):
                     await self._wanted.wait()
+            defers = self._wanted.is_set() and now_s() < defer_until_s and self._checkpointer.can_defer_marks
+            timeout_s = min(self._interval_s, _DEFERRAL_S) if defers else self._interval_s
             self._wanted.clear()
             try:
-                await self.take()
+                if defers:
+                    await self._flush(self._checkpointer.flush_caches)
+                else:
+                    await self.take()
+                    defer_until_s = now_s() + _DEFERRAL_S
             except (OSError, CorruptDataError) as error:
+                defer_until_s = -math.inf  # only a whole checkpoint shows that the failure has ended
                 self._note_failure(error)
                 self._mode.publish_soon()
                 await asyncio.sleep(_RETRY_S)
             else:
-                self._mode.policy.set_reason(_SUBJECT, None)
-                self._mode.publish_soon()
+                if self._mode.policy.set_reason(_SUBJECT, None):
+                    self._mode.publish_soon()
 
     async def take(self) -> None:
         """Take a checkpoint, which durably writes all journaled data to the entry logs and indexes.
@@ -82,16 +99,17 @@ class CheckpointSchedule:
         Raises:
             OSError, CorruptDataError: The flush failed. No data is lost, and the next flush retries.
         """
+        await self._flush(self._checkpointer.checkpoint)
+        self._labels.note_checkpoint()
+
+    async def _flush(self, flush: Callable[[Callable[[], None]], Awaitable[None]]) -> None:
         statistics = self._bookie.statistics
         started_ns = statistics.now_ns()
         try:
-            await self._isolation.checkpoint(
-                partial(self._checkpointer.checkpoint, self._bookie.resume_writers)
-            )
+            await self._isolation.checkpoint(partial(flush, self._bookie.resume_writers))
         except (OSError, CorruptDataError):
             statistics.failed_checkpoints += 1
             raise
-        self._labels.note_checkpoint()
         self._identifier.note_checkpoint()
         statistics.checkpoint.record(statistics.now_ns() - started_ns)
 

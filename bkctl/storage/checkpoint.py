@@ -17,6 +17,7 @@ Invariants:
 5. A mark relies on the flushes and on the journals, and the deletion of a journal file on the mark. These may
    all be on different volumes, so the labels are committed in between. A volume that goes back to an earlier
    step is then recognized. A checkpoint that changes nothing writes no label.
+6. Only a few flushes in a row leave the marks behind, so that a replay fits into memory on a full disk.
 
 A checkpoint waits for a directory until that goes offline. The deadlines are those of the threads on which
 its steps run; see `server.directories.slot` and `server.disk_watchdog`.
@@ -40,6 +41,8 @@ from bkctl.storage.offline_directory import OfflineDirectory
 from bkctl.storage.pools import Cancel, run_in, start_in
 
 _JOURNAL_POLL_SECONDS = 0.001
+# A replay then covers up to five write caches, and `LedgerStorage.replay` can keep nine in memory.
+_UNMARKED_FLUSHES_MAX = 3
 
 # The fraction of the active write cache that adds may fill when a flush begins. The limit then rises
 # gradually. Without it, thousands of adds would wait for the end of the flush; with it, p99 latency is 25%
@@ -108,6 +111,14 @@ class Checkpointer:
         self._lock = asyncio.Lock()
         self._appended = [0 for _ in journals]  # `Journal.appended` at the last rotation
         self._flush_seconds = _CAPACITY_POLL_SECONDS  # duration of the last flush
+        self._unmarked_flushes = 0  # begun since the marks last advanced
+
+    @property
+    def can_defer_marks(self) -> bool:
+        """Whether `flush_caches` suffices, because a replay stays short and no journal file has ended."""
+        current = [journal.mark().journal_id for journal in self._journals]
+        marked = [mark.journal_id for mark in self._persisted]
+        return self._unmarked_flushes < _UNMARKED_FLUSHES_MAX and current == marked
 
     async def checkpoint(self, resume_writers: Callable[[], None] = lambda: None) -> None:
         """Flush everything that the journals have synced so far to entry logs and indexes, durably.
@@ -120,15 +131,27 @@ class Checkpointer:
                 log mark. No data is lost: the journal files remain, and the next checkpoint retries.
         """
         async with self._lock:
-            await self._keep_flushing(self._check, resume_writers)
-            await self._flush(resume_writers)
-            marks = [journal.mark() for journal in self._journals]
-            self._appended = [journal.appended for journal in self._journals]
-            for directory in self._storage.directories:
-                frozen = directory.offline or directory.rotate()
-                assert frozen, "rotated only when clean"
-            await self._flush(resume_writers)
+            marks = await self._rotate_and_flush(resume_writers)
             await self._keep_flushing(partial(self._advance_marks, marks), resume_writers)
+            self._unmarked_flushes = 0
+
+    async def flush_caches(self, resume_writers: Callable[[], None] = lambda: None) -> None:
+        """Free the write caches as `checkpoint` does, but write neither labels nor log marks."""
+        async with self._lock:
+            await self._rotate_and_flush(resume_writers)
+
+    async def _rotate_and_flush(self, resume_writers: Callable[[], None]) -> list[LogMark]:
+        """Flush every directory, and return the marks before which that has covered all records."""
+        self._unmarked_flushes += 1
+        await self._keep_flushing(self._check, resume_writers)
+        await self._flush(resume_writers)
+        marks = [journal.mark() for journal in self._journals]
+        self._appended = [journal.appended for journal in self._journals]
+        for directory in self._storage.directories:
+            frozen = directory.offline or directory.rotate()
+            assert frozen, "rotated only when clean"
+        await self._flush(resume_writers)
+        return marks
 
     async def _advance_marks(self, marks: list[LogMark]) -> None:
         has_several, before = len(self._storage.directories) > 1, [*self._persisted]

@@ -343,8 +343,8 @@ class LedgerStorage:
     def _free_capacity(self, directory: DirectoryStorage) -> None:
         """Free capacity in the active write cache by flushing it, or grow the cache if the disk is full.
 
-        A running bookie never holds more unflushed data than its write caches, so its journal normally fits
-        into them. It can exceed them only because of the unused space at the end of each cache.
+        The records after a log mark fill at most five write caches (see `checkpoint`), so the growth is
+        bounded.
         """
         try:
             if directory.flushing is not None:

@@ -1,17 +1,20 @@
 """A checkpoint may be cut short or fail at any step: what was acknowledged is never lost."""
 
 import asyncio
+import errno
 import shutil
 import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from bkctl.formats.index import entry_key
 from bkctl.formats.small_files import LogMark
 from bkctl.storage.checkpoint import Checkpointer
+from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.index import LedgersIndex, LocationsIndex
 from bkctl.storage.journal.files import journal_ids
 from tests.support.polling import eventually_async
@@ -323,3 +326,35 @@ async def test_a_cancelled_checkpoint_is_finished_by_the_next(tmp_path: Path, fs
         assert bookie.storage.directories[0].flushing is None
         assert bookie.mark_on_disk() == bookie.journal.mark()
         assert bookie.read(1, 0) == entry_of(1, 0)
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_the_longest_journal_after_a_deferred_mark_is_replayed_even_on_a_full_disk(
+    tmp_path: Path, fs: FaultyFs, monkeypatch: pytest.MonkeyPatch, is_full: bool
+) -> None:
+    monkeypatch.setattr(Bookie, "journal_bytes_max", 1 << 30)
+    entries: list[bytes] = []
+
+    async def fill_cache() -> None:
+        while directory.has_capacity(4 + len(entry := entry_of(1, len(entries), size=10_000))):
+            bookie.add(entry)
+            entries.append(entry)
+        await bookie.acknowledged()
+
+    with opened(tmp_path / "bookie", fs) as bookie:
+        (directory,) = bookie.storage.directories
+        await bookie.checkpointer.checkpoint()
+        mark = bookie.mark_on_disk()
+        while bookie.checkpointer.can_defer_marks:
+            await fill_cache()
+            await bookie.checkpointer.flush_caches()
+        assert entries
+        await fill_cache()
+        assert directory.rotate()
+        await fill_cache()
+        assert bookie.mark_on_disk() == mark
+        fs.power_loss_image(tmp_path / "bookie", tmp_path / "image")
+    if is_full:
+        monkeypatch.setattr(EntryLogWriter, "append", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with opened(tmp_path / "image", fs) as bookie:
+        assert [bookie.read(1, entry_id) for entry_id in range(len(entries))] == entries
