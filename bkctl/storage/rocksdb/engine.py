@@ -279,7 +279,8 @@ def _locations_options(block_cache: Cache) -> Options:
     options.set_write_buffer_size(8 * _MIB)
     options.set_level_zero_file_num_compaction_trigger(8)
     options.set_max_write_buffer_number(4)
-    options.set_max_bytes_for_level_base(256 * _MIB)
+    # With many ledgers, each compaction of level 0 rewrites the whole next level to add about 13 MiB.
+    options.set_max_bytes_for_level_base(32 * _MIB)
     options.set_target_file_size_base(4 * _MIB)
     options.set_max_total_wal_size(512 * _MIB)
     options.set_delete_obsolete_files_period_micros(3_600_000_000)
