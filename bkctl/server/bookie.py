@@ -17,7 +17,6 @@ Invariants:
 - Without space, a recovery add still succeeds if its entry is already stored (see `redundant_adds`).
 """
 
-import math
 from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
@@ -40,6 +39,7 @@ from bkctl.formats.ledger_identity import is_same, updated_identity
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode, code_of_error
+from bkctl.server.backpressure import Backpressure, Pausable
 from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
 from bkctl.server.lac_waiters import LacWaiters
 from bkctl.server.overwrite_check import HeldAdd, Lookup, OverwriteCheck
@@ -53,7 +53,6 @@ from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import LedgerId
 from bkctl.wire.add_run import end_of_same, first_add, rejected_responses, split_first_add, take_add_run
 
-_NO_CAPACITY, _THROTTLED = "no capacity", "throttled"  # pause reasons
 _DIRECT_PEERS_MAX = 4  # sending to this many directly is cheaper than waking the event loop
 _READ_ONLY = "this bookie is read-only"
 _RETAINED = "this bookie retains entries of a ledger {} that the metadata store does not know"
@@ -62,7 +61,7 @@ _UNRESPONSIVE = "the directory of ledger {} does not respond on this bookie"
 _SIZE_BYTES = 4  # the size field that precedes an entry in the write cache
 
 
-class Peer(Protocol):
+class Peer(Pausable, Protocol):
     """The client connection that a request came from."""
 
     closed: bool
@@ -81,11 +80,6 @@ class Peer(Protocol):
 
     async def writable(self) -> None:
         """Wait until the peer has consumed enough of its responses, or has disconnected."""
-
-    def pause(self, reason: str) -> None:
-        """Stop processing this peer's requests until `resume` has been called for every reason."""
-
-    def resume(self, reason: str) -> None: ...
 
 
 AddResponses = tuple[Peer, bytes, int, int]
@@ -127,11 +121,21 @@ class Bookie:
         self.statistics = BookieStatistics()
         self._now_ns = self.statistics.now_ns
         self.fence_check = fence_check
+        self.backpressure = Backpressure(
+            storage,
+            journals,
+            self.statistics,
+            queued_bytes_max=queued_bytes_max,
+            request_checkpoint=request_checkpoint,
+        )
+        self.limit_adds = self.backpressure.limit_adds
+        self.resume_writers = self.backpressure.resume_writers
+        self.when_capacity_available = self.backpressure.when_capacity_available
         self.overwrites = OverwriteCheck[Peer](
             overwrite_lookup,
             held_bytes_max=queued_bytes_max,
             when_capacity_available=self.when_capacity_available,
-            on_released=self._resume_if_drained,
+            on_released=self.backpressure.resume_if_drained,
         )
         self._redundant_adds = RedundantAdds(overwrite_lookup, self._is_leaving)
         self.lac_waiters = LacWaiters()
@@ -149,14 +153,8 @@ class Bookie:
         self._on_new_ledger = on_new_ledger
         self._on_offline_ledger = on_offline_ledger
         self._journals = journals
-        self._queued_bytes_max = queued_bytes_max
         self._request_checkpoint = request_checkpoint
         self._journal_version = journal_version
-        self._paused: dict[Peer, None] = {}  # in the order in which they resume
-        self._throttled: dict[Peer, None] = {}  # likewise, for `limit_adds`
-        self._added_bytes_max = math.inf
-        self.write_cache_waits = 0  # how often an add has paused its connection
-        self._capacity_waiters: list[Callable[[], None]] = []
         self._unknown_ledgers = UnknownLedgerLimiter(storage, self._now_ns)
         self._fencing: dict[int, list[Callable[[], None]]] = {}  # ledger id -> callbacks for its fence record
 
@@ -358,7 +356,7 @@ class Bookie:
             statistics.recovery_bytes += len(records)
         self.received_adds += count
         self._journal(descriptor, (records,), (peer, responses, received_ns, count), start=start)
-        self._apply_backpressure(peer, descriptor)
+        self.backpressure.note_added(peer, descriptor)
         return stop
 
     def _add_first(
@@ -421,7 +419,7 @@ class Bookie:
         self._put(descriptor, entry_id, lac, entry, token, deferred)
         self._single_adds += 1
         self.statistics.adds.size_bytes += record_bytes
-        self._apply_backpressure(peer, descriptor)
+        self.backpressure.note_added(peer, descriptor)
         return True
 
     def _acknowledge_if_redundant(
@@ -434,7 +432,7 @@ class Bookie:
     ) -> None:
         """Respond to a recovery add for which there is no space. Raises BookKeeperError."""
         self._open_or_create(descriptor.ledger_id, master_key)
-        if self._redundant_adds.held_bytes > self._queued_bytes_max:
+        if self._redundant_adds.held_bytes > self.backpressure.queued_bytes_max:
             raise WriteOnReadOnlyBookieError(_READ_ONLY)
 
         def respond(is_redundant: bool) -> None:
@@ -455,8 +453,7 @@ class Bookie:
         if not self.overwrites.has_capacity(peer, descriptor):
             if descriptor.directory.rejects_when_full:
                 raise WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(descriptor.ledger_id))
-            self._paused[peer] = None
-            peer.pause(_NO_CAPACITY)
+            self.backpressure.pause(peer)
             return False
         belongs_here = not descriptor.writer_checked
         store = partial(self._store_held, descriptor, entry, token, deferred, belongs_here=belongs_here)
@@ -485,7 +482,7 @@ class Bookie:
             self._put(descriptor, entry_id, lac, entry, token, deferred)
             self._single_adds += 1
             self.statistics.adds.size_bytes += record_bytes
-            self._apply_backpressure(token[0], descriptor)
+            self.backpressure.note_added(token[0], descriptor)
         elif directory.rejects_when_full:
             self._reject(token, WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(ledger_id)))
         else:
@@ -531,7 +528,9 @@ class Bookie:
         descriptor = self._ledger_for_add(ledger_id, master_key, entry_id, recovery=True, high_priority=True)
         queued_bytes = self._journal_of(ledger_id).queued_bytes
         record_bytes = _SIZE_BYTES + len(entry)
-        if queued_bytes > self._queued_bytes_max or not descriptor.directory.has_capacity(record_bytes):
+        if queued_bytes > self.backpressure.queued_bytes_max or not descriptor.directory.has_capacity(
+            record_bytes
+        ):
             _check_record_size(record_bytes)
             self._request_checkpoint()
             return False
@@ -610,57 +609,13 @@ class Bookie:
     def _journal_of(self, ledger_id: int) -> Journal:
         return self._journals[ledger_id % len(self._journals)]
 
-    # -- backpressure ----------------------------------------------------------------------------
-
     def _wait_for_capacity(self, peer: Peer, descriptor: LedgerDescriptor, record_bytes: int) -> None:
         _check_record_size(record_bytes)
         if descriptor.directory.rejects_when_full:
             raise WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(descriptor.ledger_id))
-        self.write_cache_waits += 1
-        self._paused[peer] = None
-        peer.pause(_NO_CAPACITY)
-        # Otherwise the running flush will raise the limit.
-        if not descriptor.directory.active.has_capacity(record_bytes):
-            self._request_checkpoint()
+        self.backpressure.wait_for_write_cache(peer, descriptor.directory, record_bytes)
 
-    def _apply_backpressure(self, peer: Peer, descriptor: LedgerDescriptor) -> None:
-        cache = descriptor.directory.active
-        if cache.half_full:
-            self._request_checkpoint()
-        journal = self._journal_of(descriptor.ledger_id)
-        if journal.queued_bytes > self._queued_bytes_max:
-            self._paused[peer] = None
-            peer.pause(_NO_CAPACITY)
-            journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
-        if self.statistics.adds.size_bytes > self._added_bytes_max:
-            self._throttled[peer] = None
-            peer.pause(_THROTTLED)
-
-    def limit_adds(self, added_bytes_max: float) -> None:
-        """Pause each peer after its next add while the total size of all adds exceeds this limit."""
-        self._added_bytes_max = added_bytes_max
-        if self.statistics.adds.size_bytes <= added_bytes_max:
-            throttled, self._throttled = self._throttled, {}
-            for peer in throttled:
-                peer.resume(_THROTTLED)
-
-    @property
-    def blocked_writers(self) -> int:
-        """The number of peers that wait for capacity in a write cache, in a journal queue or on a disk."""
-        return len(self._paused.keys() | self._throttled.keys())
-
-    def resume_writers(self) -> None:
-        """Resume the paused peers and callbacks, after a write cache rotated or a journal queue drained."""
-        paused, self._paused = self._paused, {}
-        for peer in paused:
-            peer.resume(_NO_CAPACITY)
-        waiting, self._capacity_waiters = self._capacity_waiters, []
-        for again in waiting:
-            again()
-
-    def when_capacity_available(self, again: Callable[[], None]) -> None:
-        """Call `again` once, at the next `resume_writers`."""
-        self._capacity_waiters.append(again)
+    # -- responses -------------------------------------------------------------------------------
 
     def completed(self, tokens: Sequence[Token]) -> None:
         """Send the responses and run the callbacks of tokens that the journal has completed."""
@@ -676,14 +631,8 @@ class Bookie:
                 token()
         for peer, responses in by_peer.items():
             peer.send(responses[0] if len(responses) == 1 else b"".join(responses))
-        if self._paused or self._capacity_waiters:
-            self._resume_if_drained()
-
-    def _resume_if_drained(self) -> None:
-        if all(j.queued_bytes * 2 <= self._queued_bytes_max for j in self._journals) and all(
-            directory.can_resume_adds for directory in self.storage.directories
-        ):
-            self.resume_writers()
+        if self.backpressure.is_waiting:
+            self.backpressure.resume_if_drained()
 
     def respond_directly(self, tokens: Sequence[Token]) -> Sequence[Token] | None:
         """Respond to the adds of a few peers from a journal thread, bypassing the event loop.
@@ -691,7 +640,7 @@ class Bookie:
         While records are waiting, it does so only for one peer, which takes no longer than waking the loop.
         Returns the tokens that remain for `completed`, or None if it need not be called.
         """
-        if not tokens or self._paused or self._capacity_waiters:
+        if not tokens or self.backpressure.is_waiting:
             return tokens
         by_peer: dict[Peer, list[bytes]] = {}
         for token in tokens:
@@ -808,10 +757,6 @@ class Bookie:
             raise LedgerFencedError(f"entries of ledger {ledger_id} may have been lost here")
         self._journal_of(ledger_id).append((), then)
         self.release_appends()
-
-
-def _nothing() -> None:
-    """A no-op token, whose completion wakes the event loop."""
 
 
 def _check_record_size(record_bytes: int) -> None:

@@ -8,7 +8,7 @@ Invariants:
 - A peer gets a journal's responses in the order of its adds, so the thread sends none while the loop still
   has earlier callbacks to run.
 - While a peer waits for capacity, every sync is reported to the loop. A peer that starts to wait for the
-  journal queue appends a no-op token to it; see `Bookie`.
+  journal queue appends a no-op token to it; see `backpressure`.
 - One sync can complete thousands of fences or explicit LACs. The loop handles only a few per iteration.
 """
 

@@ -75,7 +75,7 @@ class BookieMetrics:
         self._summaries.write(out, "bookkeeper_server_READ_ENTRY_FENCE_REQUEST", statistics.fences.latency, 0)
         out.counter("bookie_WRITE_BYTES", statistics.adds.size_bytes)
         out.counter("bookie_READ_BYTES", statistics.reads.size_bytes)
-        out.gauge("bookkeeper_server_ADD_ENTRY_BLOCKED", server.bookie.blocked_writers)
+        out.gauge("bookkeeper_server_ADD_ENTRY_BLOCKED", server.bookie.backpressure.blocked_writers)
         out.gauge("bookkeeper_server_ADD_ENTRY_IN_PROGRESS", server.bookie.adds_in_progress)
         out.gauge("bookkeeper_server_READ_ENTRY_BLOCKED", server.reads.blocked_peers)
         out.gauge("bookkeeper_server_READ_ENTRY_IN_PROGRESS", server.listener.waiting_reads)
@@ -118,7 +118,7 @@ class BookieMetrics:
             out.gauge("bookie_write_cache_count", sum(len(cache.index) for cache in caches), labels)
             out.gauge("bookie_read_cache_size", directory.read_cache.used_bytes, labels)
         counts = cache_counts(server)
-        out.counter("bookie_throttled_write_requests", server.bookie.write_cache_waits)
+        out.counter("bookie_throttled_write_requests", server.bookie.backpressure.write_cache_waits)
         out.counter("bookie_write_cache_hits", counts.write_hits)
         out.counter("bookie_write_cache_misses", counts.read_hits + counts.misses)
         for suffix in ("", "_count"):  # they were summaries in older releases of Apache BookKeeper

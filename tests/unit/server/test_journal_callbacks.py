@@ -80,7 +80,7 @@ def test_a_peer_that_starts_to_wait_just_as_the_journal_finishes_continues(tmp_p
                     early.append(received(peer, len(answers[0])))
                     return 1 << 40
 
-            server.bookie._journals = [Journal()]
+            server.bookie.backpressure._journals = [Journal()]
             peer.sendall(add(7, 0).encode())
             while not early:
                 await asyncio.sleep(0)

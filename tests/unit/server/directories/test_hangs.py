@@ -92,7 +92,7 @@ async def bookie_with(tmp_path, count, cache_mib=4):
 async def fill(server, wire, ledger_id, count=20):
     """Send more adds than both write caches hold, and wait until they have paused the connection."""
     wire.send(b"".join(add(ledger_id, entry_id, LARGE).encode() for entry_id in range(count)))
-    await eventually_async(lambda: server.bookie.blocked_writers)
+    await eventually_async(lambda: server.bookie.backpressure.blocked_writers)
 
 
 async def responses(wire, count):

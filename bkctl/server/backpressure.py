@@ -1,0 +1,119 @@
+"""Pauses the writers that a bookie has no capacity for, and resumes them in the same order.
+
+A writer waits for a write cache, for a journal queue, or for the rate limit of a disk that is filling up. The
+bookie does not read from its connection meanwhile.
+"""
+
+import math
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from bkctl.server.statistics import BookieStatistics
+from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
+from bkctl.storage.journal.writer import Journal
+from bkctl.storage.ledger_storage import LedgerStorage
+
+_NO_CAPACITY, _THROTTLED = "no capacity", "throttled"  # pause reasons
+
+
+class Pausable(Protocol):
+    """A client connection whose requests can wait."""
+
+    def pause(self, reason: str) -> None:
+        """Stop processing this peer's requests until `resume` has been called for every reason."""
+
+    def resume(self, reason: str) -> None: ...
+
+
+class Backpressure:
+    """The waiting writers of one bookie. Only the event loop changes it.
+
+    Attributes:
+        queued_bytes_max: The limit of each journal's queue.
+        is_waiting: Whether a peer or a callback waits for `resume_writers`. Journal threads read it.
+        write_cache_waits: How often a full write cache has paused a peer.
+    """
+
+    def __init__(
+        self,
+        storage: LedgerStorage,
+        journals: Sequence[Journal],
+        statistics: BookieStatistics,
+        *,
+        queued_bytes_max: int,
+        request_checkpoint: Callable[[], None],
+    ) -> None:
+        self.queued_bytes_max = queued_bytes_max
+        self.is_waiting = False
+        self.write_cache_waits = 0
+        self._storage = storage
+        self._journals = journals
+        self._statistics = statistics
+        self._request_checkpoint = request_checkpoint
+        self._paused: dict[Pausable, None] = {}  # in the order in which they resume
+        self._throttled: dict[Pausable, None] = {}  # likewise, for `limit_adds`
+        self._callbacks: list[Callable[[], None]] = []
+        self._added_bytes_max = math.inf
+
+    @property
+    def blocked_writers(self) -> int:
+        """The number of peers that wait for capacity in a write cache, in a journal queue or on a disk."""
+        return len(self._paused.keys() | self._throttled.keys())
+
+    def pause(self, peer: Pausable) -> None:
+        """Pause a peer until the next `resume_writers`."""
+        self._paused[peer], self.is_waiting = None, True
+        peer.pause(_NO_CAPACITY)
+
+    def when_capacity_available(self, again: Callable[[], None]) -> None:
+        """Call `again` once, at the next `resume_writers`."""
+        self._callbacks.append(again)
+        self.is_waiting = True
+
+    def wait_for_write_cache(self, peer: Pausable, directory: DirectoryStorage, record_bytes: int) -> None:
+        """Pause a peer whose next record the directory has no capacity for."""
+        self.write_cache_waits += 1
+        self.pause(peer)
+        if not directory.active.has_capacity(record_bytes):  # otherwise the running flush raises the limit
+            self._request_checkpoint()
+
+    def note_added(self, peer: Pausable, descriptor: LedgerDescriptor) -> None:
+        """Request a flush if one is due after a peer's adds, and pause the peer if it has reached a limit."""
+        if descriptor.directory.active.half_full:
+            self._request_checkpoint()
+        journal = self._journals[descriptor.ledger_id % len(self._journals)]
+        if journal.queued_bytes > self.queued_bytes_max:
+            self.pause(peer)
+            journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
+        if self._statistics.adds.size_bytes > self._added_bytes_max:
+            self._throttled[peer] = None
+            peer.pause(_THROTTLED)
+
+    def limit_adds(self, added_bytes_max: float) -> None:
+        """Pause each peer after its next add while the total size of all adds exceeds this limit."""
+        self._added_bytes_max = added_bytes_max
+        if self._statistics.adds.size_bytes <= added_bytes_max:
+            throttled, self._throttled = self._throttled, {}
+            for peer in throttled:
+                peer.resume(_THROTTLED)
+
+    def resume_writers(self) -> None:
+        """Resume the paused peers and callbacks, after a write cache rotated or a journal queue drained."""
+        paused, self._paused = self._paused, {}
+        for peer in paused:
+            peer.resume(_NO_CAPACITY)
+        callbacks, self._callbacks = self._callbacks, []
+        for again in callbacks:
+            again()
+        self.is_waiting = bool(self._paused or self._callbacks)
+
+    def resume_if_drained(self) -> None:
+        """Resume the writers if all journal queues and write caches have enough capacity."""
+        if all(journal.queued_bytes * 2 <= self.queued_bytes_max for journal in self._journals) and all(
+            directory.can_resume_adds for directory in self._storage.directories
+        ):
+            self.resume_writers()
+
+
+def _nothing() -> None:
+    """A no-op token, whose completion wakes the event loop."""
