@@ -14,8 +14,11 @@ enum {
     V2_RECOVERY_ADD = 2, /* in the last byte of the packet header */
     V3_RESPONSE_BYTES_MAX = 56,
     V3_FIRST_BYTE = 0x0A,
-    LARGE_ENTRY_BYTES = 8 << 10,
-    LARGE_COPIES_MAX = 128, /* a socket read has no more large entries than this */
+    LARGE_ENTRY_BYTES = 1 << 10,
+    LARGE_COPIES_MAX = 1152, /* a socket read has no more large entries than this */
+    LEDGER_SLOT_BITS = 9,
+    LEDGER_SLOTS = 1 << LEDGER_SLOT_BITS,
+    LEDGERS_MAX = LEDGER_SLOTS / 2,
 };
 
 /* An add in the receive buffer. */
@@ -38,19 +41,27 @@ typedef struct {
     PyObject *raised;
 } Run;
 
-/* Consecutive frames of one ledger, and their highest entry id and LAC. */
+/* A ledger that the run has admitted. */
 typedef struct {
-    Add add; /* any one of the frames */
-    LedgerState *ledger;
-    PyObject *ledger_id;
-    int64_t entry_id;
-    int64_t lac;
-} LedgerRun;
+    Add add; /* its first frame */
+    LedgerState *state;
+    PyObject *id;
+    int64_t last_entry_id; /* the highest in the write cache, or -1 */
+    int64_t lac; /* the highest in its frames */
+    int has_entries; /* whether one of its frames was taken */
+} Ledger;
+
+/* The admitted ledgers, so that Python objects are accessed once for each ledger, however the frames interleave. */
+typedef struct {
+    uint16_t slots[LEDGER_SLOTS]; /* a hash table with linear probing; each is a number in `each` plus one, or 0 */
+    uint16_t count;
+    Ledger each[LEDGERS_MAX];
+} Ledgers;
 
 /* The copies of large entries, which are made together at the end of a run. */
 typedef struct {
     struct {
-        void *to;
+        unsigned char *to;
         const void *from;
         size_t size;
     } each[LARGE_COPIES_MAX];
@@ -58,10 +69,16 @@ typedef struct {
     size_t size_bytes;
 } LargeCopies;
 
-static void copy_entry(LargeCopies *deferred, void *to, const Add *add)
+static void write_record(unsigned char *to, const void *entry, size_t size)
+{
+    write_u32(to, (uint32_t)size);
+    memcpy(to + LENGTH_BYTES, entry, size);
+}
+
+static void copy_entry(LargeCopies *deferred, unsigned char *to, const Add *add)
 {
     if (add->entry_bytes < LARGE_ENTRY_BYTES || deferred->count == LARGE_COPIES_MAX) {
-        memcpy(to, add->entry, add->entry_bytes);
+        write_record(to, add->entry, add->entry_bytes);
         return;
     }
     deferred->each[deferred->count].to = to;
@@ -75,7 +92,7 @@ static void finish_copies(const LargeCopies *deferred)
 {
     PyThreadState *released = release_gil_for(deferred->size_bytes);
     for (int number = 0; number < deferred->count; number++)
-        memcpy(deferred->each[number].to, deferred->each[number].from, deferred->each[number].size);
+        write_record(deferred->each[number].to, deferred->each[number].from, deferred->each[number].size);
     regain_gil(released);
 }
 
@@ -185,79 +202,117 @@ static int is_ledger(const Names *names, PyObject *object)
     return 0;
 }
 
-/* Look up the ledger of `add` into current->ledger. Return whether the run may continue with it, or -1 on error. */
-static int admit(const Run *run, const Add *add, LedgerRun *current)
+/* Look up the state of a ledger. Return whether the run may continue with it, or -1 on error. */
+static int admit(const Run *run, Ledger *ledger)
 {
-    int64_t ledger_id = read_i64(add->entry);
-    current->ledger_id = PyLong_FromLongLong(ledger_id);
-    if (!current->ledger_id)
+    int64_t ledger_id = read_i64(ledger->add.entry);
+    if (!(ledger->id = PyLong_FromLongLong(ledger_id)))
         return -1;
-    if (same_ledger(add, &run->first)) {
-        current->ledger = (LedgerState *)Py_NewRef((PyObject *)run->first_ledger);
+    PyObject *last = PyDict_GetItemWithError(run->last_entry, ledger->id);
+    ledger->last_entry_id = last ? PyLong_AsLongLong(last) : -1;
+    if (ledger->last_entry_id == -1 && PyErr_Occurred())
+        return -1;
+    if (same_ledger(&ledger->add, &run->first)) {
+        ledger->state = (LedgerState *)Py_NewRef((PyObject *)run->first_ledger);
         return 1;
     }
     if (ledger_id < 0 || ledger_id % run->journals != read_i64(run->first.entry) % run->journals)
         return 0;
     PyObject *shard = PyTuple_GetItem(run->ledgers, (Py_ssize_t)(ledger_id / NEIGHBOURS % PyTuple_Size(run->ledgers)));
-    PyObject *found = shard ? PyDict_GetItemWithError(shard, current->ledger_id) : NULL;
+    PyObject *found = shard ? PyDict_GetItemWithError(shard, ledger->id) : NULL;
     if (!found)
         return PyErr_Occurred() ? -1 : 0;
     if (!is_ledger(run->names, found))
         return -1;
-    current->ledger = (LedgerState *)Py_NewRef(found);
-    return current->ledger->watched ? 0 : ready_for(current->ledger, (const char *)add->key, KEY_BYTES);
+    ledger->state = (LedgerState *)Py_NewRef(found);
+    return ledger->state->watched ? 0 : ready_for(ledger->state, (const char *)ledger->add.key, KEY_BYTES);
 }
 
-/* Release the current ledger. */
-static void release_ledger(LedgerRun *current)
+/* Store the ledger's last entry id, and raise its LAC to the highest in its frames. Return -1 on error. */
+static int update_highest(const Run *run, const Ledger *ledger)
 {
-    Py_XDECREF((PyObject *)current->ledger);
-    current->ledger = NULL;
-    Py_CLEAR(current->ledger_id);
-    current->add.entry = NULL;
-}
-
-/* Raise the ledger's last entry id and LAC to the highest in these frames. Return -1 on error. */
-static int update_highest(const Run *run, const LedgerRun *current)
-{
-    if (!current->add.entry)
-        return 0;
-    PyObject *before = PyDict_GetItemWithError(run->last_entry, current->ledger_id);
-    int64_t last = before ? PyLong_AsLongLong(before) : -1;
-    if (last == -1 && PyErr_Occurred())
+    PyObject *entry_id = PyLong_FromLongLong(ledger->last_entry_id);
+    int failed = !entry_id || PyDict_SetItem(run->last_entry, ledger->id, entry_id);
+    Py_XDECREF(entry_id);
+    if (failed)
         return -1;
-    if (current->entry_id > last) {
-        PyObject *entry_id = PyLong_FromLongLong(current->entry_id);
-        int failed = !entry_id || PyDict_SetItem(run->last_entry, current->ledger_id, entry_id);
-        Py_XDECREF(entry_id);
-        if (failed)
-            return -1;
-    }
-    PyObject *known = current->ledger->max_lac;
+    PyObject *known = ledger->state->max_lac;
     if (known && known != Py_None) {
         int64_t max_lac = PyLong_AsLongLong(known);
         if (max_lac == -1 && PyErr_Occurred())
             return -1;
-        if (current->lac <= max_lac)
+        if (ledger->lac <= max_lac)
             return 0;
     }
-    PyObject *lac = PyLong_FromLongLong(current->lac);
+    PyObject *lac = PyLong_FromLongLong(ledger->lac);
     if (!lac)
         return -1;
-    current->ledger->max_lac = lac;
+    ledger->state->max_lac = lac;
     Py_XDECREF(known);
-    return PyList_Append(run->raised, (PyObject *)current->ledger);
+    return PyList_Append(run->raised, (PyObject *)ledger->state);
+}
+
+/* Update and release all admitted ledgers, even if an exception is set. Return -1 if one is set afterwards. */
+static int release_ledgers(const Run *run, Ledgers *ledgers)
+{
+    PyObject *type, *error, *traceback;
+    PyErr_Fetch(&type, &error, &traceback);
+    int failed = 0;
+    for (Ledger *ledger = ledgers->each; ledger < ledgers->each + ledgers->count; ledger++) {
+        failed = failed || (ledger->has_entries && update_highest(run, ledger) < 0);
+        Py_XDECREF((PyObject *)ledger->state);
+        Py_XDECREF(ledger->id);
+    }
+    if (type)
+        PyErr_Restore(type, error, traceback);
+    return failed || type ? -1 : 0;
+}
+
+static void clear_ledgers(Ledgers *ledgers)
+{
+    memset(ledgers->slots, 0, sizeof ledgers->slots);
+    ledgers->count = 0;
+}
+
+/* Return the slot of an add's ledger id, or the free one that it would get. */
+static uint16_t *ledger_slot(Ledgers *ledgers, const Add *add)
+{
+    for (uint64_t at = (uint64_t)read_i64(add->entry) * 0x9E3779B97F4A7C15u >> (64 - LEDGER_SLOT_BITS);; at++) {
+        uint16_t *slot = &ledgers->slots[at % LEDGER_SLOTS];
+        if (!*slot || memcmp(ledgers->each[*slot - 1].add.entry, add->entry, LEDGER_BYTES) == 0)
+            return slot;
+    }
+}
+
+/* Return the ledger of an add. Return NULL if the run must end before this add, or on error. */
+static Ledger *find_ledger(const Run *run, Ledgers *ledgers, const Add *add)
+{
+    uint16_t *slot = ledger_slot(ledgers, add);
+    if (*slot && same_ledger(add, &ledgers->each[*slot - 1].add))
+        return &ledgers->each[*slot - 1];
+    if (*slot || ledgers->count == LEDGERS_MAX) { /* the add has another master key, or the table is full */
+        int status = release_ledgers(run, ledgers);
+        clear_ledgers(ledgers);
+        if (status < 0)
+            return NULL;
+        slot = ledger_slot(ledgers, add);
+    }
+    Ledger *ledger = &ledgers->each[ledgers->count];
+    *slot = ++ledgers->count;
+    *ledger = (Ledger){.add = *add, .lac = INT64_MIN};
+    return admit(run, ledger) > 0 ? ledger : NULL;
 }
 
 /* Process the frames from `position` to `end`, and write their responses. Return their number, or -1 on error. */
 static Py_ssize_t process_frames(const Run *run, const unsigned char *in, Py_ssize_t *position, Py_ssize_t end,
                                  const Py_buffer *arena, Py_ssize_t *used, PyObject *index, unsigned char **responses)
 {
-    LedgerRun current = {0};
+    Ledgers ledgers;
+    clear_ledgers(&ledgers);
     Add add = {0};
     Py_ssize_t count = 0;
     size_t frame_bytes;
-    int status = 1, is_recovery = run->header && run->header[3] & V2_RECOVERY_ADD;
+    int is_recovery = run->header && run->header[3] & V2_RECOVERY_ADD;
     LargeCopies deferred;
     deferred.count = 0;
     deferred.size_bytes = 0;
@@ -266,42 +321,29 @@ static Py_ssize_t process_frames(const Run *run, const unsigned char *in, Py_ssi
         if (LENGTH_BYTES + add.entry_bytes > (size_t)(arena->len - *used))
             break;
         int64_t entry_id = read_i64(add.entry + LEDGER_BYTES), lac = read_i64(add.entry + IDS_BYTES);
-        if (!current.add.entry || !same_ledger(&add, &current.add)) {
-            status = update_highest(run, &current);
-            release_ledger(&current);
-            if (status == 0)
-                status = admit(run, &add, &current);
-            if (status <= 0)
-                break;
-        }
-        if (entry_id > current.ledger->highest_entry_id)
-            current.ledger->highest_entry_id = entry_id;
+        Ledger *ledger = find_ledger(run, &ledgers, &add);
+        if (!ledger)
+            break;
+        /* Either comparison suffices, unless a lack of memory has kept an earlier run from updating `last_entry`. */
+        int is_new = entry_id > ledger->last_entry_id && entry_id > ledger->state->highest_entry_id;
+        if (entry_id > ledger->state->highest_entry_id)
+            ledger->state->highest_entry_id = entry_id;
         else if (!is_recovery)
             break; /* it may replace an entry */
-        if (!current.add.entry) {
-            current.add = add;
-            current.entry_id = entry_id;
-            current.lac = lac;
-        }
-        unsigned char *record = (unsigned char *)arena->buf + *used;
-        write_u32(record, (uint32_t)add.entry_bytes);
-        copy_entry(&deferred, record + LENGTH_BYTES, &add);
-        if (index_record(index, add.entry, *used) < 0) {
-            status = -1;
+        copy_entry(&deferred, (unsigned char *)arena->buf + *used, &add);
+        if ((is_new ? index_new_record : index_record)(index, add.entry, *used) < 0)
             break;
-        }
         *responses = write_response(run, *responses, &add);
-        if (entry_id > current.entry_id)
-            current.entry_id = entry_id;
-        if (lac > current.lac)
-            current.lac = lac;
+        ledger->has_entries = 1;
+        if (entry_id > ledger->last_entry_id)
+            ledger->last_entry_id = entry_id;
+        if (lac > ledger->lac)
+            ledger->lac = lac;
         *used += LENGTH_BYTES + (Py_ssize_t)add.entry_bytes;
         *position += (Py_ssize_t)frame_bytes;
         count++;
     }
-    if (status >= 0 && update_highest(run, &current) < 0)
-        status = -1;
-    release_ledger(&current);
+    int status = release_ledgers(run, &ledgers);
     finish_copies(&deferred);
     return status < 0 ? -1 : count;
 }

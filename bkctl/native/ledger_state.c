@@ -7,8 +7,11 @@
 /* Compare in constant time, so that the timing reveals nothing about the key. */
 static int same_key(const char *one, const char *other, Py_ssize_t size)
 {
-    volatile unsigned char difference = 0;
-    for (Py_ssize_t at = 0; at < size; at++)
+    volatile uint32_t difference = 0;
+    Py_ssize_t at = 0;
+    for (; at + 4 <= size; at += 4)
+        difference |= read_u32((const unsigned char *)one + at) ^ read_u32((const unsigned char *)other + at);
+    for (; at < size; at++)
         difference |= (unsigned char)(one[at] ^ other[at]);
     return !difference;
 }
@@ -57,7 +60,7 @@ static PyMethodDef methods[] = {{"ready_for", method_ready_for, METH_O, NULL}, {
 static PyMemberDef members[] = {
     MEMBER(writer_checked, T_BOOL),  MEMBER(key_journaled, T_BOOL),   MEMBER(fenced, T_BOOL),
     MEMBER(limbo, T_OBJECT_EX),      MEMBER(master_key, T_OBJECT_EX), MEMBER(max_lac, T_OBJECT_EX),
-    MEMBER(watched, T_BOOL),         MEMBER(highest_entry_id, T_LONGLONG),
+    MEMBER(watched, T_BOOL),         MEMBER(highest_entry_id, T_LONGLONG), MEMBER(flushed_entry_id, T_LONGLONG),
     {NULL, 0, 0, 0, NULL},
 };
 

@@ -11,13 +11,14 @@ from bkctl.native import loop
 
 @loop
 class LedgerState:
-    """The flags that decide whether an add takes the fast path, and the ids that adds advance.
+    """The flags that decide whether an add takes the fast path, and the ids that adds and flushes advance.
 
     `storage.ledger_descriptor` documents the attributes.
     """
 
     __slots__ = (
         "fenced",
+        "flushed_entry_id",
         "highest_entry_id",
         "key_journaled",
         "limbo",
@@ -28,6 +29,7 @@ class LedgerState:
     )
 
     fenced: bool
+    flushed_entry_id: int
     highest_entry_id: int
     key_journaled: bool
     limbo: bool | None

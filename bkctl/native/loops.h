@@ -81,7 +81,7 @@ typedef struct {
 typedef struct {
     PyObject ob_base;
     PyObject *limbo, *master_key, *max_lac;
-    long long highest_entry_id;
+    long long flushed_entry_id, highest_entry_id;
     char fenced, key_journaled, watched, writer_checked;
 } LedgerState;
 
@@ -90,6 +90,9 @@ int ready_for(const LedgerState *ledger, const char *key, Py_ssize_t key_bytes);
 
 /* Store the position of an entry key's record in a RecordIndex. Return -1 on error. */
 int index_record(PyObject *index, const unsigned char *key, Py_ssize_t position);
+
+/* Do the same faster for a key that the index does not have. */
+int index_new_record(PyObject *index, const unsigned char *key, Py_ssize_t position);
 
 /* Return the position of an entry's record from a RecordIndex, or -1 if it has none. */
 Py_ssize_t indexed_position(PyObject *index, int64_t ledger_id, int64_t entry_id);
@@ -241,10 +244,12 @@ PyObject *first_add(PyObject *module, PyObject *arguments);
 PyObject *format_positions(PyObject *module, PyObject *positions);
 PyObject *gather_records(PyObject *module, PyObject *arguments);
 PyObject *has_crc(PyObject *module, PyObject *entry);
+PyObject *journal_offsets(PyObject *module, PyObject *arguments);
 PyObject *json_objects(PyObject *module, PyObject *arguments);
 PyObject *json_value(PyObject *module, PyObject *arguments);
 PyObject *match_crcs(PyObject *module, PyObject *arguments);
 PyObject *new_outcome(PyObject *module, PyObject *loop);
+PyObject *note_flushed(PyObject *module, PyObject *arguments);
 PyObject *note_stored(PyObject *module, PyObject *arguments);
 PyObject *open_response(PyObject *module, PyObject *arguments);
 PyObject *open_checked(PyObject *module, PyObject *arguments);

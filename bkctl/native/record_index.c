@@ -1,7 +1,7 @@
 /* The index of a write cache, which needs no Python object per entry. Python version: storage/write_cache.py.
  *
  * The records are an array in arrival order. A hash table with linear probing, which is at most half full, finds them.
- * Records with ascending keys, as from a single writer, enter it only when a lookup needs them. The GIL guards both. */
+ * Records that cannot replace another one enter it only when a lookup needs them. The GIL guards both. */
 
 #include "loops.h"
 
@@ -21,15 +21,12 @@ typedef struct {
     uint32_t *slots; /* twice `capacity`; each is the number of a record plus one, or 0 */
     size_t count, capacity; /* the capacity is 0 or a power of two */
     size_t hashed; /* the number of leading records that have slots; with 0, the slots are not initialized */
-    Record highest; /* no record has a higher key */
     uint64_t seed; /* random, because clients choose the ids */
 } RecordIndex;
 
-static int compare(const void *left, const void *right)
+static int compare_entry_ids(const void *left, const void *right)
 {
     const Record *one = left, *other = right;
-    if (one->ledger_id != other->ledger_id)
-        return one->ledger_id < other->ledger_id ? -1 : 1;
     return (one->entry_id > other->entry_id) - (one->entry_id < other->entry_id);
 }
 
@@ -82,20 +79,22 @@ static int grow(RecordIndex *index)
     return 0;
 }
 
-int index_record(PyObject *self, const unsigned char *key, Py_ssize_t position)
+int index_new_record(PyObject *self, const unsigned char *key, Py_ssize_t position)
 {
     RecordIndex *index = (RecordIndex *)self;
     if (index->count == index->capacity && grow(index) < 0)
         return -1;
-    Record record = {(uint64_t)read_i64(key), (uint64_t)read_i64(key + 8), position};
-    if (!index->count || compare(&record, &index->highest) > 0) {
-        index->records[index->count++] = index->highest = record;
-        return 0;
-    }
-    uint32_t *slot = find_slot(index, record.ledger_id, record.entry_id);
-    if (!*slot)
-        index->hashed = *slot = (uint32_t)++index->count;
-    index->records[*slot - 1] = record;
+    index->records[index->count++] = (Record){(uint64_t)read_i64(key), (uint64_t)read_i64(key + 8), position};
+    return 0;
+}
+
+int index_record(PyObject *self, const unsigned char *key, Py_ssize_t position)
+{
+    RecordIndex *index = (RecordIndex *)self;
+    uint32_t slot = index->count ? *find_slot(index, (uint64_t)read_i64(key), (uint64_t)read_i64(key + 8)) : 0;
+    if (!slot)
+        return index_new_record(self, key, position);
+    index->records[slot - 1].position = position;
     return 0;
 }
 
@@ -178,37 +177,60 @@ static PyObject *discard_ledger(PyObject *self, PyObject *argument)
     return Py_NewRef(Py_None);
 }
 
-/* Sort the records without the GIL, and store their positions and sizes. Return -1 on error. */
-static int sort(Record *records, Py_ssize_t count, const Py_buffer *arena, int64_t *positions, int64_t *sizes)
+/* Sort stably by ledger id, with one counting pass for each byte that varies. Return the array that has the result. */
+static Record *sort_by_ledger(Record *records, Record *spare, size_t count)
 {
-    Py_ssize_t ascending = 1, n = 0;
-    Py_BEGIN_ALLOW_THREADS
-    while (ascending < count && compare(&records[ascending - 1], &records[ascending]) < 0)
-        ascending++;
-    if (ascending < count) /* a single writer's entries are already sorted */
-        qsort(records, (size_t)count, sizeof *records, compare);
-    for (; n < count && records[n].position <= arena->len - SIZE_BYTES; n++) {
-        positions[n] = records[n].position;
-        sizes[n] = SIZE_BYTES + (int64_t)read_u32((unsigned char *)arena->buf + records[n].position);
+    uint64_t varying = 0;
+    for (size_t n = 1; n < count; n++)
+        varying |= records[n].ledger_id ^ records[0].ledger_id;
+    for (int shift = 0; shift < 64; shift += 8) {
+        if (!(uint8_t)(varying >> shift))
+            continue;
+        size_t starts[UINT8_MAX + 2] = {0};
+        for (size_t n = 0; n < count; n++)
+            starts[(uint8_t)(records[n].ledger_id >> shift) + 1]++;
+        for (int digit = 1; digit <= UINT8_MAX; digit++)
+            starts[digit] += starts[digit - 1];
+        for (size_t n = 0; n < count; n++)
+            spare[starts[(uint8_t)(records[n].ledger_id >> shift)]++] = records[n];
+        Record *sorted = spare;
+        spare = records;
+        records = sorted;
     }
+    return records;
+}
+
+/* Sort the records of each ledger whose entries have not arrived in order. */
+static void sort_within_ledgers(Record *records, size_t count)
+{
+    for (size_t first = 0, end; first < count; first = end) {
+        int is_ascending = 1;
+        for (end = first + 1; end < count && records[end].ledger_id == records[first].ledger_id; end++)
+            is_ascending &= records[end - 1].entry_id < records[end].entry_id;
+        if (!is_ascending)
+            qsort(records + first, end - first, sizeof *records, compare_entry_ids);
+    }
+}
+
+/* Sort the records, which have as much spare space after them, and fill the columns. Return -1 on error. */
+static int sort(Record *records, size_t count, const Py_buffer *arena, unsigned char *keys, int64_t *positions,
+                int64_t *sizes)
+{
+    size_t n = 0;
+    Py_BEGIN_ALLOW_THREADS
+    records = sort_by_ledger(records, records + count, count);
+    sort_within_ledgers(records, count);
+    for (; n < count && records[n].position <= arena->len - SIZE_BYTES; n++) {
+        keys = write_i64(write_i64(keys, (int64_t)records[n].ledger_id), (int64_t)records[n].entry_id);
+        positions[n] = records[n].position;
+    }
+    for (size_t at = 0; at < n; at++) /* in a loop of their own, more of these cache misses overlap */
+        sizes[at] = SIZE_BYTES + (int64_t)read_u32((unsigned char *)arena->buf + positions[at]);
     Py_END_ALLOW_THREADS
     if (n == count)
         return 0;
     PyErr_SetString(PyExc_ValueError, "sorted_records: a record is outside the arena");
     return -1;
-}
-
-static PyObject *list_keys(const Record *records, Py_ssize_t count)
-{
-    PyObject *keys = PyList_New(count);
-    for (Py_ssize_t n = 0; keys && n < count; n++) {
-        unsigned char ids[KEY_BYTES];
-        write_i64(write_i64(ids, (int64_t)records[n].ledger_id), (int64_t)records[n].entry_id);
-        PyObject *key = PyBytes_FromStringAndSize((char *)ids, KEY_BYTES);
-        if (!key || PyList_SetItem(keys, n, key) < 0)
-            Py_CLEAR(keys);
-    }
-    return keys;
 }
 
 /* This sorts a copy, because readers use the index meanwhile. */
@@ -218,16 +240,17 @@ static PyObject *sorted_records(PyObject *self, PyObject *argument)
     Py_buffer arena;
     if (PyObject_GetBuffer(argument, &arena, PyBUF_SIMPLE) < 0)
         return NULL;
-    Py_ssize_t count = length(self), column_bytes = count * (Py_ssize_t)sizeof(int64_t);
-    PyObject *copy = PyBytes_FromStringAndSize((char *)index->records, count * (Py_ssize_t)sizeof(Record));
-    PyObject *positions = copy ? PyBytes_FromStringAndSize(NULL, column_bytes) : NULL;
-    PyObject *sizes = positions ? PyBytes_FromStringAndSize(NULL, column_bytes) : NULL, *keys = NULL;
-    if (sizes) {
-        Record *records = (Record *)PyBytes_AsString(copy);
-        if (sort(records, count, &arena, (int64_t *)PyBytes_AsString(positions), (int64_t *)PyBytes_AsString(sizes)) == 0)
-            keys = list_keys(records, count);
-    }
-    Py_XDECREF(copy);
+    size_t count = index->count;
+    Record *copy = PyMem_Malloc(2 * count * sizeof *copy);
+    if (copy && count)
+        memcpy(copy, index->records, count * sizeof *copy);
+    PyObject *keys = copy ? PyBytes_FromStringAndSize(NULL, (Py_ssize_t)count * KEY_BYTES) : PyErr_NoMemory();
+    PyObject *positions = keys ? PyBytes_FromStringAndSize(NULL, (Py_ssize_t)(count * sizeof(int64_t))) : NULL;
+    PyObject *sizes = positions ? PyBytes_FromStringAndSize(NULL, (Py_ssize_t)(count * sizeof(int64_t))) : NULL;
+    if (sizes && sort(copy, count, &arena, (unsigned char *)PyBytes_AsString(keys), (int64_t *)PyBytes_AsString(positions),
+                      (int64_t *)PyBytes_AsString(sizes)) < 0)
+        Py_CLEAR(keys);
+    PyMem_Free(copy);
     PyBuffer_Release(&arena);
     return tuple_of(keys, positions, sizes);
 }

@@ -44,9 +44,10 @@ from bkctl.storage.disk_executor import CompiledJob, NewPool
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.flush_throttle import FlushThrottle
+from bkctl.storage.flushed_ledgers import note_flushed
 from bkctl.storage.fs import Fs, NativeFs
 from bkctl.storage.index import LedgersIndex, LocationsIndex
-from bkctl.storage.index.keys import entry_keys
+from bkctl.storage.index.keys import Keys, pack_keys
 from bkctl.storage.journal.entry_logs import JournalLogs
 from bkctl.storage.ledger_bytes import LedgerBytes
 from bkctl.storage.ledger_descriptor import Descriptor
@@ -115,7 +116,7 @@ class _Frozen:
 
     cache: WriteCache
     ledgers: LedgerChanges
-    entries: tuple[list[bytes], NDArray[np.int64]] | None = None  # keys and locations, once the log is synced
+    entries: tuple[Keys, NDArray[np.int64]] | None = None  # keys and locations, once the log is synced
     durable: bool = False
     has_superseded: bool = False  # whether the cache has records that it no longer indexes
     has_changes: bool = False  # known once it is durable
@@ -542,40 +543,24 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             for watcher in self._watchers.copy():
                 watcher.add(deleted)
                 watcher.add(frozen.cache.last_entry)
-        self.read_cache.discard(keys, deleted)
-        self.read_cache.add_locations(keys, locations)
-        if keys or deleted:
+        listed = keys.tolist()
+        self.read_cache.discard(listed, deleted)
+        self.read_cache.add_locations(listed, locations)
+        if len(keys) or deleted:
             self._locations.sync()
             progress()
         if any(frozen.ledgers):
             self._ledgers.write(*frozen.ledgers, progress)
             self._ledgers.sync()
-        frozen.has_changes = bool(keys) or any(frozen.ledgers)
-        self._note_flushed(frozen.cache, has_superseded=frozen.has_superseded)
+        frozen.has_changes = len(keys) > 0 or any(frozen.ledgers)
+        doubtful = note_flushed(keys, self.ledgers.parts, self._deleted, frozen.has_superseded)
+        self.in_question.update([each.ledger_id for each in doubtful if each.identity is not None])
         # In `release`, 200,000 ledgers would block the loop for 40 ms.
         for part in filter(None, frozen.ledgers.changed.parts):
             part.clear()
         frozen.durable = True
 
-    def _note_flushed(self, cache: WriteCache, *, has_superseded: bool) -> None:
-        """Update each ledger's `flushed_entry_id`, and `in_question`.
-
-        Entries may be those of a new ledger with the same id if they came without a check of the metadata, or
-        if the entry ids have started again. On the event loop, 65,000 ledgers would take 20 ms.
-        """
-        for ledger_id, entry_id in cache.last_entry.items():
-            descriptor = self.ledgers.get(ledger_id)
-            if descriptor is not None and ledger_id not in self._deleted:
-                before = descriptor.flushed_entry_id
-                descriptor.flushed_entry_id = max(before, entry_id)
-                if before < 0:
-                    restarted = has_superseded
-                else:
-                    restarted = entry_id <= before or fmt.entry_key(ledger_id, before) in cache.index
-                if descriptor.identity is not None and (restarted or not descriptor.writer_checked):
-                    self.in_question.add(ledger_id)
-
-    def _write(self, frozen: _Frozen) -> tuple[list[bytes], NDArray[np.int64]]:
+    def _write(self, frozen: _Frozen) -> tuple[Keys, NDArray[np.int64]]:
         """Write the cache to synced entry logs, and return its sorted keys and their locations."""
         cache = frozen.cache
         keys, positions, sizes = cache.sorted_records()
@@ -680,11 +665,11 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         if in_doubt.any():
             found = self._locations.locate(ledger_ids[in_doubt], entry_ids[in_doubt])
             is_moved[in_doubt] = np.isin(found >> 32, [*source_ids])
-        keys = entry_keys(ledger_ids[is_moved], entry_ids[is_moved])
+        keys = pack_keys(ledger_ids[is_moved], entry_ids[is_moved])
         try:
             self._locations.put(keys, locations[is_moved])
         finally:  # a failed write may have moved some
-            self.read_cache.discard(keys, ())
+            self.read_cache.discard(keys.tolist(), ())
             self._locations.has_garbage = True
 
     def sync_locations(self) -> None:

@@ -11,7 +11,7 @@ import errno
 import os
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -32,6 +32,7 @@ from bkctl.storage.entry_log import (
 )
 from bkctl.storage.flush_throttle import STEP_BYTES_MAX
 from bkctl.storage.fs import Buffer, Fs, read_file, write_file
+from bkctl.storage.index.keys import Keys
 from bkctl.storage.ledger_bytes import LedgerBytes
 from bkctl.storage.page_cache import PageCacheWindow
 
@@ -61,7 +62,7 @@ class EntryLogWriter:
     def append(
         self,
         arena: memoryview,
-        keys: Sequence[bytes],
+        keys: Keys,
         positions: NDArray[np.int64],
         sizes: NDArray[np.int64],
         next_step_bytes: Callable[[float], int] = lambda _progress: STEP_BYTES_MAX,
@@ -101,11 +102,15 @@ class EntryLogWriter:
         next_step_bytes: Callable[[float], int],
     ) -> None:
         """Append records that will end at the offsets `ends`, syncing in steps. Raises OSError."""
-        first, start, offsets = 0, log.position, ends.tolist()
+        first, start, offsets = 0, log.position, ends.data
+        pieces = 1 + np.count_nonzero(positions[1:] != (positions + sizes)[:-1])
+        is_scattered = pieces * _PIECE_BYTES_MIN > offsets[-1] - start
         while first < len(offsets):
             step_bytes = next_step_bytes((log.position - start) / (offsets[-1] - start))
             end = min(bisect_left(offsets, log.position + step_bytes, first) + 1, len(offsets))
-            self._fs.write_all(log.fd, _pieces(arena, positions[first:end], sizes[first:end]), log.position)
+            step = arena, positions[first:end], sizes[first:end]
+            buffers = [gather_records(*step)] if is_scattered else _pieces(*step)
+            self._fs.write_all(log.fd, buffers, log.position)
             log.position, first = offsets[end - 1], end
             if log.position - log.synced_position >= step_bytes:
                 self._timed(self._fs.fdatasync, log)
@@ -252,11 +257,9 @@ def _first_id(directory: Path, fs: Fs) -> int:
 
 
 def _pieces(arena: memoryview, positions: NDArray[np.int64], sizes: NDArray[np.int64]) -> list[Buffer]:
-    """Return the records as buffers, merging adjacent records and coalescing short buffers."""
+    """Return the records as slices of the arena, merging adjacent ones."""
     ends = positions + sizes
     breaks = np.flatnonzero(positions[1:] != ends[:-1]) + 1
-    if (len(breaks) + 1) * _PIECE_BYTES_MIN > sizes.sum():
-        return [gather_records(arena, positions, sizes)]
     bounds = [0, *breaks.tolist(), len(ends)]
     return [arena[positions[low] : ends[high - 1]] for low, high in pairwise(bounds)]
 

@@ -1,11 +1,11 @@
 """Counts the bytes of each ledger in an entry log that is being written."""
 
-from collections.abc import ItemsView, Iterator, Mapping, Sequence
+from collections.abc import ItemsView, Iterator, Mapping
 
 import numpy as np
 from numpy.typing import NDArray
 
-from bkctl.formats.index import LEDGER_KEY_BYTES
+from bkctl.storage.index.keys import Keys
 
 _AT_ONCE = 4096  # batch size; other threads can run between batches
 _NEW_MIN = 256
@@ -23,13 +23,10 @@ class LedgerBytes(Mapping[int, int]):
         self._new_count = 0
         self.total = 0
 
-    def add(self, keys: Sequence[bytes], sizes: NDArray[np.int64]) -> None:
+    def add(self, keys: Keys, sizes: NDArray[np.int64]) -> None:
         """Count records of these sizes. Their entry `keys` must be in ascending order."""
         self.total += int(sizes.sum())
-        if keys and keys[0][:LEDGER_KEY_BYTES] == keys[-1][:LEDGER_KEY_BYTES]:  # a single writer
-            keys, sizes = keys[:1], sizes.sum(keepdims=True)
-        joined = b"".join([b"".join(keys[at : at + _AT_ONCE]) for at in range(0, len(keys), _AT_ONCE)])
-        ledger_ids = np.frombuffer(joined, ">i8")[::2].astype(np.int64)  # without the entry ids
+        ledger_ids = keys.view(">i8")[::2].astype(np.int64)  # without the entry ids
         self._new.append(_summed(ledger_ids, sizes))
         self._new_count += len(self._new[-1][0])
         if self._new_count > max(len(self._known[0]), _NEW_MIN):

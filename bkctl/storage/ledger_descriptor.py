@@ -35,7 +35,6 @@ class Descriptor(LedgerState, Generic[Directory]):
     __slots__ = (
         "directory",
         "explicit_lac",
-        "flushed_entry_id",
         "identity",
         "initial_entry_id",
         "ledger_id",

@@ -27,6 +27,7 @@ from numpy.typing import NDArray
 from bkctl.formats.index import ENTRY_KEY_BYTES, entry_ids_of_keys, ledger_key
 from bkctl.native import loop
 from bkctl.storage.fs import Buffer
+from bkctl.storage.index.keys import KEY, Keys
 
 _SIZE = Struct(">i")
 _SIZE_BYTES = _SIZE.size
@@ -165,13 +166,13 @@ class WriteCache:
         self._normal_capacity = self.capacity
         self.entries_max *= 2
 
-    def sorted_records(self) -> tuple[list[bytes], NDArray[np.int64], NDArray[np.int64]]:
+    def sorted_records(self) -> tuple[Keys, NDArray[np.int64], NDArray[np.int64]]:
         """Return (keys, positions, sizes) of all records, sorted by ledger id and entry id.
 
         A size includes the record's own size field.
         """
         keys, positions, sizes = self.index.sorted_records(self.view)
-        return keys, np.frombuffer(positions, np.int64), np.frombuffer(sizes, np.int64)
+        return np.frombuffer(keys, KEY), np.frombuffer(positions, np.int64), np.frombuffer(sizes, np.int64)
 
 
 def _new_arena(size_bytes: int) -> memoryview:
@@ -200,8 +201,8 @@ class RecordIndex(dict[bytes, int]):
         for key in [key for key in self if first <= key <= last]:
             del self[key]
 
-    def sorted_records(self, arena: memoryview) -> tuple[list[bytes], Buffer, Buffer]:
-        """Implement `WriteCache.sorted_records`, with positions and sizes as buffers of int64.
+    def sorted_records(self, arena: memoryview) -> tuple[bytes, Buffer, Buffer]:
+        """Implement `WriteCache.sorted_records`, with buffers instead of arrays.
 
         The keys are merge-sorted in short steps so that the event loop can run in between. A single sort of
         240,000 keys would block it for 100 ms.
@@ -219,4 +220,4 @@ class RecordIndex(dict[bytes, int]):
         sizes = np.full(len(keys), _SIZE_BYTES, np.int64)
         for at in range(_SIZE_BYTES):  # the size is big-endian and not aligned
             sizes += stored[positions + at].astype(np.int64) << 8 * (_SIZE_BYTES - 1 - at)
-        return keys, positions.data, sizes.data
+        return b"".join(keys), positions.data, sizes.data

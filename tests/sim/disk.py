@@ -24,7 +24,7 @@ from bkctl.formats import entry_log_metadata as log_metadata
 from bkctl.formats import index as fmt
 from bkctl.formats.entry_log_metadata import EntryLogMetadata
 from bkctl.storage.fs import Buffer, SyncFailedError
-from bkctl.storage.index.keys import NOT_INDEXED, entry_keys
+from bkctl.storage.index.keys import NOT_INDEXED, Keys, entry_keys
 
 _SECTOR = 512
 _DISK_BYTES = 1 << 40
@@ -360,9 +360,9 @@ class SimLocationsIndex:
         found = self.get(entry_keys(ledger_ids, entry_ids))
         return np.array([NOT_INDEXED if location is None else location for location in found], np.int64)
 
-    def put(self, keys: Sequence[bytes], locations: Sequence[int], on_batch: object = None) -> None:
-        if keys:
-            rows = dict(zip(keys, map(fmt.pack_location_value, locations), strict=True))
+    def put(self, keys: Keys, locations: Sequence[int], on_batch: object = None) -> None:
+        if len(keys):
+            rows = dict(zip(keys.tolist(), map(fmt.pack_location_value, locations), strict=True))
             self._table.write(lambda values: values.update(rows))
 
     def delete_ledgers(self, ledger_ids: Collection[int], on_batch: object = None) -> None:

@@ -27,6 +27,7 @@ from bkctl.storage.entry_log import SIZE_BYTES_MAX, log_ids
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.fs import Fs, OsFs, write_file
 from bkctl.storage.index import LocationsIndex
+from bkctl.storage.index.keys import KEY
 
 _BATCH_ENTRIES = 1024
 _BATCH_BYTES = 4 << 20
@@ -91,7 +92,7 @@ def _copy(
     ]
     if alive:
         alive.sort(key=lambda entry: entry[:ENTRY_KEY_BYTES])
-        keys = [entry[:ENTRY_KEY_BYTES] for entry in alive]
+        keys = np.array([entry[:ENTRY_KEY_BYTES] for entry in alive], KEY)
         records = b"".join(len(entry).to_bytes(fmt.SIZE_BYTES, "big") + entry for entry in alive)
         sizes = np.array([fmt.SIZE_BYTES + len(entry) for entry in alive], np.int64)
         locations.put(keys, writer.append(memoryview(records), keys, np.cumsum(sizes) - sizes, sizes))

@@ -35,7 +35,7 @@ from bkctl.storage.index.database import (
     sync_database,
     translate_errors,
 )
-from bkctl.storage.index.keys import NOT_INDEXED, RECORD, entry_keys
+from bkctl.storage.index.keys import KEY, NOT_INDEXED, RECORD, Keys, entry_keys
 from bkctl.storage.index.sequence import check_synced
 
 if TYPE_CHECKING:
@@ -52,10 +52,10 @@ _DELETED_MAX = 5_000
 # them. It would move files that overlap nothing to the last level unchanged, and keep their deletions there.
 _OVERLAP_KEY = b"\0"
 _COMPACTION_BYTES_MAX = 320 * _MIB  # RocksDB rewrites only its first two levels in one piece
-_KEYS_PER_PUT = 8192  # packing them holds the GIL for 0.3 ms
+_KEYS_PER_PUT = 16384  # in one request to the index process
 _RUN_ENTRIES_MIN = 16  # fewer entries of a ledger are cheaper to look up by key than by range
 _LOCATION = np.dtype(">i8")  # the layout of formats.index.pack_location_value
-_RECORD = np.dtype([("key", f"V{fmt.ENTRY_KEY_BYTES}"), ("location", _LOCATION)])
+_RECORD = np.dtype([("key", KEY), ("location", _LOCATION)])
 _KEY_OF, _VALUE_OF = itemgetter(0), itemgetter(1)
 
 LEDGERS_NAME = "ledgers"  # directories of the two databases, below `current`
@@ -126,7 +126,7 @@ class LocationsIndex:
 
     def put(
         self,
-        keys: Sequence[bytes],
+        keys: Sequence[bytes] | Keys,
         locations: Sequence[int] | NDArray[np.int64],
         on_batch: OnBatch = _nothing,
     ) -> None:
@@ -135,7 +135,7 @@ class LocationsIndex:
         for first in range(0, len(keys), _KEYS_PER_PUT):
             part = keys[first : first + _KEYS_PER_PUT]
             records = np.empty(len(part), _RECORD)
-            records["key"] = np.frombuffer(b"".join(part), _RECORD["key"])
+            records["key"] = part
             records["location"] = locations[first : first + _KEYS_PER_PUT]
             with translate_errors(self._path):
                 self._database.put_packed(records.tobytes(), fmt.ENTRY_KEY_BYTES, _LOCATION.itemsize)

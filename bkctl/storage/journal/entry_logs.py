@@ -24,7 +24,7 @@ import errno
 import logging
 import os
 from array import array
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -37,6 +37,8 @@ from bkctl.formats import journal as journal_format
 from bkctl.formats.small_files import LogMark
 from bkctl.storage.entry_log import seal
 from bkctl.storage.fs import Fs
+from bkctl.storage.index.keys import Keys
+from bkctl.storage.journal.placements import journal_offsets, journal_ranges
 from bkctl.storage.journal.writer import PlacementCallback
 from bkctl.storage.ledger_bytes import LedgerBytes
 from bkctl.storage.page_cache import PageCacheWindow, drop_from_page_cache
@@ -117,7 +119,7 @@ class JournalLogs:
     def locations(
         self,
         placements: "array[int]",
-        keys: Sequence[bytes],
+        keys: Keys,
         positions: NDArray[np.int64],
         sizes: NDArray[np.int64],
     ) -> NDArray[np.int64] | None:
@@ -125,61 +127,47 @@ class JournalLogs:
 
         `placements` comes from the write cache, and the other arguments are as for `EntryLogWriter.append`.
         Raises OSError, after which nothing may be treated as durable.
-
-        Example: the cache holds the records a, b and c of 100 bytes each, at 0, 100 and 200. The journal
-        wrote a and b in one group commit at 5,000, and c at 6,000, after a non-entry record. The placements
-        are therefore (0, 200, journal, 5000) and (200, 300, journal, 6000). `run` holds the placement of each
-        record (0, 0, 1), and `found` its journal offset (5,000, 5,100, 6,000). These are two pieces, because
-        c does not directly follow b.
         """
-        if not placements:
-            return None
-        starts, ends, journal_ids, offsets = np.frombuffer(bytes(placements), np.int64).reshape(-1, 4).T
-        for journal_id, end in zip(journal_ids.tolist(), (offsets + ends - starts).tolist(), strict=True):
+        placements = placements[:]  # a journal that has waited for space may still extend the original
+        ranges = [*journal_ranges(placements)]
+        for journal_id, _, end in ranges:
             self._ends[journal_id] = end
-        if not keys or not self._piece_bytes_min:
+        if not (ranges and len(keys) and self._piece_bytes_min):
             return None
-        run = np.searchsorted(starts, positions, side="right") - 1
-        found = offsets[run] + positions - starts[run]
-        if run.min() < 0 or (positions + sizes > ends[run]).any() or (found + sizes).max() > fmt.LOG_ID_MAX:
+        found = journal_offsets(placements, positions, sizes, int(sizes.sum()) // self._piece_bytes_min)
+        if found is None:
             return None
-        pieces = 1 + np.count_nonzero(found[1:] != (found + sizes)[:-1])
-        if sizes.sum() < pieces * self._piece_bytes_min:
-            return None
-        return self._leave(journal_ids[run], found, keys, sizes)
+        journal_ids, offsets = np.frombuffer(found, np.int64).reshape(2, -1)
+        return self._leave(ranges, journal_ids, offsets, keys, sizes)
 
     def drop_copied_pages(self, placements: "array[int]") -> None:
         """Evict copied journal records from the page cache, since reads now use the entry log."""
-        parts: dict[int, tuple[int, int]] = {}  # journal id -> start and end offsets
-        for start, end, journal_id, offset in zip(*[iter(placements)] * 4, strict=True):
-            first, last = parts.get(journal_id, (offset, 0))
-            parts[journal_id] = min(first, offset), max(last, offset + end - start)
-        for journal_id, (first, last) in parts.items():
+        for journal_id, first, last in journal_ranges(placements):
             drop_from_page_cache(
                 self._fs, self._journal_directory / journal_format.file_name(journal_id), first, last
             )
 
     def _leave(
         self,
+        ranges: list[tuple[int, int, int]],
         journal_ids: NDArray[np.int64],
         offsets: NDArray[np.int64],
-        keys: Sequence[bytes],
+        keys: Keys,
         sizes: NDArray[np.int64],
     ) -> NDArray[np.int64] | None:
         """Link the journal files of these entries as entry logs, sync them, and count the entries' bytes."""
         locations = offsets + fmt.SIZE_BYTES
-        counts: list[tuple[LedgerBytes, Sequence[bytes], NDArray[np.int64]]] = []
-        changes = journal_ids[1:][journal_ids[1:] != journal_ids[:-1]]  # np.unique is several times slower
-        for journal_id in sorted({int(journal_ids[0]), *changes.tolist()}):
+        counts: list[tuple[LedgerBytes, Keys, NDArray[np.int64]]] = []
+        for journal_id, first, end in ranges:
+            chosen = journal_ids == journal_id if len(ranges) > 1 else slice(None)
+            if not len(held := keys[chosen]):
+                continue
             journal_log = self._linked(journal_id)
             if journal_log is None:
                 return None
             self._fs.fdatasync(journal_log.fd)
-            chosen = np.flatnonzero(journal_ids == journal_id)
-            first, end = offsets[chosen].min(), (offsets[chosen] + sizes[chosen]).max()
-            self._kept_pages.keep(journal_log.log_id, int(first), int(end))
+            self._kept_pages.keep(journal_log.log_id, first, end)
             locations[chosen] += fmt.pack_location(journal_log.log_id, 0)
-            held = keys if len(chosen) == len(keys) else [keys[i] for i in chosen.tolist()]
             counts.append((journal_log.ledger_bytes, held, sizes[chosen]))
         for ledger_bytes, held, held_sizes in counts:
             ledger_bytes.add(held, held_sizes)

@@ -456,7 +456,7 @@ def test_a_write_cache_forgets_all_of_a_ledger_and_nothing_of_its_neighbours() -
     for pair in ids:
         assert cache.put(*pair, entry_key(*pair) + bytes(16))
     cache.discard_ledger(255)
-    assert cache.sorted_records()[0] == [entry_key(*pair) for pair in ids if pair[0] != 255]
+    assert cache.sorted_records()[0].tolist() == [entry_key(*pair) for pair in ids if pair[0] != 255]
 
 
 def test_records_are_sorted_by_ledger_and_entry_across_all_steps_of_the_sort(
@@ -469,8 +469,8 @@ def test_records_are_sorted_by_ledger_and_entry_across_all_steps_of_the_sort(
     for ledger_id, entry_id in ids:
         assert cache.put(ledger_id, entry_id, entry_of(ledger_id, entry_id, bytes(entry_id % 9)))
     keys, positions, sizes = cache.sorted_records()
-    assert keys == [entry_key(*pair) for pair in sorted(ids)]
-    assert [cache.entry_at(position)[:16] for position in positions] == keys
+    assert keys.tolist() == [entry_key(*pair) for pair in sorted(ids)]
+    assert [cache.entry_at(position)[:16] for position in positions] == keys.tolist()
     assert sizes.tolist() == [4 + len(entry_of(0, 0, bytes(entry_id % 9))) for _, entry_id in sorted(ids)]
 
 

@@ -15,6 +15,7 @@ from bkctl.formats.index import entry_key
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, log_ids
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.fs import OsFs
+from bkctl.storage.index.keys import KEY
 from tests.unit.storage.watched_cache import WatchedCache
 
 Record = tuple[int, int, bytes]  # ledger id, entry id, payload
@@ -28,7 +29,7 @@ def append(writer: EntryLogWriter, records: Sequence[Record]) -> list[int]:
         positions.insert(0, len(arena))
         arena += len(entry).to_bytes(4, "big") + entry
     sizes = [4 + len(entry) for entry in entries]
-    keys = [entry[:16] for entry in entries]
+    keys = np.array([entry[:16] for entry in entries], KEY)
     return writer.append(memoryview(arena), keys, np.array(positions, np.int64), np.array(sizes)).tolist()
 
 
@@ -319,7 +320,9 @@ def test_records_are_written_in_the_order_of_their_keys(
     order[-50:] = sorted(order[-50:])  # some are neighbours
     keys = [bytes(8) + n.to_bytes(8) for n in range(len(sizes))]
     log = EntryLogWriter(tmp_path, OsFs(), log_bytes_max=1 << 30)
-    locations = log.append(memoryview(b"".join(parts)), keys, starts[order], np.array(sizes)[order])
+    locations = log.append(
+        memoryview(b"".join(parts)), np.array(keys, KEY), starts[order], np.array(sizes)[order]
+    )
     log.close()
     written = (tmp_path / "0.log").read_bytes()[1024:]
     assert written == b"".join(parts[n] for n in order)

@@ -9,6 +9,7 @@ from bkctl.formats.index import entry_key
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.flush_throttle import STEP_BYTES_MAX, FlushThrottle
 from bkctl.storage.fs import OsFs
+from bkctl.storage.index.keys import KEY
 from bkctl.storage.write_cache import WriteCache
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -80,7 +81,7 @@ def test_the_log_is_synced_after_each_step_whatever_the_entry_size(tmp_path: Pat
     arena = b"".join((record_bytes - 4).to_bytes(4) + key.ljust(record_bytes - 4) for key in keys)
     writer = EntryLogWriter(tmp_path, SyncedSizes(), log_bytes_max=1 << 30)
     positions, sizes = np.arange(count) * record_bytes, np.full(count, record_bytes)
-    writer.append(memoryview(arena), keys, positions, sizes, next_step_bytes)
+    writer.append(memoryview(arena), np.array(keys, KEY), positions, sizes, next_step_bytes)
     writer.close()
     assert (tmp_path / "0.log").read_bytes()[1024:] == arena
     assert set(np.diff(synced)) == {max(256 * KIB, record_bytes)}

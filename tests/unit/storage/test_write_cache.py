@@ -27,8 +27,9 @@ def test_the_index_agrees_with_a_dict_through_growth_replacements_and_deletions(
             assert sorted(index.entry_ids(ids[0])) == sorted(each[1] for each in model if each[0] == ids[0])
             index.discard_ledger(ids[0])
             model = {each: at for each, at in model.items() if each[0] != ids[0]}
-    keys, positions, _sizes = index.sorted_records(memoryview(bytes(6003)))
-    assert keys == [entry_key(*ids) for ids in sorted(model)]
+    packed, positions, _sizes = index.sorted_records(memoryview(bytes(6003)))
+    keys = [entry_key(*ids) for ids in sorted(model)]
+    assert packed == b"".join(keys)
     expected = [model[ids] for ids in sorted(model)]
     assert np.frombuffer(positions, np.int64).tolist() == [*map(index.get, keys)] == expected
     assert index.get(b"short") is None

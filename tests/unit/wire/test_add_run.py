@@ -74,7 +74,9 @@ def parts_of(ledgers: dict[int, Ledger]) -> tuple[dict[int, Ledger], ...]:
 
 def as_dict(index: Any, arena: bytearray) -> dict[bytes, int]:
     """Return the content of a `RecordIndex`, in the order of the arena."""
-    return {key: index.get(key) for key in sorted(index.sorted_records(memoryview(arena))[0], key=index.get)}
+    keys = [key for (key,) in struct.iter_unpack("16s", index.sorted_records(memoryview(arena))[0])]
+    assert keys == sorted(set(keys))
+    return {key: index.get(key) for key in sorted(keys, key=index.get)}
 
 
 def take(
@@ -393,6 +395,26 @@ def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
         assert found[0] == found[1], (seed, number)
 
 
+@pytest.mark.parametrize("header", [HEADER, RECOVERY], ids=["striped", "repeated"])
+@pytest.mark.parametrize("count", [3, 255, 256, 700])
+def test_a_run_of_many_interleaved_ledgers_agrees_with_a_model(loops: Any, count: int, header: int) -> None:
+    draw, data = random.Random(count), bytearray(frame(7, 0, -1, b"", header=header))
+    others = [Ledger(ledger_id) for ledger_id in draw.sample(range(8, 1 << 40), count)]
+    last, lacs, index, record_bytes = {7: 0}, {7: -1}, {struct.pack(">qq", 7, 0): 0}, len(record(bytes(data)))
+    for number in range(1, 3000):
+        ledger_id, lac = draw.choice(others).ledger_id, draw.randrange(-1, 999)
+        entry_id = draw.randrange(9) if header == RECOVERY else last.get(ledger_id, -1) + draw.randrange(1, 8)
+        data += frame(ledger_id, entry_id, lac, b"", header=header)
+        index[struct.pack(">qq", ledger_id, entry_id)] = number * record_bytes
+        last[ledger_id] = max(last.get(ledger_id, -1), entry_id)
+        lacs[ledger_id] = max(lacs.get(ledger_id, -1), lac)
+    wrong_key = frame(ledger_id, 1 << 20, 1 << 20, b"", key=KEY[:-1] + b"x", header=header)
+    run = take(loops, bytes(data) + wrong_key, *others, arena_bytes=1 << 18)
+    assert (run.end, run.index, run.last_entry) == (len(data), index, last)
+    assert {ledger.ledger_id: ledger.max_lac for ledger in run.raised} == lacs
+    assert {ledger.ledger_id: ledger.highest_entry_id for ledger in run.raised} == last
+
+
 def test_a_run_finds_its_ledgers_in_every_part_of_their_dict(loops: Any) -> None:
     others = [65, 66, 67_385, 67_386, 10**6, (1 << 63) - 1]
     data = b"".join(frame(ledger_id, 0, -1, b"x") for ledger_id in (7, *others))
@@ -400,7 +422,7 @@ def test_a_run_finds_its_ledgers_in_every_part_of_their_dict(loops: Any) -> None
     assert (run.end, sorted(run.last_entry)) == (len(data), [7, *others])
 
 
-@pytest.mark.parametrize(("count", "size"), [(3, 9000), (20, 64 << 10), (200, 9000)])
+@pytest.mark.parametrize(("count", "size"), [(3, 9000), (20, 64 << 10), (200, 9000), (1500, 1024)])
 def test_large_entries_among_small_ones_become_the_same_records(loops: Any, count: int, size: int) -> None:
     """The compiled loop copies a limited number of large entries last, without the GIL."""
     frames = [frame(7, n, n - 1, random.Random(n).randbytes(size if n % 5 else 10)) for n in range(count)]

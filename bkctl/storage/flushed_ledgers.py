@@ -1,0 +1,41 @@
+"""Updates the ledgers of a flush, of which there may be as many as entries."""
+
+import struct
+from itertools import groupby
+from operator import itemgetter
+from typing import TypeVar
+
+from bkctl.native import loop
+from bkctl.native.extension import NEIGHBOURS
+from bkctl.native.ledger_state import LedgerState
+from bkctl.storage.index.keys import Keys
+
+_L = TypeVar("_L", bound=LedgerState)
+
+
+@loop
+def note_flushed(
+    keys: Keys, ledgers: tuple[dict[int, _L], ...], deleted: set[int], has_superseded: bool, /
+) -> list[_L]:
+    """Raise each ledger's `flushed_entry_id`, and return the ledgers whose id may have been reused.
+
+    Entries may be those of a new ledger with the same id if they came without a check of the metadata, or if
+    the entry ids have started again.
+
+    Args:
+        keys: The flushed entries, ascending.
+        ledgers: The shards of the directory's ledger dictionary.
+        deleted: The ledgers that were deleted since these entries were added, and are therefore skipped.
+        has_superseded: Whether the write cache had other records than those of `keys`.
+    """
+    doubtful = []
+    for ledger_id, ids in groupby(struct.iter_unpack(">qq", keys.tobytes()), itemgetter(0)):
+        ledger = ledgers[ledger_id // NEIGHBOURS % len(ledgers)].get(ledger_id)
+        if ledger is None or ledger_id in deleted:
+            continue
+        before, entry_ids = ledger.flushed_entry_id, [entry_id for _, entry_id in ids]
+        ledger.flushed_entry_id = max(before, *entry_ids)
+        restarted = has_superseded if before < 0 else before in entry_ids or ledger.flushed_entry_id == before
+        if restarted or not ledger.writer_checked:
+            doubtful.append(ledger)
+    return doubtful
