@@ -210,20 +210,20 @@ static PyObject *add(PyObject *self, PyObject *arguments)
 
 static PyObject *add_locations(PyObject *self, PyObject *arguments)
 {
-    PyObject *keys;
+    const unsigned char *keys;
+    Py_ssize_t keys_bytes;
     Py_buffer locations;
     int64_t location;
-    Ids ids;
-    if (!PyArg_ParseTuple(arguments, "O!y*:add_locations", &PyList_Type, &keys, &locations))
+    if (!PyArg_ParseTuple(arguments, "y#y*:add_locations", &keys, &keys_bytes, &locations))
         return NULL;
-    size_t count = (size_t)PyList_Size(keys);
-    if ((size_t)locations.len != count * sizeof location) {
+    size_t count = (size_t)keys_bytes / IDS_BYTES;
+    if (keys_bytes % IDS_BYTES || (size_t)locations.len != count * sizeof location) {
         PyErr_SetString(PyExc_ValueError, "add_locations: each key needs one location");
         count = 0;
     }
-    for (size_t n = 0; n < count && decode_key(PyList_GetItem(keys, (Py_ssize_t)n), &ids) == 0; n++) {
+    for (size_t n = 0; n < count; n++) {
         memcpy(&location, (char *)locations.buf + n * sizeof location, sizeof location);
-        cache_location((ReadCache *)self, ids, location);
+        cache_location((ReadCache *)self, read_ids(keys + n * IDS_BYTES), location);
     }
     PyBuffer_Release(&locations);
     return none_unless_error();
@@ -278,13 +278,17 @@ static void discard_ledgers(ReadCache *cache, PyObject *ledger_ids)
 static PyObject *discard(PyObject *self, PyObject *arguments)
 {
     ReadCache *cache = (ReadCache *)self;
-    PyObject *keys, *ledger_ids;
-    Ids ids;
-    if (!PyArg_ParseTuple(arguments, "OO:discard", &keys, &ledger_ids) || !(keys = PySequence_Tuple(keys)))
+    const unsigned char *keys;
+    Py_ssize_t keys_bytes;
+    PyObject *ledger_ids;
+    if (!PyArg_ParseTuple(arguments, "y#O:discard", &keys, &keys_bytes, &ledger_ids))
         return NULL;
+    if (keys_bytes % IDS_BYTES)
+        return PyErr_Format(PyExc_ValueError, "ReadCache: an entry key has 16 bytes");
     if ((ledger_ids = PyFrozenSet_New(ledger_ids))) {
         cache->epoch++;
-        for (Py_ssize_t n = 0; n < PyTuple_Size(keys) && decode_key(PyTuple_GetItem(keys, n), &ids) == 0; n++) {
+        for (Py_ssize_t at = 0; at < keys_bytes; at += IDS_BYTES) {
+            Ids ids = read_ids(keys + at);
             uint64_t *slot = find_slot(cache, ids);
             Chunk *chunk = find_chunk(cache, ids, 0);
             if (slot)
@@ -292,11 +296,10 @@ static PyObject *discard(PyObject *self, PyObject *arguments)
             if (chunk)
                 chunk->positions[ids.entry_id % CHUNK_ENTRIES] = 0;
         }
-        if (!PyErr_Occurred() && PySet_Size(ledger_ids))
+        if (PySet_Size(ledger_ids))
             discard_ledgers(cache, ledger_ids);
         Py_DECREF(ledger_ids);
     }
-    Py_DECREF(keys);
     return none_unless_error();
 }
 

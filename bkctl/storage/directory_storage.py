@@ -543,9 +543,9 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             for watcher in self._watchers.copy():
                 watcher.add(deleted)
                 watcher.add(frozen.cache.last_entry)
-        listed = keys.tolist()
-        self.read_cache.discard(listed, deleted)
-        self.read_cache.add_locations(listed, locations)
+        packed = keys.tobytes()
+        self.read_cache.discard(packed, deleted)
+        self.read_cache.add_locations(packed, locations)
         if len(keys) or deleted:
             self._locations.sync()
             progress()
@@ -669,7 +669,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         try:
             self._locations.put(keys, locations[is_moved])
         finally:  # a failed write may have moved some
-            self.read_cache.discard(keys.tolist(), ())
+            self.read_cache.discard(keys.tobytes(), ())
             self._locations.has_garbage = True
 
     def sync_locations(self) -> None:

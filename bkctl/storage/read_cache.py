@@ -16,13 +16,14 @@ Source: upstream ReadCache.
 """
 
 import threading
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 
 import numpy as np
 from numpy.typing import NDArray
 
 from bkctl.formats.index import ENTRY_KEY_BYTES, LEDGER_KEY_BYTES, ledger_key
 from bkctl.native import loop
+from bkctl.storage.index.keys import KEY
 
 # The cache holds at most one entry per this many bytes. Each entry has 140 bytes of overhead, and resizing,
 # dropping or searching a dict of 250,000 entries blocks the event loop for 10 ms.
@@ -80,20 +81,21 @@ class ReadCache:
         self._young.update(entries)
         self._young_bytes += size_bytes
 
-    def add_locations(self, keys: list[bytes], locations: NDArray[np.int64]) -> None:
+    def add_locations(self, keys: bytes, locations: NDArray[np.int64]) -> None:
         """Offer locations that the storage thread has just written to the index, after their `discard`."""
 
     def consecutive_locations(self, ledger_id: int, first_entry_id: int, count_max: int) -> list[int]:
         """Return the locations of the entries from `first_entry_id` up to the first that is not cached."""
         return []
 
-    def discard(self, keys: Iterable[bytes], ledger_ids: Collection[int]) -> None:
-        """Evict the entries and locations of these keys and ledgers, because the index has changed."""
+    def discard(self, keys: bytes, ledger_ids: Collection[int]) -> None:
+        """Evict the entries and locations of concatenated keys and of ledgers, whose index has changed."""
+        listed = np.frombuffer(keys, KEY).tolist()
         prefixes = {ledger_key(ledger_id) for ledger_id in ledger_ids}
         with self._lock:
             self.epoch += 1
             for generation in (self._young, self._old):
-                stale = generation.keys() & keys
+                stale = generation.keys() & listed
                 if prefixes:
                     stale.update(key for key in generation if key[:LEDGER_KEY_BYTES] in prefixes)
                 for key in stale:

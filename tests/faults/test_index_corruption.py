@@ -185,7 +185,7 @@ async def test_a_wrong_location_is_a_read_error(tmp_path: Path) -> None:
             ledger_id, entry_id = int.from_bytes(key[:8]), int.from_bytes(key[8:])
             for place in {*wrong, *places} - {location}:
                 directory._locations.put([key], [place])
-                directory.read_cache.discard([key], [])
+                directory.read_cache.discard(key, [])
                 assert (await wire.ask(read(ledger_id, entry_id))).rc == ResultCode.EIO.rc, hex(place)
             assert location is not None
             directory._locations.put([key], [location])

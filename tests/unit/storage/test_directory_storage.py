@@ -168,7 +168,7 @@ def test_an_entry_added_again_replaces_the_one_on_disk_and_in_the_read_cache(
     add(directory, 1, 3, b"new")
     flush(directory)
     assert read(directory, 1, 3) == entry_of(1, 3, b"new")
-    directory.read_cache.discard((), [1])
+    directory.read_cache.discard(b"", [1])
     assert [read(directory, 1, e) for e in range(6)] == [
         entry_of(1, e, b"new" if e == 3 else b"old") for e in range(6)
     ]

@@ -40,15 +40,15 @@ def test_random_operations_leave_nothing_stale(loops, size_bytes):
         for entry_id, location in enumerate(cache.consecutive_locations(*ids, 5), ids[1]):
             assert location == locations[ids[0], entry_id]
         if chance.random() < 0.01:
-            cache.discard((), [ids[0]])
+            cache.discard(b"", [ids[0]])
             entries = {each: entry for each, entry in entries.items() if each[0] != ids[0]}
             locations = {each: locations[each] for each in entries}
         else:
-            cache.discard([key], ())
+            cache.discard(key, ())
             entries[ids] = key + chance.randbytes(chance.choice([0, 5, 300]))
             locations[ids] = (chance.random() < 0.1) << 32 | chance.randrange(1, 1 << 31)
             if chance.random() < 0.7:
                 cache.add([entries[ids]], cache.epoch)
-                cache.add_locations([key], np.array([locations[ids]], np.int64))
+                cache.add_locations(key, np.array([locations[ids]], np.int64))
         cache.add([key + b"stale"], epoch)
     assert bool(cache.hits) == bool(size_bytes)

@@ -136,7 +136,7 @@ def test_the_lookup_is_repeated_once_if_a_compaction_has_deleted_the_log(
 ) -> None:
     entries = [add(directory, 1, n) for n in range(3)]
     flush(directory)
-    directory.read_cache.discard((), [1])
+    directory.read_cache.discard(b"", [1])
     get = directory._locations.get
     asked = []
 

@@ -138,7 +138,7 @@ async def test_reads_from_disk_are_misses_of_the_caches(tmp_path: Path) -> None:
         assert (stats.write_cache.hits_total, stats.write_cache.misses_total) == (1, misses + 1)
         assert (stats.read_cache.hits_total, stats.read_cache.misses_total) == (1, misses)
         assert stats.checkpoint.count == 1
-        server.storage.directories[0].read_cache.discard((), [7])
+        server.storage.directories[0].read_cache.discard(b"", [7])
         await wire.ask(read(7, 0))
         stats = await client.stats()
         assert (stats.write_cache.hits_total, stats.write_cache.misses_total) == (1, misses + 2)

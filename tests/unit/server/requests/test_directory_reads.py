@@ -59,7 +59,7 @@ async def test_the_event_loop_reads_neither_a_file_nor_the_index(tmp_path, monke
         (directory,) = server.storage.directories
         watch(monkeypatch, directory, lambda: threads.add(threading.current_thread()))
         for _ in range(2):  # the first round opens the log, and imports modules
-            directory.read_cache.discard((), [7])
+            directory.read_cache.discard(b"", [7])
             first, before = file_reads(), file_reads()
             for request in (read(7, 0), read(7, 0), batch(7, 2), batch(7, 2), fence(7, 5), read(7, -1)):
                 assert (await wire.ask(request)).rc == 0

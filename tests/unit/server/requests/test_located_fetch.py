@@ -72,7 +72,7 @@ def test_a_located_fetch_gives_the_same_result_as_a_whole_fetch(disk):
 
 def test_the_index_and_closed_logs_are_left_to_a_whole_fetch(disk):
     assert disk.directory.prepare_fetch(missed(disk, read(1, 2), read(1, 199)), MIB) is None
-    disk.directory.read_cache.discard([entry_key(1, 3)], ())
+    disk.directory.read_cache.discard(entry_key(1, 3), ())
     assert disk.directory.prepare_fetch(missed(disk, read(1, 2), read(1, 3)), MIB) is None
 
 

@@ -171,7 +171,7 @@ class History:
         """Stop a fetch before or after one of its steps while the ledger changes."""
         directory, reached, resumed = self.server.storage.directory_for(ledger_id), [], threading.Event()
         if self.chance.random() < 0.7:
-            directory.read_cache.discard((), [ledger_id])
+            directory.read_cache.discard(b"", [ledger_id])
         steps = [(directory, "fetch"), (directory._locations, "get"), (directory._reader, "read_spans")]
         steps.append((directory._locations, "packed_records"))
         (owner, name), before = self.chance.choice(steps), self.chance.random() < 0.5
@@ -219,7 +219,7 @@ class History:
         stored = [ids for ids in self.stored if ids[0] == ledger_id] or [(ledger_id, 0)]
         wire, ids = self.wires[0], self.chance.choice(stored)
         frames = [v2.BatchReadRequest(0, *ids, 0, 1, MIB).encode(), read(*ids).encode()]
-        directory.read_cache.discard((), [ledger_id])
+        directory.read_cache.discard(b"", [ledger_id])
         await exchange(wire, frames[:1])  # opens the log, and caches the location but not the entry
         with patch.object(reads, name, hold):
             reading = asyncio.create_task(exchange(wire, frames))
@@ -277,7 +277,7 @@ async def test_stored_entries_never_need_the_general_path(tmp_path, monkeypatch,
         for source in ("write cache", "disk", "read cache"):
             for kind in kinds:
                 for directory in server.storage.directories if source == "disk" else ():
-                    directory.read_cache.discard((), [7, 8])
+                    directory.read_cache.discard(b"", [7, 8])
                 assert dict(each for body in await exchange(*kind) for each in entries_in(body)) == stored
             await server.checkpointer.checkpoint()
         hits = [(each.write_cache_hits, each.read_cache.hits) for each in server.storage.directories]
@@ -295,7 +295,7 @@ async def test_a_striped_batch_has_the_entries_of_its_pattern_within_the_limits(
         await exchange(wire, [add(7, n, b"payload").encode() for n in range(80)])
         for _source in ("write cache", "disk"):
             for pattern in PATTERNS:
-                server.storage.directory_for(7).read_cache.discard((), [7])
+                server.storage.directory_for(7).read_cache.discard(b"", [7])
                 selected = [3 + n for n in range(70) if pattern.mask >> n % pattern.period & 1]
                 for bytes_max, count in (MIB, 10), (36 + 5 * record_bytes - 1, 4), (0, 1):
                     (body,) = await exchange(wire, [striped_read(7, 3, pattern, 10, bytes_max).encode()])
@@ -370,7 +370,7 @@ def test_single_reads_of_a_stripe_cause_no_lookup_of_other_entries(disk, monkeyp
 def test_a_sequential_reader_of_cold_entries_needs_one_scan_and_no_lookup(disk, monkeypatch, stride):
     disk.add(1, *range(240))
     disk.flush()
-    disk.directory.read_cache.discard((), [1])
+    disk.directory.read_cache.discard(b"", [1])
     disk.directory._read_ahead.count = 0
     monkeypatch.setattr(disk.directory._locations, "get", None)
     for first in range(0, 240, 120):
@@ -386,7 +386,7 @@ def test_a_faulty_scan_hides_no_entry_and_caches_no_stale_location(disk, monkeyp
     disk.add(1, *range(50))
     disk.flush()
     directory, scan = disk.directory, disk.directory._locations.packed_records
-    directory.read_cache.discard((), [1])
+    directory.read_cache.discard(b"", [1])
 
     def faulty_scan(*arguments):
         packed = scan(*arguments)
@@ -461,7 +461,7 @@ def test_corrupt_frames_and_logs_never_yield_another_entry(disk, monkeypatch):
         disk.directory._reader, "read_spans", lambda spans: [*map(corrupt, read_spans(spans))]
     )
     for number in range(3000):
-        disk.directory.read_cache.discard((), [1] * (number % 20 == 0))
+        disk.directory.read_cache.discard(b"", [1] * (number % 20 == 0))
         ids = 1, chance.randrange(210)
         batch = v2.BatchReadRequest(0, *ids, 0, chance.choice([2, 8, 1024]), 10_000)
         frame = [v3.encode(v3_read(1, *ids)), read(*ids).encode(), batch.encode()][number % 3]
