@@ -119,7 +119,7 @@ def stages(home: Path) -> Iterator[tuple[str, float]]:
     frames = b"".join(digester.pack_adds(7, 0, -1, 0, [PAYLOAD] * RUN)[0])
     yield (
         "client: headers, digests and frames of an add, joined",
-        _alone(lambda: b"".join(digester.pack_adds(7, 0, -1, 0, [PAYLOAD] * RUN)[0]), RUN),
+        _alone(lambda: digester.pack_block(7, 0, -1, 0, [PAYLOAD] * RUN), RUN),
     )
     yield "bookie: frames cut, checked, copied to the write cache, answers made", _cut(frames)
     answers = b"".join(AddResponse(0, 7, n).encode() for n in range(RUN))

@@ -66,9 +66,9 @@ async def _connect(self: BookieConnection[Any]) -> None:
     self.flush()
 
 
-async def measure(ledgers: int, outstanding: int, adds: int) -> list[float]:
+async def measure(ledgers: int, outstanding: int, adds: int, write_quorum: int) -> list[float]:
     """Return the µs per add of each round, after one warm-up round."""
-    metadata = LedgerMetadata(3, 3, 2, (Segment(EntryId(0), _ENSEMBLE),))
+    metadata = LedgerMetadata(3, write_quorum, 2, (Segment(EntryId(0), _ENSEMBLE),))
     store = await MetadataStore.open("memory://", create=True, tree=MemoryTree(MemoryStore()))
     client = BookKeeper.over(store, ClientSettings())
     digester = Digester(DigestType.CRC32C, b"")
@@ -97,12 +97,13 @@ def main() -> None:
     parser.add_argument("--ledgers", type=int, nargs="+", default=[1, 10, 100, 1000, 10_000])
     parser.add_argument("--outstanding", type=int, default=1000)
     parser.add_argument("--adds", type=int, default=20_000)
+    parser.add_argument("--write-quorum", type=int, choices=[2, 3], default=3, help="2 stripes the ledgers")
     options = parser.parse_args()
     gc.set_threshold(50_000)  # as in `bkctl bench write`
     BookieConnection._connect = _connect  # type: ignore[method-assign]
     print("| ledgers | lowest | median |\n| ---: | ---: | ---: |")
     for ledgers in options.ledgers:
-        found = sorted(uvloop.run(measure(ledgers, options.outstanding, options.adds)))
+        found = sorted(uvloop.run(measure(ledgers, options.outstanding, options.adds, options.write_quorum)))
         print(f"| {ledgers:,} | {found[0]:.1f} | {found[len(found) // 2]:.1f} |", flush=True)
 
 

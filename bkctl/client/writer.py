@@ -65,6 +65,7 @@ from bkctl.quorum.actions import (
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS, Payload, WriterState
 from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.pending import entries_in
+from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
 
@@ -304,8 +305,8 @@ class LedgerWriter:
         if not appends.payloads:
             return
         self._monitor.begin()
-        if appends.route is None:
-            appends.route = self._route()
+        if appends.routes is None:
+            appends.routes = self._routes()
         if self._batcher.add(appends):
             return
         queue, size_bytes = appends.payloads.copy(), appends.payload_bytes
@@ -325,15 +326,16 @@ class LedgerWriter:
         for channel in self._channels.values():
             channel.flush()
 
-    def _route(self) -> Route | None:
-        """Return the channels of the ensemble, or None if one is unavailable, which `_send` then reports."""
-        ensemble = self._pending.ensemble
+    def _routes(self) -> tuple[Route, ...] | None:
+        """Return the route of each stripe, or None if a channel is unavailable, which `_send` reports."""
+        ensemble, count = self._pending.ensemble, RoundRobinSchedule.of(self.metadata).stripe_count
+        groups = [ensemble[stripe::count] for stripe in range(count)]
         try:
-            return Route(frozenset(ensemble), tuple(self._channels[bookie_id] for bookie_id in ensemble))
+            return tuple(Route(frozenset(group), tuple(self._channels[b] for b in group)) for group in groups)
         except BookKeeperError:
             return None
 
-    def _add(self, payloads: Sequence[Payload], entry_id: EntryId | None = None) -> list[Action]:
+    def _add(self, payloads: Sequence[bytes], entry_id: EntryId | None = None) -> list[Action]:
         _first, actions = self._adds.add(payloads, entry_id)
         return actions
 
@@ -435,7 +437,7 @@ class LedgerWriter:
                 case Failed():
                     self._fail_outcomes(action.error)
                 case EnsembleChanged():
-                    self._appends.route = None
+                    self._appends.routes = None
                     first, ensemble = action.first_entry_id, action.ensemble
                     log.info("ledger %d: ensemble from entry %d: %s", self.ledger_id, first, ensemble)
                     self._monitor.timeouts.resent_to(action.resent_to, self._loop.time())

@@ -10,14 +10,13 @@
 
 A LAC packet (explicit LAC) consists of the ledger id, the LAC, and the digest of these 16 bytes.
 
-`pack_adds` is the client's hottest function, so all its per-entry work runs inside C iterators.
+`pack_block` is the client's hottest function, so it is a compiled loop for CRC digests.
 
 Source: upstream DigestManager.
 """
 
 import hashlib
 import hmac
-import struct
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -146,29 +145,37 @@ class Digester:
         """
         sizes = list(map(len, payloads))
         headers, length = self._headers(ledger_id, first_entry_id, lac, length, sizes)
-        size_max = self.payload_bytes_max(frame_bytes_max)
-        prefix_of = {}
-        for size in set(sizes):
-            if size > size_max:
-                raise IncorrectParameterError(f"entry of {size} bytes: at most {size_max} fit a frame")
-            prefix_of[size] = self._add_prefix(size, flags)
+        self._check_sizes(sizes, frame_bytes_max)
+        prefix_of = {size: self._add_prefix(size, flags) for size in set(sizes)}
         digests = self._digests(headers, payloads)
         quads = zip(map(prefix_of.__getitem__, sizes), headers, digests, payloads, strict=True)
         return list(chain.from_iterable(quads)), length
 
-    def pack_few(
-        self, ledger_id: int, first_entry_id: int, lac: int, length: int, payloads: list[bytes]
+    def pack_block(
+        self,
+        ledger_id: int,
+        first_entry_id: int,
+        lac: int,
+        length: int,
+        payloads: Sequence[bytes],
+        *,
+        frame_bytes_max: int = FRAME_BYTES_MAX,
     ) -> tuple[bytes, int]:
-        """Return the joined add frames of a few payloads, for which this is faster than `pack_adds`.
+        """Return the joined frames of normal adds, and the ledger's new length; see `pack_adds`."""
+        if self.packing is None:
+            parts, length = self.pack_adds(
+                ledger_id, first_entry_id, lac, length, payloads, frame_bytes_max=frame_bytes_max
+            )
+            return b"".join(parts), length
+        sizes = list(map(len, payloads))
+        _check_headers(ledger_id, first_entry_id, lac, length, sizes)
+        self._check_sizes(sizes, frame_bytes_max)
+        return pack_checked(*self.packing, ledger_id, first_entry_id, lac, length, list(payloads))
 
-        The caller must have checked that the ids and the length are valid, and that each payload fits into a
-        frame.
-        """
-        if self._crc is not None:
-            crc, size = self._crc, self.digest_bytes
-            return pack_checked(crc, size, self._prefix, ledger_id, first_entry_id, lac, length, payloads)
-        parts, length = self.pack_adds(ledger_id, first_entry_id, lac, length, payloads)
-        return b"".join(parts), length
+    def _check_sizes(self, sizes: list[int], frame_bytes_max: int) -> None:
+        size_max = self.payload_bytes_max(frame_bytes_max)
+        if sizes and (size := max(sizes)) > size_max:
+            raise IncorrectParameterError(f"entry of {size} bytes: at most {size_max} fit a frame")
 
     def _add_prefix(self, payload_bytes: int, flags: int) -> bytes:
         frame_bytes = self._payload_offset + ADD_PREFIX.size - LENGTH_BYTES + payload_bytes
@@ -189,19 +196,10 @@ class Digester:
     def _headers(
         self, ledger_id: int, first_entry_id: int, lac: int, length: int, sizes: list[int]
     ) -> tuple[list[bytes], int]:
+        _check_headers(ledger_id, first_entry_id, lac, length, sizes)
         lengths = list(accumulate(sizes, initial=length))
         columns = (repeat(ledger_id), count(first_entry_id), repeat(lac), lengths[1:])
-        good = ledger_id >= 0 and first_entry_id >= 0 and length >= 0 and lac >= -1
-        try:
-            headers = list(map(HEADER.pack, *columns))
-        except struct.error:  # beyond 64 bits
-            good = False
-        if not good:
-            raise IncorrectParameterError(
-                f"ledger {ledger_id} entries {first_entry_id}..{first_entry_id + len(sizes) - 1}, LAC {lac}, "
-                f"length {lengths[-1]}: LAC must be -1..2^63-1, the others 0..2^63-1"
-            )
-        return headers, lengths[-1]
+        return list(map(HEADER.pack, *columns)), lengths[-1]
 
     def open_entry(self, body: bytes, ledger_id: int, entry_id: int) -> bytes:
         """Verify an entry's digest, ledger id and entry id, in this order, and return its payload.
@@ -315,6 +313,17 @@ class Digester:
         return int(lac)
 
 
+def _check_headers(ledger_id: int, first_entry_id: int, lac: int, length: int, sizes: list[int]) -> None:
+    """Raise IncorrectParameterError unless the headers of consecutive entries can hold these values."""
+    last_entry_id, new_length = first_entry_id + len(sizes) - 1, length + sum(sizes)
+    is_negative = ledger_id < 0 or first_entry_id < 0 or length < 0 or lac < -1
+    if is_negative or max(ledger_id, last_entry_id, lac, new_length) >= 1 << 63:
+        raise IncorrectParameterError(
+            f"ledger {ledger_id} entries {first_entry_id}..{last_entry_id}, LAC {lac}, "
+            f"length {new_length}: LAC must be -1..2^63-1, the others 0..2^63-1"
+        )
+
+
 def keyless_digests(bodies: Sequence[bytes]) -> list[DigestType | None]:
     """Return the CRC type that matches each entry, or None if it uses another digest or is corrupt."""
     found = [DigestType.CRC32C if fits else None for fits in _fit(DigestType.CRC32C, bodies)]
@@ -371,7 +380,10 @@ def pack_checked(
     length: int,
     payloads: list[bytes],
 ) -> tuple[bytes, int]:
-    """Implement `Digester.pack_few` for CRC digests. `prefix` is the packet header and the master key."""
+    """Implement `Digester.pack_block` for CRC digests.
+
+    `prefix` is the packet header and the master key. The compiled loop calls `crc` only for a CRC32.
+    """
     parts: list[bytes] = []
     for entry_id, payload in enumerate(payloads, first_entry_id):
         length += len(payload)

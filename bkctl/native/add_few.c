@@ -2,7 +2,7 @@
 
 #include "loops.h"
 
-enum { BLOCK_ITEMS = 5 };
+enum { BLOCK_ITEMS = 4 };
 
 /* Return the frames of the next entries, and add their payload bytes to `*length`. Return NULL on error. */
 static PyObject *pack(const Names *names, PyObject *digester, const FastPath *path, PyObject *payloads,
@@ -14,7 +14,7 @@ static PyObject *pack(const Names *names, PyObject *digester, const FastPath *pa
     if (!packing)
         return NULL;
     if (packing == Py_None) { /* the digest is not a CRC */
-        PyObject *packed = PyObject_CallMethod(digester, "pack_few", "LLLLO", ledger_id, first, lac, *length, payloads);
+        PyObject *packed = PyObject_CallMethod(digester, "pack_block", "LLLLO", ledger_id, first, lac, *length, payloads);
         if (packed && PyArg_ParseTuple(packed, "SL", &frames, length))
             Py_INCREF(frames);
         Py_XDECREF(packed);
@@ -33,12 +33,8 @@ static PyObject *pack(const Names *names, PyObject *digester, const FastPath *pa
 static PyObject *new_block(const FastPath *path, PyObject *frames, Py_ssize_t count)
 {
     long long first = path->pending->last_pushed + 1;
-    PyObject *chunks = PyList_New(1);
-    if (!chunks)
-        return NULL;
-    PyList_SetItem(chunks, 0, Py_NewRef(frames));
-    PyObject *items[] = {PyLong_FromLongLong(first), PyLong_FromLongLong(first + count - 1), chunks,
-                         PyLong_FromSsize_t(PyBytes_Size(frames)), PyLong_FromLongLong(path->pending->admitted)};
+    PyObject *items[] = {PyLong_FromLongLong(first), PyLong_FromLongLong(first + count - 1), Py_NewRef(frames),
+                         PyLong_FromLongLong(path->pending->admitted)};
     return named_tuple((PyTypeObject *)path->new_block, BLOCK_ITEMS, items);
 }
 
@@ -47,7 +43,11 @@ PyObject *add_next(const Names *names, FastPath *path, PyObject *digester, PyObj
     long long length = path->adds->length;
     Py_ssize_t count = PyList_Size(payloads);
     PyObject *frames = pack(names, digester, path, payloads, &length);
-    PyObject *block = frames ? new_block(path, frames, count) : NULL;
+    if (!frames)
+        return NULL;
+    PyObject *stripes = stripes_of(frames, path->pending->last_pushed + 1, PyList_Size(path->stored_below),
+                                   path->acks->write_quorum_size);
+    PyObject *block = stripes ? new_block(path, frames, count) : NULL;
     PyObject *first = block ? PyLong_FromLongLong(path->pending->last_pushed + 1) : NULL;
     if (first && PyDict_SetItem(path->blocks, first, block) == 0) {
         path->adds->length = length;
@@ -57,11 +57,12 @@ PyObject *add_next(const Names *names, FastPath *path, PyObject *digester, PyObj
         path->pending->entries += count;
         path->pending->bytes += PyBytes_Size(frames);
     } else {
-        Py_CLEAR(frames);
+        Py_CLEAR(stripes);
     }
     Py_XDECREF(first);
     Py_XDECREF(block);
-    return frames;
+    Py_DECREF(frames);
+    return stripes;
 }
 
 PyObject *add_few(PyObject *module, PyObject *arguments)

@@ -11,7 +11,7 @@ typedef struct {
     PyObject_HEAD
     FastPath *path;
     PyObject *payloads, *calls, *joined; /* lists */
-    PyObject *event_loop, *digester, *steps, *ledger_id, *route;
+    PyObject *event_loop, *digester, *steps, *ledger_id, *routes;
     long long payload_bytes, payload_bytes_max, entries_max, bytes_max;
     char lagging, awaited;
 } AppendQueue;
@@ -32,7 +32,7 @@ static PyObject *new_queue(PyTypeObject *type, PyObject *arguments, PyObject *ke
     self->event_loop = Py_NewRef(event_loop);
     self->digester = Py_NewRef(digester);
     self->steps = Py_NewRef(steps);
-    self->route = Py_NewRef(Py_None);
+    self->routes = Py_NewRef(Py_None);
     self->payloads = PyList_New(0);
     self->calls = PyList_New(0);
     self->ledger_id = PyLong_FromLongLong(self->path->adds->ledger_id);
@@ -51,7 +51,7 @@ static int visit_all(AppendQueue *self, visitproc visit, void *arg)
     Py_VISIT(self->event_loop);
     Py_VISIT(self->digester);
     Py_VISIT(self->steps);
-    Py_VISIT(self->route);
+    Py_VISIT(self->routes);
     return 0;
 }
 
@@ -67,7 +67,7 @@ static void deallocate(AppendQueue *self)
     Py_CLEAR(self->digester);
     Py_CLEAR(self->steps);
     Py_CLEAR(self->ledger_id);
-    Py_CLEAR(self->route);
+    Py_CLEAR(self->routes);
     PyObject_GC_Del(self);
     Py_DECREF(type);
 }
@@ -106,17 +106,27 @@ static PyObject *take(AppendQueue *self, PyObject *payload)
 
 /* -- to the bookies --------------------------------------------------------------------------------------------- */
 
-/* Return a borrowed reference to the three lists that ledgers with this route share, or NULL on error. */
+/* Return a borrowed reference to the block that ledgers with this route share, or NULL on error. */
 static PyObject *block_of(PyObject *blocks, PyObject *route)
 {
     PyObject *bookie_ids = PyTuple_GetItem(route, 0);
     PyObject *block = bookie_ids ? PyDict_GetItemWithError(blocks, bookie_ids) : NULL;
     if (block || PyErr_Occurred())
         return block;
-    block = Py_BuildValue("([][][])");
+    block = Py_BuildValue("([][][]O)", PyTuple_GetItem(route, 1));
     int failed = !block || PyDict_SetItem(blocks, bookie_ids, block) < 0;
     Py_XDECREF(block); /* `blocks` holds a reference */
     return failed ? NULL : block;
+}
+
+/* Append the frames of one stripe to the block of its route. Return -1 on error. */
+static int append_stripe(AppendQueue *self, PyObject *blocks, PyObject *route, PyObject *frames)
+{
+    PyObject *block = route ? block_of(blocks, route) : NULL;
+    int failed = !block || PyList_Append(PyTuple_GetItem(block, 0), (PyObject *)self) < 0
+                 || PyList_Append(PyTuple_GetItem(block, 1), self->ledger_id) < 0
+                 || PyList_Append(PyTuple_GetItem(block, 2), frames) < 0;
+    return failed ? -1 : 0;
 }
 
 /* Pack the ledger's frames into `blocks`. Return 1 on success, 0 if its writer must handle them, or -1 on error. */
@@ -125,20 +135,20 @@ static int pack(const Names *names, AppendQueue *self, PyObject *blocks)
     const AddCounts *adds = self->path->adds;
     Py_ssize_t count = PyList_Size(self->payloads);
     if (!count || count > FEW_ENTRIES || self->payload_bytes > FEW_BYTES || !adds->ordinary || !adds->watched
-        || !self->route || !PyTuple_Check(self->route))
+        || !self->routes || !PyTuple_Check(self->routes))
         return 0;
-    PyObject *block = block_of(blocks, self->route);
-    PyObject *frames = block ? add_next(names, self->path, self->digester, self->payloads) : NULL;
-    if (!frames) {
+    PyObject *stripes = add_next(names, self->path, self->digester, self->payloads);
+    if (!stripes) {
         PyErr_Clear(); /* nothing was changed; the writer will hit the same error */
         return 0;
     }
     self->payload_bytes = 0;
-    int failed = PyList_SetSlice(self->payloads, 0, count, NULL) < 0
-                 || PyList_Append(PyTuple_GetItem(block, 0), (PyObject *)self) < 0
-                 || PyList_Append(PyTuple_GetItem(block, 1), self->ledger_id) < 0
-                 || PyList_Append(PyTuple_GetItem(block, 2), frames) < 0;
-    Py_DECREF(frames);
+    int failed = PyList_SetSlice(self->payloads, 0, count, NULL) < 0;
+    for (Py_ssize_t i = 0; !failed && i < PyList_Size(stripes); i++) {
+        PyObject *frames = PyList_GetItem(stripes, i);
+        failed = PyBytes_Size(frames) && append_stripe(self, blocks, PyTuple_GetItem(self->routes, i), frames) < 0;
+    }
+    Py_DECREF(stripes);
     return failed ? -1 : 1;
 }
 
@@ -311,7 +321,7 @@ static PyMemberDef members[] = {
     MEMBER(digester, T_OBJECT, READONLY),
     MEMBER(steps, T_OBJECT, READONLY),
     MEMBER(ledger_id, T_OBJECT, READONLY),
-    MEMBER(route, T_OBJECT, 0),
+    MEMBER(routes, T_OBJECT, 0),
     MEMBER(payload_bytes, T_LONGLONG, 0),
     MEMBER(payload_bytes_max, T_LONGLONG, 0),
     MEMBER(entries_max, T_LONGLONG, 0),

@@ -19,7 +19,9 @@ static PyMemberDef pending_members[] = {
     NUMBER(PendingCounts, entries), NUMBER(PendingCounts, bytes), END,
 };
 
-static PyMemberDef ack_members[] = {NUMBER(AckCounts, acked), NUMBER(AckCounts, ack_quorum_size), END};
+static PyMemberDef ack_members[] = {
+    NUMBER(AckCounts, acked), NUMBER(AckCounts, ack_quorum_size), NUMBER(AckCounts, write_quorum_size), END,
+};
 
 /* Add a type with these members to the module. Return it, or NULL on error. */
 static PyObject *add_type(PyObject *module, const char *name, size_t size, PyMemberDef *members)

@@ -66,7 +66,7 @@ typedef struct {
 
 typedef struct {
     PyObject ob_base;
-    long long acked, ack_quorum_size;
+    long long acked, ack_quorum_size, write_quorum_size;
 } AckCounts;
 
 typedef struct {
@@ -103,7 +103,22 @@ int add_counts(PyObject *module, Names *names);
 /* Return whether this is a FastPath; if not, set an exception. */
 int is_fast_path(const Names *names, PyObject *path);
 
-/* Implement add_few. Return the frames, or NULL on error, in which case nothing was changed. */
+/* Return the ensemble position that follows `index` in a write set. */
+static inline Py_ssize_t next_index(Py_ssize_t index, Py_ssize_t ensemble_size)
+{
+    return index + 1 < ensemble_size ? index + 1 : 0;
+}
+
+/* Implement RoundRobinSchedule.stripe_count. */
+static inline Py_ssize_t count_stripes(Py_ssize_t ensemble_size, long long write_quorum_size)
+{
+    return ensemble_size > write_quorum_size ? ensemble_size : 1;
+}
+
+/* Implement split_stripes for a bytes object. Return NULL on error. */
+PyObject *stripes_of(PyObject *frames, long long first_entry_id, Py_ssize_t ensemble_size, long long write_quorum_size);
+
+/* Implement add_few. Return the stripes, or NULL on error, in which case nothing was changed. */
 PyObject *add_next(const Names *names, FastPath *path, PyObject *digester, PyObject *payloads);
 
 /* Return a new outcome for the add of this entry, or NULL on error. See outcome.c. */
@@ -224,6 +239,9 @@ typedef struct {
 
 void summarize_part(GroupSummary *summary, const unsigned char *at, size_t size, int has_records);
 
+/* Return the CRC32C of an entry's header and payload. `size` includes the header and the digest. */
+uint32_t entry_crc32c(const unsigned char *entry, Py_ssize_t size);
+
 /* Return whether the entry has a valid CRC32, a valid CRC32C, or either. These do not need the GIL. */
 int entry_matches_crc32(const unsigned char *entry, Py_ssize_t size);
 int entry_matches_crc32c(const unsigned char *entry, Py_ssize_t size);
@@ -272,6 +290,7 @@ PyObject *settle_appends(PyObject *module, PyObject *arguments);
 PyObject *settle_records(PyObject *module, PyObject *arguments);
 PyObject *split_entries(PyObject *module, PyObject *arguments);
 PyObject *split_records(PyObject *module, PyObject *arguments);
+PyObject *split_stripes(PyObject *module, PyObject *arguments);
 PyObject *stored_runs(PyObject *module, PyObject *arguments);
 PyObject *take_add_run(PyObject *module, PyObject *arguments);
 PyObject *summarize_group(PyObject *module, PyObject *arguments);

@@ -1,8 +1,8 @@
-/* Packs a few add frames with CRC digests. Python version: formats/entry.py. */
+/* Packs add frames with CRC digests. Python version: formats/entry.py. */
 
 #include "loops.h"
 
-enum { LENGTH_BYTES = 4, PREFIX_BYTES = 24, HEADER_BYTES = 32, DIGEST_BYTES_MAX = 8 };
+enum { LENGTH_BYTES = 4, PREFIX_BYTES = 24, HEADER_BYTES = 32, CRC32C_BYTES = 4, DIGEST_BYTES_MAX = 8 };
 
 int write_digest(PyObject *crc, const unsigned char *header, PyObject *payload, unsigned char *at, Py_ssize_t size)
 {
@@ -50,19 +50,21 @@ PyObject *pack_frames(PyObject *crc, Py_ssize_t digest_bytes, PyObject *prefix, 
     if (!frames)
         return NULL;
     unsigned char *at = (unsigned char *)PyBytes_AsString(frames);
-    for (Py_ssize_t i = 0, count = PyList_Size(payloads); i < count; i++, entry_id++) {
+    for (Py_ssize_t i = 0, count = PyList_Size(payloads); i < count; i++) {
         PyObject *payload = PyList_GetItem(payloads, i);
         Py_ssize_t size = PyBytes_Size(payload);
         *length += size;
         write_u32(at, (uint32_t)(head_bytes - LENGTH_BYTES + size));
         memcpy(at + LENGTH_BYTES, PyBytes_AsString(prefix), PREFIX_BYTES);
         unsigned char *header = at + LENGTH_BYTES + PREFIX_BYTES;
-        unsigned char *digest = write_i64(write_i64(write_i64(write_i64(header, ledger_id), entry_id), lac), *length);
-        if (write_digest(crc, header, payload, digest, digest_bytes) < 0) {
+        unsigned char *digest = write_i64(write_i64(write_i64(write_i64(header, ledger_id), entry_id + i), lac), *length);
+        memcpy(digest + digest_bytes, PyBytes_AsString(payload), (size_t)size);
+        if (digest_bytes == CRC32C_BYTES) {
+            write_u32(digest, entry_crc32c(header, HEADER_BYTES + CRC32C_BYTES + size));
+        } else if (write_digest(crc, header, payload, digest, digest_bytes) < 0) {
             Py_DECREF(frames);
             return NULL;
         }
-        memcpy(digest + digest_bytes, PyBytes_AsString(payload), (size_t)size);
         at = digest + digest_bytes + size;
     }
     return frames;

@@ -130,13 +130,15 @@ int entry_matches_crc32(const unsigned char *entry, Py_ssize_t size)
     return (uint32_t)~by_table(crc32_table, header, entry + offset, size - offset) == read_u32(entry + offset - 4);
 }
 
-int entry_matches_crc32c(const unsigned char *entry, Py_ssize_t size)
+uint32_t entry_crc32c(const unsigned char *entry, Py_ssize_t size)
 {
     const Py_ssize_t offset = HEADER_BYTES + CRC32C_BYTES;
-    if (size < offset)
-        return 0;
-    uint32_t header = advance_crc32c(UINT32_MAX, entry, HEADER_BYTES);
-    return (uint32_t)~advance_crc32c(header, entry + offset, size - offset) == read_u32(entry + HEADER_BYTES);
+    return ~advance_crc32c(advance_crc32c(UINT32_MAX, entry, HEADER_BYTES), entry + offset, size - offset);
+}
+
+int entry_matches_crc32c(const unsigned char *entry, Py_ssize_t size)
+{
+    return size >= HEADER_BYTES + CRC32C_BYTES && entry_crc32c(entry, size) == read_u32(entry + HEADER_BYTES);
 }
 
 int entry_matches_crc(const unsigned char *entry, Py_ssize_t size)

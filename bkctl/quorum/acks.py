@@ -33,9 +33,9 @@ class AckWatermarks(AckCounts):
 
     def __init__(self, schedule: RoundRobinSchedule, acked: EntryId) -> None:
         self._schedule = schedule
-        self._striped = schedule.striped
+        self._stripe_count = schedule.stripe_count
         self.ack_quorum_size = schedule.ack_quorum_size
-        self._ack_rank = schedule.ensemble_size - schedule.ack_quorum_size  # of the Qa-th largest watermark
+        self.write_quorum_size = schedule.write_quorum_size
         self.ahead: list[list[tuple[int, int]]] = [[] for _ in range(schedule.ensemble_size)]
         self.stored_below = [
             schedule.next_stored(BookieIndex(index), acked + 1) for index in range(schedule.ensemble_size)
@@ -59,7 +59,7 @@ class AckWatermarks(AckCounts):
         Returns whether more entries may have reached their ack quorum.
         """
         mark, ahead = self.stored_below[index], self.ahead[index]
-        if first_entry_id > mark and first_entry_id > self._next_stored(index, self.acked + 1):
+        if first_entry_id > mark and first_entry_id > self.next_stored(index, self.acked + 1):
             # Dropping a response is safe, because the add then times out and goes to another bookie.
             if len(ahead) < AHEAD_RUNS_MAX:
                 heappush(ahead, (first_entry_id, last_entry_id))
@@ -67,25 +67,25 @@ class AckWatermarks(AckCounts):
         if first_entry_id > mark:
             self.passed.append((index, mark, first_entry_id))
         if last_entry_id >= mark:
-            self.stored_below[index] = self._next_stored(index, last_entry_id + 1)
+            self.stored_below[index] = self.next_stored(index, last_entry_id + 1)
         if ahead:
             self._join(index)
         return self.stored_below[index] > self.acked + 1
 
-    def store_next(self, index: BookieIndex, first_entry_id: int, last_entry_id: int) -> EntryId | None:
+    def store_next(
+        self, index: BookieIndex, first_entry_id: int, last_entry_id: int, last_pushed: EntryId
+    ) -> EntryId | None:
         """Combine `store` and `quorum_stored` for a response that arrives in order.
 
         Returns the last entry that can now be acknowledged, or -1 if there is no new one. Returns None,
-        without any effect, if the ledger is striped or there is a gap.
+        without any effect, if there is a gap.
         """
         marks = self.stored_below
-        if marks[index] != first_entry_id or self._striped or self.has_gap:
+        if marks[index] != first_entry_id or self.has_gap:
             return None
-        marks[index] = last_entry_id + 1
-        if last_entry_id > self.acked:
-            stored = sorted(marks)[self._ack_rank] - 1
-            if stored > self.acked:
-                return EntryId(stored)
+        marks[index] = self.next_stored(index, last_entry_id + 1)
+        if last_entry_id > self.acked and (stored := self.quorum_stored(last_pushed)) > self.acked:
+            return stored
         return INVALID_ENTRY_ID
 
     def settle(self, acked: EntryId) -> bool:
@@ -102,12 +102,12 @@ class AckWatermarks(AckCounts):
     def _join(self, index: BookieIndex) -> bool:
         """Count the responses that were waiting behind a gap which is now filled or acknowledged."""
         mark, ahead = self.stored_below[index], self.ahead[index]
-        reached = max(mark, self._next_stored(index, self.acked + 1))
+        reached = max(mark, self.next_stored(index, self.acked + 1))
         while ahead and ahead[0][0] <= reached:
             first, last = heappop(ahead)
             if first > mark:
                 self.passed.append((index, mark, first))
-            mark = self._next_stored(index, max(mark, last + 1))
+            mark = self.next_stored(index, max(mark, last + 1))
             reached = max(reached, mark)
         joined = mark > self.stored_below[index]
         self.stored_below[index] = mark
@@ -116,7 +116,7 @@ class AckWatermarks(AckCounts):
     def pass_acked(self, index: BookieIndex) -> None:
         """Stop waiting for a bookie's responses to entries that are already acknowledged."""
         self._join(index)
-        mark, end = self.stored_below[index], self._next_stored(index, self.acked + 1)
+        mark, end = self.stored_below[index], self.next_stored(index, self.acked + 1)
         if mark < end:
             self.passed.append((index, mark, end))
             self.stored_below[index] = end
@@ -130,27 +130,25 @@ class AckWatermarks(AckCounts):
         """Return whether `entry_id` belongs on `index` and is not known to be stored there."""
         return (
             entry_id >= self.stored_below[index]
-            and self._next_stored(index, entry_id) == entry_id
+            and self.next_stored(index, entry_id) == entry_id
             and not any(first <= entry_id <= last for first, last in self.ahead[index])
         )
 
-    def _next_stored(self, index: BookieIndex, entry_id: int) -> int:
-        return self._schedule.next_stored(index, entry_id) if self._striped else entry_id
+    def next_stored(self, index: BookieIndex, entry_id: int) -> int:
+        """Return the first entry at or after `entry_id` that belongs on `index`."""
+        return self._schedule.next_stored(index, entry_id) if self._stripe_count > 1 else entry_id
 
     def quorum_stored(self, last_pushed: EntryId) -> EntryId:
         """Return the highest id, at most `last_pushed`, up to which every entry has its ack quorum."""
-        if not self._striped:
-            stored = sorted(self.stored_below)[self._ack_rank] - 1
-            return EntryId(stored) if stored > self.acked else self.acked
-        # Entries below the lowest watermark are on all their bookies. Above it, count each entry's replicas.
-        size, marks = self._schedule.ensemble_size, self.stored_below
-        write_quorum, ack_quorum = self._schedule.write_quorum_size, self._schedule.ack_quorum_size
-        entry_id = max(self.acked + 1, min(marks))
-        while entry_id <= last_pushed:
-            replicas = 0
-            for step in range(entry_id, entry_id + write_quorum):
-                replicas += marks[step % size] > entry_id
-            if replicas < ack_quorum:
+        # Write sets repeat, so each is examined once. Its entries have their ack quorum below the Qa-th
+        # highest of its watermarks.
+        period, marks = self._stripe_count, self.stored_below * 2  # a write set may wrap around
+        end = last_pushed + 1
+        for entry_id in range(self.acked + 1, self.acked + 1 + period):
+            if entry_id >= end:
                 break
-            entry_id += 1
-        return EntryId(max(self.acked, min(entry_id - 1, last_pushed)))
+            start = entry_id % period
+            below = sorted(marks[start : start + self.write_quorum_size])[-self.ack_quorum_size]
+            first_lacking = max(entry_id, below + (entry_id - below) % period)
+            end = min(end, first_lacking)
+        return EntryId(max(self.acked, end - 1))

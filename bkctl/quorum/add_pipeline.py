@@ -84,8 +84,8 @@ class AddPipeline(AddCounts):
         self._forced_below = (0,) * metadata.value.ensemble_size
         self.lac_sent = INVALID_ENTRY_ID
         self._schedule = RoundRobinSchedule.of(metadata.value)
-        # Whether every bookie receives the same frames in order, as the fast path requires.
-        self._plain = not (advanced or deferred_sync or self._schedule.striped)
+        # Whether the adds are durable and in order, as the fast path requires.
+        self._plain = not (advanced or deferred_sync)
         self._failures = FailedBookies(self._schedule)
         self.handover: Handover | None = None
         # While adds are acknowledged during an ensemble change, the positions whose responses do not count.
@@ -196,7 +196,7 @@ class AddPipeline(AddCounts):
     # -- adds ------------------------------------------------------------------------------------
 
     def add(
-        self, payloads: Sequence[Payload], first_entry_id: EntryId | None = None
+        self, payloads: Sequence[bytes], first_entry_id: EntryId | None = None
     ) -> tuple[EntryId, list[Action]]:
         """Add consecutive entries, and return the id of the first one with the resulting actions.
 
@@ -211,7 +211,7 @@ class AddPipeline(AddCounts):
         if self.state not in ACCEPTING_ADDS:
             raise LedgerClosedError(f"ledger {self.ledger_id} is not open for adds")
         first = self._admit(payloads, first_entry_id)
-        parts, length = self._digester.pack_adds(
+        frames, length = self._digester.pack_block(
             self.ledger_id,
             first,
             self.last_add_confirmed,
@@ -221,7 +221,7 @@ class AddPipeline(AddCounts):
         )
         self.length = length
         self.lac_sent = self.last_add_confirmed
-        actions: list[Action] = [*self._pending.push(first, parts, self._skipped_indexes())]
+        actions: list[Action] = [*self._pending.push(first, len(payloads), frames, self._skipped_indexes())]
         if (handover := self.handover) is not None:
             sends = self._pending.sends_of(first, handover.index)
             actions += [send._replace(bookie_id=handover.spare) for send in sends]
@@ -229,7 +229,7 @@ class AddPipeline(AddCounts):
             actions += self._begin_change({})
         return first, actions
 
-    def _admit(self, payloads: Sequence[Payload], first_entry_id: EntryId | None) -> EntryId:
+    def _admit(self, payloads: Sequence[bytes], first_entry_id: EntryId | None) -> EntryId:
         if not payloads:
             raise IncorrectParameterError("no payload to add")
         if not self._advanced:
@@ -289,8 +289,8 @@ class AddPipeline(AddCounts):
     # missing, and no response is waiting behind a gap. Anything that may change one of these conditions
     # clears the flag, and the next response evaluates them again.
 
-    def add_next(self, payloads: list[bytes]) -> bytes | None:
-        """Add a few payloads that fit a frame, and return the frames to send to every bookie.
+    def add_next(self, payloads: list[bytes]) -> list[bytes] | None:
+        """Add a few payloads that fit a frame, and return the frames of each stripe.
 
         This is the fast path of `add`.
 

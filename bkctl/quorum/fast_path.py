@@ -6,6 +6,7 @@ its loops access them directly. The state machines use them as ordinary attribut
 
 from typing import Any
 
+from bkctl.formats.add_block import split_stripes
 from bkctl.formats.entry import Digester
 from bkctl.native import loop
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
@@ -40,6 +41,7 @@ class AckCounts:
 
     acked: EntryId
     ack_quorum_size: int
+    write_quorum_size: int
 
 
 @loop
@@ -71,15 +73,15 @@ class FastPath:
 
 
 @loop
-def add_few(path: FastPath, digester: Digester, payloads: list[bytes]) -> bytes:
-    """Assign entry ids to the payloads, record them as pending, and return the frames for every bookie."""
+def add_few(path: FastPath, digester: Digester, payloads: list[bytes]) -> list[bytes]:
+    """Assign entry ids to the payloads, record them as pending, and return the frames of each stripe."""
     adds, pending = path.adds, path.pending
     first, lac, admitted = pending.last_pushed + 1, adds.last_add_confirmed, pending.admitted
-    frames, adds.length = digester.pack_few(adds.ledger_id, first, lac, adds.length, payloads)
+    frames, adds.length = digester.pack_block(adds.ledger_id, first, lac, adds.length, payloads)
     adds.lac_sent = lac
     last = pending.last_pushed = EntryId(first + len(payloads) - 1)
-    path.blocks[first] = path.new_block(first, last, [frames], len(frames), admitted)
+    path.blocks[first] = path.new_block(first, last, frames, admitted)
     pending.admitted += len(payloads)
     pending.entries += len(payloads)
     pending.bytes += len(frames)
-    return frames
+    return split_stripes(frames, first, len(path.stored_below), path.acks.write_quorum_size)

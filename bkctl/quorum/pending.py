@@ -1,16 +1,17 @@
 """The queue of adds that are sent but not yet acknowledged, with their frames and responses.
 
-Consecutive entries are packed once into a block, and resending repeats the same bytes. Without striping, all
-bookies of the ensemble receive the same block.
+Consecutive entries are packed once into a block, and resending repeats the same bytes. Each bookie
+receives its stripe of the block, which is the whole block if the ledger is not striped.
 
 Source: upstream PendingAddOp.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import compress, cycle, islice
+from collections.abc import Collection, Iterable
+from itertools import islice
 from typing import NamedTuple
 
 from bkctl.errors import BkctlError
+from bkctl.formats.add_block import frames_in, split_stripes
 from bkctl.formats.entry import HEADER_BYTES, Digester
 from bkctl.formats.request_v2 import ADD_PREFIX
 from bkctl.quorum.acks import AckWatermarks
@@ -19,18 +20,6 @@ from bkctl.quorum.fast_path import AddCounts, FastPath, PendingCounts
 from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, BookieIndex, EntryId
-
-PARTS_PER_FRAME = 4  # the parts that Digester.pack_adds returns per entry
-_LENGTH_BYTES = 4
-
-
-def frames_in(block: bytes) -> Iterator[tuple[int, int]]:
-    """Yield the start and end offset of every add frame in a block."""
-    start = 0
-    while start < len(block):
-        end = start + _LENGTH_BYTES + int.from_bytes(block[start : start + _LENGTH_BYTES])
-        yield start, end
-        start = end
 
 
 def entries_in(block: bytes) -> list[tuple[EntryId, bytes]]:
@@ -42,14 +31,12 @@ def entries_in(block: bytes) -> list[tuple[EntryId, bytes]]:
 class _Block(NamedTuple):
     """Consecutive pending entries that were packed together.
 
-    `chunks` holds the frames, as one chunk per entry if the ledger is striped and as a single chunk
-    otherwise. The C extension depends on the order of the fields.
+    The C extension depends on the order of the fields.
     """
 
     first_entry_id: EntryId
     last_entry_id: EntryId
-    chunks: list[bytes]
-    size_bytes: int  # of all chunks
+    frames: bytes
     admitted: int  # adds admitted before this block
 
     @property
@@ -61,13 +48,8 @@ class _Block(NamedTuple):
         skip = first_entry_id - self.first_entry_id
         if skip <= 0:
             return self
-        if len(self.chunks) == self.entries:
-            chunks = self.chunks[skip:]
-        else:
-            (frames,) = self.chunks
-            chunks = [frames[next(islice(frames_in(frames), skip, None))[0] :]]
-        size_bytes = sum(map(len, chunks))
-        return _Block(EntryId(first_entry_id), self.last_entry_id, chunks, size_bytes, self.admitted)
+        start, _ = next(islice(frames_in(self.frames), skip, None))
+        return _Block(EntryId(first_entry_id), self.last_entry_id, self.frames[start:], self.admitted)
 
 
 class PendingAdds(PendingCounts):
@@ -87,7 +69,6 @@ class PendingAdds(PendingCounts):
         advanced: bool = False,
     ) -> None:
         self._schedule = schedule
-        self._striped = schedule.striped
         self.acks = AckWatermarks(schedule, acked)
         self._blocks: dict[int, _Block] = {}  # by first entry
         self._frame_overhead_bytes = ADD_PREFIX.size + HEADER_BYTES + digester.digest_bytes
@@ -126,22 +107,16 @@ class PendingAdds(PendingCounts):
     def push(
         self,
         first_entry_id: EntryId,
-        parts: Sequence[bytes | bytearray | memoryview],
+        count: int,
+        frames: bytes,
         skip: Collection[BookieIndex],
     ) -> list[SendAdds]:
-        """Queue consecutive entries from `Digester.pack_adds`, and return the sends to their write sets.
+        """Queue the add frames of `count` consecutive entries, and return the sends to their write sets.
 
         The positions in `skip` receive nothing, because their bookies are being replaced.
         """
         assert self._advanced or first_entry_id == self.last_pushed + 1, (first_entry_id, self.last_pushed)
-        count = len(parts) // PARTS_PER_FRAME
-        last_entry_id = EntryId(first_entry_id + count - 1)
-        if self._striped:
-            frames = (parts[i : i + PARTS_PER_FRAME] for i in range(0, len(parts), PARTS_PER_FRAME))
-            chunks = list(map(b"".join, frames))
-        else:
-            chunks = [b"".join(parts)]
-        block = _Block(first_entry_id, last_entry_id, chunks, sum(map(len, chunks)), self.admitted)
+        block = _Block(first_entry_id, EntryId(first_entry_id + count - 1), frames, self.admitted)
         self._take(block, count)
         indexes = self.index_of.values()
         return self._sends(block, [i for i in indexes if i not in skip] if skip else indexes)
@@ -152,21 +127,17 @@ class PendingAdds(PendingCounts):
             self.last_pushed = block.last_entry_id
         self.admitted += count
         self.entries += count
-        self.bytes += block.size_bytes
+        self.bytes += len(block.frames)
 
     def _sends(self, block: _Block, indexes: Iterable[BookieIndex]) -> list[SendAdds]:
         """Return the sends that deliver `block` to the bookies at `indexes`."""
         first, last, ensemble = block.first_entry_id, block.last_entry_id, self.ensemble
-        if not self._striped:
-            (frames,) = block.chunks
-            return [SendAdds(ensemble[index], first, last, frames) for index in indexes]
-        size, quorum = self._schedule.ensemble_size, self._schedule.write_quorum_size
-        sends = []
-        for index in indexes:
-            mine = cycle([(index - entry_id) % size < quorum for entry_id in range(first, first + size)])
-            if frames := b"".join(compress(block.chunks, mine)):
-                sends.append(SendAdds(ensemble[index], first, last, frames))
-        return sends
+        stripes = split_stripes(block.frames, first, len(ensemble), self._schedule.write_quorum_size)
+        return [
+            SendAdds(ensemble[index], first, last, frames)
+            for index in indexes
+            if (frames := stripes[index % len(stripes)])
+        ]
 
     def store(self, bookie_id: BookieId, first_entry_id: int, last_entry_id: int) -> bool:
         """Record that a bookie has its entries in first..last, and return whether `drain` may advance.
@@ -191,7 +162,7 @@ class PendingAdds(PendingCounts):
         index = self.index_of.get(bookie_id)
         if index is None or last_entry_id > self.last_pushed:
             return None
-        acked = self.acks.store_next(index, first_entry_id, last_entry_id)
+        acked = self.acks.store_next(index, first_entry_id, last_entry_id, self.last_pushed)
         if acked is not None and acked >= 0:
             self._settle(acked)
         return acked
@@ -218,7 +189,7 @@ class PendingAdds(PendingCounts):
         """Acknowledge, in order, the entries that have their ack quorum, optionally only up to `limit`."""
         acks, last = self.acks, self.last_pushed if limit is None else min(limit, self.last_pushed)
         before = acks.acked
-        while (stored := min(acks.quorum_stored(last), last)) > acks.acked and self._settle(stored):
+        while (stored := acks.quorum_stored(last)) > acks.acked and self._settle(stored):
             pass
         if acks.passed:
             self._record_missing()
@@ -234,7 +205,7 @@ class PendingAdds(PendingCounts):
             del self._blocks[first]
             self._next_block = acked + 1
             self.entries -= self._next_block - first
-            self.bytes -= block.size_bytes
+            self.bytes -= len(block.frames)
             first = self._next_block
         return acked > self.acks.acked and self.acks.settle(acked)
 
@@ -276,7 +247,7 @@ class PendingAdds(PendingCounts):
         total = 0
         for block in self._blocks.values():
             rest = block.tail(self.acked + 1)
-            total += rest.size_bytes - rest.entries * self._frame_overhead_bytes
+            total += len(rest.frames) - rest.entries * self._frame_overhead_bytes
         return total
 
     def first_outstanding(self, index: BookieIndex) -> int | None:

@@ -292,7 +292,7 @@ class LedgerRecovery:
         actions: list[Action] = []
         if self._failed and not self._replacing:  # these failed while no add needed them
             actions += self._choose_replacements()
-        return actions + list(self._pending.push(entry_id, parts, self._replacing.keys()))
+        return actions + list(self._pending.push(entry_id, 1, b"".join(parts), self._replacing.keys()))
 
     def _end_found(self, end: EntryId) -> list[Action]:
         """Record `end` as the last entry, and read it again if the ledger's length there is unknown."""

@@ -44,6 +44,11 @@ class RoundRobinSchedule:
         """Whether each bookie of the ensemble stores only a subset of the entries."""
         return self.ensemble_size > self.write_quorum_size
 
+    @property
+    def stripe_count(self) -> int:
+        """The number of distinct stripes. The bookie at position i stores stripe i modulo this number."""
+        return self.ensemble_size if self.striped else 1
+
     def write_set(self, entry_id: EntryId) -> tuple[BookieIndex, ...]:
         """Return the ensemble positions that store `entry_id`, in the order in which to send to them.
 

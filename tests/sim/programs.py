@@ -21,10 +21,11 @@ from bkctl.errors import (
     RequestTimeoutError,
     UnexpectedConditionError,
 )
+from bkctl.formats.add_block import frames_in
 from bkctl.formats.request_v2 import RECOVERY_ADD
 from bkctl.quorum.add_pipeline import WriterState
 from bkctl.quorum.lac import NEGATIVE
-from bkctl.quorum.pending import entries_in, frames_in
+from bkctl.quorum.pending import entries_in
 from bkctl.quorum.recovery import RecoveryState
 from bkctl.types import BookieId
 from tests.sim import coverage

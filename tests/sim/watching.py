@@ -65,7 +65,7 @@ class _Stepping:
 class _WatchedAdds(LedgerAdds):
     """Takes the fast path in half of the seeds, and its C form in half of those."""
 
-    def add_next(self, payloads: list[bytes]) -> bytes | None:
+    def add_next(self, payloads: list[bytes]) -> list[bytes] | None:
         return super().add_next(payloads) if takes_fast_path(_loop().world) else None
 
     def stored_next(self, bookie_id: BookieId, first_entry_id: int, last_entry_id: int) -> EntryId | None:

@@ -34,14 +34,14 @@ class AppendQueue:
         joined: The batcher's list of all queues that have payloads to send.
         calls: The calls that await acknowledgement, in entry order, as tuples of last entry id, future and
             result. The compiled `take` stores a single object that holds all three.
-        route: The channels of the current ensemble, or None if the writer has to look them up first.
+        routes: The current bookies of each stripe, or None if the writer has to look them up first.
         lagging: Whether a bookie was too far behind at the last check.
         awaited: Whether a caller is blocked by backpressure.
     """
 
     __slots__ = (
         "awaited", "bytes_max", "calls", "digester", "entries_max", "event_loop", "joined", "lagging",
-        "ledger_id", "path", "payload_bytes", "payload_bytes_max", "payloads", "route", "steps",
+        "ledger_id", "path", "payload_bytes", "payload_bytes_max", "payloads", "routes", "steps",
     )  # fmt: skip
 
     def __init__(
@@ -60,7 +60,7 @@ class AppendQueue:
         self.ledger_id = path.adds.ledger_id
         self.payloads: list[bytes] = []
         self.calls: list[Any] = []
-        self.route: Any = None
+        self.routes: Any = None
         self.payload_bytes = self.payload_bytes_max = self.entries_max = self.bytes_max = 0
         self.lagging = self.awaited = False
 

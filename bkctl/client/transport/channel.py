@@ -43,7 +43,10 @@ class AddSink(Protocol):
     """Receives the responses to the adds of one ledger. Its methods are called on the event loop."""
 
     def adds_stored(self, bookie_id: BookieId, first_entry_id: int, last_entry_id: int) -> None:
-        """Report that the bookie stored these consecutive entries, durably unless sync was deferred."""
+        """Report that the bookie stored first..last, durably unless sync was deferred.
+
+        After `attach_writer`, this means the bookie's stripe of that range. Otherwise, it means every entry.
+        """
 
     def add_failed(self, bookie_id: BookieId, entry_id: int, error: BookKeeperError) -> None:
         """Report that the bookie rejected an entry."""

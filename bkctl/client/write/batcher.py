@@ -1,6 +1,6 @@
 """Batches the appends that all writers of a client make in one event loop iteration.
 
-Ledgers with the same ensemble share one block of frames, so an iteration costs one send per bookie regardless
+Stripes with the same bookies share one block of frames, so an iteration costs one send per bookie regardless
 of the number of ledgers.
 """
 
@@ -14,19 +14,21 @@ from bkctl.native import loop
 from bkctl.quorum.add_pipeline import AddPipeline
 from bkctl.types import BookieId, LedgerId
 
-# Up to these limits, a ledger's entries are packed one by one and batched with those of other ledgers.
+# Up to these limits, a ledger's entries are batched with those of other ledgers.
 FEW_ENTRIES, FEW_BYTES = 32, 64 * 1024
 
 
 class Route(NamedTuple):
-    """The bookies that receive every entry of a ledger, and their channels in ensemble order."""
+    """The bookies that receive one stripe of a ledger, and their channels in ensemble order."""
 
     bookie_ids: frozenset[BookieId]
     channels: tuple[BookieChannel, ...]
 
 
-Blocks = dict[frozenset[BookieId], tuple[list[AppendQueue], list[LedgerId], list[bytes]]]
-"""For each set of bookies, parallel lists of the queues, ledger ids and frames to send to it."""
+Blocks = dict[
+    frozenset[BookieId], tuple[list[AppendQueue], list[LedgerId], list[bytes], tuple[BookieChannel, ...]]
+]
+"""For each set of bookies, parallel lists of the queues, ledger ids and frames to send, and its channels."""
 
 
 @loop
@@ -49,17 +51,19 @@ def pack_batch(joined: list[AppendQueue], blocks: Blocks) -> list[AppendQueue]:
 
 def _pack(appends: AppendQueue, blocks: Blocks) -> bool:
     adds, few = cast(AddPipeline, appends.path.adds), 0 < len(appends.payloads) <= FEW_ENTRIES
-    if not few or appends.payload_bytes > FEW_BYTES or appends.route is None or not adds.watched:
+    if not few or appends.payload_bytes > FEW_BYTES or appends.routes is None or not adds.watched:
         return False
-    frames = adds.add_next(appends.payloads)
-    if frames is None:
+    stripes = adds.add_next(appends.payloads)
+    if stripes is None:
         return False
     appends.payloads.clear()
     appends.payload_bytes = 0
-    all_appends, ledger_ids, parts = blocks.setdefault(appends.route.bookie_ids, ([], [], []))
-    all_appends.append(appends)
-    ledger_ids.append(appends.ledger_id)
-    parts.append(frames)
+    for (bookie_ids, channels), frames in zip(appends.routes, stripes, strict=True):
+        if frames:
+            all_appends, ledger_ids, parts, _ = blocks.setdefault(bookie_ids, ([], [], [], channels))
+            all_appends.append(appends)
+            ledger_ids.append(appends.ledger_id)
+            parts.append(frames)
     return True
 
 
@@ -95,8 +99,14 @@ class AddBatcher:
         """Add a queue's entries to the shared blocks. Return False if they need the slow path."""
         return _pack(appends, self._blocks)
 
-    def _send(self, appends: list[AppendQueue], ledger_ids: list[LedgerId], parts: list[bytes]) -> None:
-        frames, channels = b"".join(parts), appends[0].route.channels
+    def _send(
+        self,
+        appends: list[AppendQueue],
+        ledger_ids: list[LedgerId],
+        parts: list[bytes],
+        channels: tuple[BookieChannel, ...],
+    ) -> None:
+        frames = b"".join(parts)
         try:
             for channel in channels:
                 channel.send_adds_of(ledger_ids, frames)

@@ -1,3 +1,4 @@
+import random
 import struct
 import zlib
 from typing import Any, NamedTuple
@@ -39,11 +40,11 @@ def test_frames_and_entries_of_a_batch_agree(
 
 @pytest.mark.parametrize("digest_type", DigestType)
 @given(batches=st.lists(payload_lists, max_size=4))
-def test_few_entries_are_packed_as_many_are(digest_type: DigestType, batches: list[list[bytes]]) -> None:
+def test_a_block_equals_the_joined_parts(digest_type: DigestType, batches: list[list[bytes]]) -> None:
     digester = Digester(digest_type, b"pw")
     for payloads in batches:
         parts, length = digester.pack_adds(7, 5, 3, 90, payloads)
-        assert digester.pack_few(7, 5, 3, 90, payloads) == (b"".join(parts), length)
+        assert digester.pack_block(7, 5, 3, 90, payloads) == (b"".join(parts), length)
 
 
 @settings(max_examples=20, suppress_health_check=[HealthCheck.function_scoped_fixture])  # no state
@@ -54,6 +55,16 @@ def test_both_forms_pack_the_same_adds(loops: Any, payloads: list[bytes], first:
     prefix = b"".join(parts)[4:28] or b"p" * 24
     packed = loops.pack_checked(zlib.crc32, 8, prefix, 7, first, first - 1, before, payloads)
     assert packed == (b"".join(parts), length)
+
+
+def test_both_forms_pack_a_crc32c_for_every_size_up_to_the_highest_entry_id(loops: Any) -> None:
+    digester, payloads = (
+        Digester(DigestType.CRC32C, b"pw"),
+        list(map(random.Random(1).randbytes, range(1100))),
+    )
+    arguments = 7, 2**63 - len(payloads), 3, 90, payloads
+    parts, length = digester.pack_adds(*arguments)
+    assert loops.pack_checked(*digester.packing, *arguments) == (b"".join(parts), length)
 
 
 @pytest.mark.parametrize(
@@ -258,6 +269,8 @@ def test_ids_and_lengths_out_of_range_are_refused(
         digester.pack_adds(ledger_id, first_entry_id, lac, length, payloads)
     with pytest.raises(IncorrectParameterError):
         digester.pack_entries(ledger_id, first_entry_id, lac, length, payloads)
+    with pytest.raises(IncorrectParameterError):
+        digester.pack_block(ledger_id, first_entry_id, lac, length, payloads)
 
 
 @pytest.mark.parametrize("digest_type", DigestType)
@@ -268,5 +281,7 @@ def test_the_largest_payload_just_fits_a_frame(digest_type: DigestType) -> None:
         0, 0, -1, 0, [b"small", bytes(limit)], frame_bytes_max=1000, flags=HIGH_PRIORITY
     )
     assert max(map(len, FrameDecoder(1000).cut(b"".join(parts)))) == 996
-    with pytest.raises(IncorrectParameterError, match=f"at most {limit} fit a frame"):
-        digester.pack_adds(0, 0, -1, 0, [b"small", bytes(limit + 1)], frame_bytes_max=1000)
+    assert len(digester.pack_block(0, 0, -1, 0, [bytes(limit)], frame_bytes_max=1000)[0]) == 1000
+    for pack in (digester.pack_adds, digester.pack_block):
+        with pytest.raises(IncorrectParameterError, match=f"at most {limit} fit a frame"):
+            pack(0, 0, -1, 0, [b"small", bytes(limit + 1)], frame_bytes_max=1000)

@@ -30,8 +30,8 @@ A, B, C, D, E, F = (BookieId(name) for name in "abcdef")
 LOST = BookieHandleNotAvailableError("lost")
 
 
-def _writer(ensemble: tuple[BookieId, ...] = (A, B, C), write_quorum: int = 3, **options: bool) -> LedgerAdds:
-    metadata = LedgerMetadata(len(ensemble), write_quorum, 2, (Segment(EntryId(0), ensemble),))
+def _writer(ensemble: tuple[BookieId, ...] = (A, B, C), **options: bool) -> LedgerAdds:
+    metadata = LedgerMetadata(len(ensemble), 3, 2, (Segment(EntryId(0), ensemble),))
     return LedgerAdds(LedgerId(5), Versioned(metadata, 0), Digester(DigestType.CRC32, b""), **options)
 
 
@@ -65,10 +65,10 @@ class _Short(_Long):
     def add(self, payloads: list[bytes]) -> list[Action]:
         first = EntryId(self.machine.last_add_pushed + 1)
         with patch.object(add_pipeline, "add_few", self._loops.add_few):
-            frames = self.machine.add_next(payloads)
-        if frames is None:
+            stripes = self.machine.add_next(payloads)
+        if stripes is None:
             return super().add(payloads)
-        return [SendAdds(b, first, self.machine.last_add_pushed, frames) for b in self.machine.ensemble]
+        return [SendAdds(b, first, self.machine.last_add_pushed, *stripes) for b in self.machine.ensemble]
 
     def stored(self, bookie_id: BookieId, first: int, last: int) -> list[Action]:
         before = self.machine.last_acked
@@ -145,8 +145,8 @@ def test_the_fast_path_is_not_used_while_responses_have_a_gap_or_a_bookie_is_rep
     assert writer.stored_next(A, 2, 2) is None
 
 
-@pytest.mark.parametrize("options", [{"advanced": True}, {"deferred_sync": True}, {"write_quorum": 2}])
-def test_advanced_deferred_and_striped_ledgers_never_use_the_fast_path(options: dict[str, Any]) -> None:
+@pytest.mark.parametrize("options", [{"advanced": True}, {"deferred_sync": True}])
+def test_advanced_and_deferred_ledgers_never_use_the_fast_path(options: dict[str, Any]) -> None:
     writer = _writer(**options)
     assert writer.add_next([b"zero"]) is None
     writer.add([b"zero"], EntryId(0) if "advanced" in options else None)

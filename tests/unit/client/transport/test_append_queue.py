@@ -30,7 +30,7 @@ def _ledger(
     adds.watched = True
     appends = loops.AppendQueue(asyncio.get_running_loop(), adds.fast_path, DIGESTER, joined, ())
     appends.payload_bytes_max, appends.entries_max, appends.bytes_max = 1000, 5, 1000
-    appends.route = Route(frozenset(ensemble), ())
+    appends.routes = (Route(frozenset(ensemble), ()),)
     joined.append(None)
     return appends
 
@@ -127,7 +127,7 @@ async def test_ledgers_with_the_same_bookies_share_a_block(loops: Any) -> None:
         frozenset({A, B, C}): [ledgers[1], ledgers[2], ledgers[4]],
         frozenset({A, B, D}): [ledgers[3]],
     }
-    for found, ledger_ids, parts in blocks.values():
+    for found, ledger_ids, parts, _ in blocks.values():
         assert ledger_ids == [appends.ledger_id for appends in found]
         for appends, frames in zip(found, parts, strict=True):
             (first, one), (second, two) = entries_in(frames)
@@ -150,7 +150,7 @@ async def test_appends_that_need_their_writer_are_left_to_it(loops: Any, needs: 
     if needs != "nothing":
         appends.take(b"one")
     if needs == "bookies":
-        appends.route = None
+        appends.routes = None
     elif needs == "a watch":
         appends.path.adds.watched = False
     elif needs == "a look":

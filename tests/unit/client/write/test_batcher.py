@@ -104,3 +104,19 @@ async def test_appends_of_all_kinds_of_ledger_succeed_in_one_iteration(write_quo
             assert told[-4] == turn, "of the other one"
             if closing is not None:
                 await closing
+
+
+async def test_striped_ledgers_share_one_block_for_each_bookie() -> None:
+    cluster = FakeCluster(4)
+    async with cluster.client() as client:
+        ledgers = [await client.create_ledger(ensemble_size=4, write_quorum_size=2) for _ in range(10)]
+        payloads = [b"%d" % number for number in range(5)]
+        original = FakeChannel.send_adds_of
+        with patch.object(FakeChannel, "send_adds_of", autospec=True, side_effect=original) as send:
+            for _ in range(2):
+                await asyncio.gather(*(ledger.append_many(payloads) for ledger in ledgers))
+        assert [len(call.args[1]) for call in send.mock_calls] == [10] * 8
+        for ledger in ledgers:
+            await ledger.close()
+            reader = await client.open_ledger(ledger.ledger_id)
+            assert [entry.payload async for entry in reader.entries()] == payloads * 2
