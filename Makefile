@@ -185,7 +185,7 @@ measure-storage: $(READY) ## measure restarts, open ledgers and churn: MINUTES=6
 	$(BIN)/python -m benchmarks.measurements.crash_points
 	$(BIN)/python -m benchmarks.measurements.churn --minutes $(or $(MINUTES),60)
 
-bench: maven native ## compare with Apache BookKeeper; resumable, about 75 minutes on an idle machine: BEFORE=CHECKOUT RUNS=3 BENCH="--parts pulsar"
+bench: maven native ## compare with Apache BookKeeper; resumable, about 65 minutes on an idle machine: BEFORE=CHECKOUT RUNS=3 BENCH="--parts pulsar"
 	$(BIN)/python -m benchmarks.peers run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE)) $(BENCH)
 
 bench-full-volume: maven native ## the share of a small volume that bkctl's and Apache's bookie keep as live data; 11 minutes on an idle machine, needs root

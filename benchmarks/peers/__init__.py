@@ -7,8 +7,8 @@
     python -m benchmarks.peers curves DIR    # how bkctl's add rate scales with the workload
     python -m benchmarks.peers draw DIR      # DIR/performance-*.svg from the curves
 
-A campaign has five parts. `bookies` runs the same Java client on both kinds of bookie. With `--before`, it
-also runs the bookies of an earlier checkout, which needs its compiled loops and uses its own `.venv` if it
-has one. The other parts compare the `clients`, the `commands`, `rereplication` and a `pulsar` broker. After
-an interruption or a failure, the same command resumes the campaign.
+A campaign has four parts. `bookies` runs the same Java client on both kinds of bookie, and the Python client
+on those of bkctl. With `--before`, it also runs an earlier checkout, which needs its compiled loops and uses
+its own `.venv` if it has one. The other parts compare the `commands`, `rereplication` and a `pulsar` broker.
+After an interruption or a failure, the same command resumes the campaign.
 """

@@ -13,15 +13,26 @@ from benchmarks.peers.campaign import measure, pending
 from benchmarks.peers.checkouts import Checkout
 from benchmarks.peers.clients import Row
 from benchmarks.peers.page import insert
-from benchmarks.peers.plan import AFTER, BEFORE, QUICK, SETUPS, Durations, Setup, expected_s
+from benchmarks.peers.plan import (
+    AFTER,
+    BEFORE,
+    PYTHON_AFTER,
+    PYTHON_BEFORE,
+    QUICK,
+    SETUPS,
+    UNPUBLISHED,
+    Durations,
+    Setup,
+    expected_s,
+)
 from benchmarks.peers.pulsar import PULSAR
 from benchmarks.peers.report import bookie_rows, report
 from benchmarks.peers.rereplication import REREPLICATION
-from benchmarks.peers.tools import CLIENTS, COMMANDS
+from benchmarks.peers.tools import COMMANDS
 from tests.interop.apache import resolve
 
 _ROOT = Path(__file__).parents[2]
-_COMPARISONS = (CLIENTS, COMMANDS, REREPLICATION, PULSAR)
+_COMPARISONS = (COMMANDS, REREPLICATION, PULSAR)
 _PARTS = ["bookies", *(each.name for each in _COMPARISONS)]
 
 
@@ -38,6 +49,8 @@ def _parser() -> argparse.ArgumentParser:
     add("--before", type=Path, metavar="CHECKOUT", help="an earlier checkout of bkctl")
     add("--cells", nargs="+", default=["*"], metavar="NAME", help="of the bookies; patterns such as v2-*")
     add("--setups", nargs="+", default=["*"], metavar="NAME", help="of the bookies; names or patterns")
+    add("--before-cells", nargs="+", default=["*"], metavar="NAME", help="limits the cells of --before")
+    add("--published", action="store_true", help="only the setups and cells of docs/performance.md")
     add("--runs", type=int, default=3)
     add("--warm-up-rounds", type=int, metavar="N", help="the limit, if the JVMs stay busy")
     add("--quick", action="store_true", help="tiny workloads, to check that everything works")
@@ -98,12 +111,17 @@ def _campaign(home: Path, options: argparse.Namespace) -> None:
 
 
 def _setups(options: argparse.Namespace) -> list[Setup]:
-    return [
-        replace(setup, cells=cells)
-        for setup in (SETUPS if "bookies" in options.parts else ())
-        if _matches(setup.name, options.setups) and (setup.side != BEFORE or options.before)
-        if (cells := tuple(cell for cell in setup.cells if _matches(cell.name, options.cells)))
-    ]
+    omitted = UNPUBLISHED if options.published else set()
+    setups = []
+    for setup in (*SETUPS, PYTHON_BEFORE, PYTHON_AFTER) if "bookies" in options.parts else ():
+        cells = [
+            cell for cell in setup.cells if _matches(cell.name, options.cells) and cell.name not in omitted
+        ]
+        if setup.side == BEFORE:
+            cells = [cell for cell in cells if options.before and _matches(cell.name, options.before_cells)]
+        if cells and _matches(setup.name, options.setups) and setup.name not in omitted:
+            setups.append(replace(setup, cells=tuple(cells)))
+    return setups
 
 
 def _matches(name: str, patterns: list[str]) -> bool:

@@ -3,6 +3,9 @@
 The clusters of a phase stay up, and take turns at each workload. The speed of a virtual machine changes
 within minutes, so only measurements that are close in time can be compared. One JVM runs the clients of all
 clusters, because two JVMs compile the same code differently, and their speed can then differ by a fifth.
+
+The Python client follows the Java client on the same bookies and ledgers, so that one measurement of the Java
+client serves the comparisons of both the bookies and the clients.
 """
 
 import asyncio
@@ -15,14 +18,14 @@ from itertools import groupby
 from pathlib import Path
 
 from benchmarks.peers import results
-from benchmarks.peers.cells import KIB, Cell
+from benchmarks.peers.cells import KIB, REPLICATION, Cell
 from benchmarks.peers.checkouts import Checkout
 from benchmarks.peers.checks import checked, delete
-from benchmarks.peers.clients import JavaClient, LoadProcess, Row
+from benchmarks.peers.clients import BkctlClient, JavaClient, LoadProcess, Row
 from benchmarks.peers.cold import read_cold, write_cold_ledgers
 from benchmarks.peers.cpu_speed import ProcessorWatch
 from benchmarks.peers.jit import SETTLED_CORES, JitWatch
-from benchmarks.peers.plan import QUICK, Durations, Measurement, Setup, in_order, timed_load
+from benchmarks.peers.plan import APACHE, QUICK, Durations, Measurement, Setup, in_order, timed_load
 from benchmarks.peers.worlds import World, disk_mb_per_s, require_space, world
 from bkctl.bench.processes import describe_machine, file_system_of
 from bkctl.errors import BkctlError
@@ -67,34 +70,42 @@ def measure(
             with contextlib.ExitStack() as stack:
                 jvm = stack.enter_context(contextlib.closing(LoadProcess(apache, home / "client.log")))
                 clusters: dict[str, _Loads] = {}
-                for setup in {each.setup.name: each.setup for each in measurements}.values():
-                    contender = replace(setup.contender, name=f"{setup.name}-cold" if cold else setup.name)
+                python_clients: dict[str, BkctlClient] = {}
+                has_apache = any(each.setup.side == APACHE for each in measurements)
+                for name, setup in {each.setup.contender.name: each.setup for each in measurements}.items():
+                    contender = replace(setup.contender, name=f"{name}-cold" if cold else name)
                     uri = f"zk+hierarchical://{server.hosts}/{contender.name}"
                     program = checkouts[setup.side].program if setup.side in checkouts else ()
                     cluster = stack.enter_context(world(contender, apache, uri, home, program))
                     cluster.start(*cluster.bookies)
-                    clusters[setup.name] = _Loads(cluster, JavaClient(jvm, cluster, "v2"), durations)
-                    cells = [cell for cell in setup.cells if (cell.kind == "cold") == cold]
+                    # bkctl has no JIT compiler, and the rounds on the Java bookies warm up the client.
+                    rounds_max = 1 if has_apache and setup.side != APACHE else durations.rounds_max
+                    loads = clusters[name] = _Loads(
+                        cluster, JavaClient(jvm, cluster, "v2"), replace(durations, rounds_max=rounds_max)
+                    )
+                    if setup.side in checkouts:
+                        python_clients[name] = BkctlClient(cluster, checkouts[setup.side].python)
+                    own = [each.cell for each in measurements if each.setup.contender.name == name]
+                    cells = list({cell.name: cell for cell in own}.values())
                     if cold:
-                        clusters[setup.name].prepare_cold(
-                            cells, sum(each.setup is setup for each in measurements)
-                        )
+                        loads.prepare_cold(cells, len(own))
                     else:
-                        clusters[setup.name].warm_up(cells)
+                        loads.warm_up(cells)
                 for run, setup, cell in measurements:
-                    row = _row(clusters[setup.name], cell)
+                    name = setup.contender.name
+                    row = _row(clusters[name], cell, python_clients[name] if setup.python else None)
                     common = {"run": run, "contender": setup.name, "identity": identity, "machine": machine}
-                    results.append(home, common | row)
+                    results.append(home, row | common)
                     outcome = row.get("error") or f"{row['per_s']:,.0f}/s, p99 {row['p99_ms']} ms"
-                    print(f"{run} {setup.name:19} {cell.name:20} {outcome}", file=sys.stderr, flush=True)
+                    print(f"{run} {setup.name:19} {cell.name:22} {outcome}", file=sys.stderr, flush=True)
     finally:
         server.close()
 
 
-def _row(loads: "_Loads", cell: Cell) -> Row:
+def _row(loads: "_Loads", cell: Cell, python: BkctlClient | None) -> Row:
     """Return the result of one measurement, or its error."""
     try:
-        return {"cell": cell.name, **loads.warmed, **loads.measure(cell)}
+        return {"cell": cell.name, **loads.warmed, **loads.measure(cell, python)}
     except _FAILURES as error:
         return {"cell": cell.name, "error": " ".join(f"{type(error).__name__}: {error}".split())[:500]}
 
@@ -106,7 +117,7 @@ class _Loads:
         self._cluster = cluster
         self._client = client
         self._durations = durations
-        self._ledger_id: int | None = None
+        self._ledger_ids: dict[int, int] = {}  # the ledgers to read, by their write quorum
         self._cold_ledger_ids: list[int] = []
         self._read_cells: list[Cell] = []
         self._seed = 0
@@ -116,19 +127,19 @@ class _Loads:
         """Warm up for workloads other than cold reads, and delete what that has written."""
         cells = [cell for cell in cells if cell.kind != "catch-up"] or cells  # it combines two others
         self._read_cells = [cell for cell in cells if cell.kind != "write"]
-        ledger_id = self._fill(self._durations.read_entries // 10)
+        ledger_id = self._fill(self._durations.read_entries // 10, REPLICATION["write"])
         written = self._run_until_warm(cells, ledger_id)
         asyncio.run(delete(self._cluster.uri, [ledger_id, *written]))
         self._cluster.collect_garbage()
 
-    def _prepare_reads(self) -> int:
+    def _prepare_reads(self, write_quorum: int) -> int:
         """Write the ledger to read, warm up the caches and the JIT compilers on it, and return its id."""
         entries = self._durations.read_entries
-        ledger_id = self._fill(entries)
+        ledger_id = self._fill(entries, write_quorum)
         # Random reads alone need minutes to fill an Apache bookie's cache, because each miss reads ahead.
         self._client.read(ledger_id, {"outstanding": 300, "batch": 1, "entries": entries})
-        if self._read_cells:
-            self._run_until_warm(self._read_cells, ledger_id)
+        if cells := [cell for cell in self._read_cells if cell.write_quorum == write_quorum]:
+            self._run_until_warm(cells, ledger_id)
         return ledger_id
 
     def prepare_cold(self, cells: Sequence[Cell], count: int) -> None:
@@ -161,30 +172,34 @@ class _Loads:
         self.warmed = {"warm_up_s": round(time.monotonic() - began, 1), "warm_up_jit_cores": cores}
         return written
 
-    def measure(self, cell: Cell) -> Row:
-        """Return the validated result of one workload. `per_s` is its adds or reads per second."""
+    def measure(self, cell: Cell, python: BkctlClient | None = None) -> Row:
+        """Return the validated result of one workload. `per_s` is its adds or reads per second.
+
+        The client is `python` if that is given, and otherwise the Java client.
+        """
         self._seed += 1  # the same random reads again would find their entries cached
         load = timed_load(cell, self._durations) | {"seed": self._seed}
         if cell.kind == "cold":
             self._cluster.evict_files()
-        elif cell.kind in ("read", "catch-up") and self._ledger_id is None:
-            self._ledger_id = self._prepare_reads()
+        elif cell.kind in ("read", "catch-up") and cell.write_quorum not in self._ledger_ids:
+            self._ledger_ids[cell.write_quorum] = self._prepare_reads(cell.write_quorum)
         adds, jit = None, self._watch_jit()
         with ProcessorWatch() as processor:
             if cell.kind == "cold":
                 row = read_cold(self._cluster, self._client, self._cold_ledger_ids.pop(), load)
             elif cell.kind == "tail":
                 row = self._client.tail(load)
-            elif self._ledger_id is None or cell.kind == "write":
-                row = adds = self._client.write(load)
+            elif cell.kind == "write":
+                row = adds = (python or self._client).write(load)
             elif cell.kind == "read":
-                row = self._client.read(self._ledger_id, load)
+                row = self._read(self._ledger_ids[cell.write_quorum], load, python)
             else:
-                row, adds = self._client.catch_up(self._ledger_id, load)
+                row, adds = self._client.catch_up(self._ledger_ids[cell.write_quorum], load)
                 row |= {f"meanwhile_{key}": adds[key] for key in ("p99_ms", "entries")} | {
                     "missed": adds["missed"]
                 }
         row |= {
+            "client_cpu_us": row.get("cpu_us_per_add", row.get("cpu_us_per_read")),
             "jit_cores": jit.cores(),
             "processor_us": processor.work_us,
             "stolen_cores": processor.stolen_cores,
@@ -199,8 +214,17 @@ class _Loads:
                 self._cluster.collect_garbage()
         return row | {"per_s": row["entries"] / row["seconds"]}
 
-    def _fill(self, entries: int) -> int:
-        [ledger_id] = self._client.write({"size": KIB, "outstanding": 1000, "entries": entries})["ledger_ids"]
+    def _read(self, ledger_id: int, load: Row, python: BkctlClient | None) -> Row:
+        if python is None:
+            return self._client.read(ledger_id, load)
+        row = python.read(ledger_id, load | {"warmup_seconds": self._durations.lead_s})
+        # The clients choose different replicas, so refill the caches for the Java client's next workload.
+        self._client.read(ledger_id, load | {"seconds": self._durations.lead_s})
+        return row
+
+    def _fill(self, entries: int, write_quorum: int) -> int:
+        load = {"size": KIB, "outstanding": 1000, "entries": entries, "write": write_quorum}
+        [ledger_id] = self._client.write(load)["ledger_ids"]
         return int(ledger_id)
 
     def _watch_jit(self) -> JitWatch:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 KIB = 1024
+REPLICATION = {"ensemble": 3, "write": 3, "ack": 2}  # unless a load has other values
 
 # Bookies use their defaults, except for their directories, address, metadata service and these settings.
 # "Recommended" follows the advice for SSDs in Apache BookKeeper's documentation and Pulsar's configuration.
@@ -50,3 +51,7 @@ class Cell:
     kind: str
     title: str
     load: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def write_quorum(self) -> int:
+        return int(self.load.get("write", REPLICATION["write"]))

@@ -13,10 +13,14 @@ _PROBE = "import bkctl.native as n; print(n.compiled is not None, n.__file__)"
 class Checkout:
     """A checkout of bkctl. `digest` covers only the product's sources, so other commits do not change it."""
 
-    program: tuple[str, ...]
+    python: tuple[str, ...]
     commit: str
     digest: str
     compiled: bool
+
+    @property
+    def program(self) -> tuple[str, ...]:
+        return (*self.python, "-m", "bkctl")
 
     @classmethod
     def at(cls, root: Path) -> "Checkout":
@@ -33,7 +37,7 @@ class Checkout:
         for path in sorted((root / "bkctl").rglob("*")):
             if path.suffix in (".py", ".c", ".h"):
                 digest.update(path.read_bytes())
-        return cls((*python, "-m", "bkctl"), _commit(root), digest.hexdigest()[:12], compiled == "True")
+        return cls(python, _commit(root), digest.hexdigest()[:12], compiled == "True")
 
 
 def _commit(root: Path) -> str:

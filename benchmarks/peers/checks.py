@@ -17,22 +17,28 @@ async def checked(uri: str, ledger_ids: Sequence[int], entries: int, size: int) 
     Returns the number of entries that were read back. Read errors propagate.
     """
     async with await BookKeeper.connect(uri) as client:
-        stored = found = 0
         limit = max(_PIECE, min(_READ_BACK_ENTRIES, _READ_BACK_BYTES // max(1, size))) // len(ledger_ids)
-        for each in ledger_ids:
+        counts: list[int] = []
+        found = 0
+
+        async def check(each: int) -> None:
+            nonlocal found
             metadata = (await client.metadata.ledgers.read(LedgerId(each))).value
             assert metadata.closed, f"ledger {each} is not closed"
             count = metadata.last_entry_id + 1
             assert metadata.length == count * size, (
                 f"ledger {each}: {metadata.length} bytes in {count} entries"
             )
-            stored += count
+            counts.append(count)
             reader = await client.open_ledger(LedgerId(each))
             for first, last in pieces(count, limit):
                 for entry in await reader.read(EntryId(first), EntryId(last)):
                     assert len(entry.payload) == size, f"ledger {each}, entry {entry.entry_id}: {entry}"
                     found += 1
             await reader.close()
+
+        await run_concurrently(map(check, ledger_ids))
+        stored = sum(counts)
         assert stored == entries, f"{entries} entries were acknowledged, the ledgers hold {stored}"
         return found
 

@@ -11,28 +11,30 @@ import select
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
 import psutil
 
+from benchmarks.peers.cells import REPLICATION
 from benchmarks.peers.worlds import CLIENT_MEMORY, World, java
 from bkctl.bench.processes import Processes
 from tests.interop.apache import Apache
 
 Row = dict[str, Any]
 _JAVA = Path(__file__).parent / "java"
+_PYTHON_READS = Path(__file__).with_name("python_reads.py")
 _CACHE = Path(__file__).parents[2] / ".cache" / "interop"
 _TIMEOUT_S = 180.0
-_REPLICATION = {"ensemble": 3, "write": 3, "ack": 2}
 
 
 class BkctlClient:
-    """Runs each load in a new `bkctl bench` process."""
+    """Runs each load in a new process of the interpreter `python`."""
 
-    def __init__(self, world: World) -> None:
-        self._command = [sys.executable, "-m", "bkctl", "-u", world.uri, "-q", "-o", "json", "bench"]
+    def __init__(self, world: World, python: Sequence[str] = (sys.executable, "-P")) -> None:
+        self._python = python
+        self._uri = world.uri
         self._environment = world.environment()
 
     def write(self, load: Mapping[str, Any]) -> Row:
@@ -43,20 +45,20 @@ class BkctlClient:
         return [_row(process) for process in [self._start(*self._write(load)) for _ in range(clients)]]
 
     def read(self, ledger_id: int, load: Mapping[str, Any]) -> Row:
-        flags = _flags(load, ("outstanding", "entries"))
-        return self._run("read", str(ledger_id), *flags, *(["--random"] if load.get("random") else []))
+        return self._run(str(_PYTHON_READS), self._uri, str(ledger_id), json.dumps(load))
 
     def _write(self, load: Mapping[str, Any]) -> list[str]:
         keys = ("size", "outstanding", "ledgers", "rate", "batch", "entries", "seconds")
         copies = {
-            f"{key}-quorum" if key != "ensemble" else key: load.get(key, _REPLICATION[key])
-            for key in _REPLICATION
+            f"{key}-quorum" if key != "ensemble" else key: load.get(key, REPLICATION[key])
+            for key in REPLICATION
         }
-        return ["write", "--keep", *_flags(load, keys), *_flags(copies, tuple(copies))]
+        command = ["-m", "bkctl", "-u", self._uri, "-q", "-o", "json", "bench", "write", "--keep"]
+        return [*command, *_flags(load, keys), *_flags(copies, tuple(copies))]
 
     def _start(self, *arguments: str) -> "subprocess.Popen[bytes]":
         return subprocess.Popen(
-            [*self._command, *arguments],
+            [*self._python, *arguments],
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             env=self._environment,
@@ -191,7 +193,7 @@ class JavaClient:
         return row | {per_entry: round(cpu_s * 1e6 / max(1, row["entries"]), 2)} | costs
 
     def _call(self, op: str, load: Mapping[str, Any]) -> int:
-        request: Row = {**_REPLICATION, "proto": self._proto, "op": op}
+        request: Row = {**REPLICATION, "proto": self._proto, "op": op}
         request |= {key: value for key, value in load.items() if value is not None}
         version2 = request["proto"] == "v2"
         settings = {"metadataServiceUri": self._world.uri, "useV2WireProtocol": version2, "throttle": 0}

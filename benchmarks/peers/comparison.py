@@ -1,6 +1,5 @@
 """Runs and tabulates the parts of a campaign that compare one figure of each implementation directly."""
 
-import statistics
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from benchmarks.peers import results
 from benchmarks.peers.clients import Row
 from benchmarks.peers.conditions import rounded, valid_results
 from benchmarks.peers.plan import AFTER, APACHE
+from benchmarks.peers.tables import Column, paired, table
 
 SIDES = (AFTER, APACHE)
 
@@ -20,12 +20,6 @@ class Turn(NamedTuple):
 
     run: int
     side: str
-
-
-class Column(NamedTuple):
-    key: str
-    heading: str
-    has_ratio: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,22 +62,12 @@ class Comparison:
 
     def table(self, rows: Sequence[Row]) -> str:
         """Return the medians as Markdown, with "bkctl : Apache" in each cell, or "" without results."""
-        good, lines = valid_results(rows), []
-        for case, title in self.cases.items():
-            sides = [good.get((self._cell(case), side), []) for side in SIDES]
-            if all(sides):
-                values = [value for column in self.columns for value in _values(column, sides)]
-                lines.append(f"| {title} | {' | '.join(values)} |")
-        headings = [text for each in self.columns for text in (each.heading, "Ratio")[: 1 + each.has_ratio]]
-        head = [f"| {self.heading} | {' | '.join(headings)} |", f"| --- |{' ---: |' * len(headings)}"]
-        return "\n".join([*head, *lines, ""]) if lines else ""
+        good = valid_results(rows)
+        pairs = {
+            title: paired(self.columns, *(good.get((self._cell(case), side), []) for side in SIDES))
+            for case, title in self.cases.items()
+        }
+        return table(self.heading, self.columns, pairs)
 
     def _cell(self, case: str) -> str:
         return f"{self.name}-{case}"
-
-
-def _values(column: Column, sides: Sequence[Sequence[Row]]) -> list[str]:
-    if column.key not in sides[0][0]:
-        return [""] * (1 + column.has_ratio)
-    ours, apache = (statistics.median(row[column.key] for row in rows) for rows in sides)
-    return [f"{rounded(ours)} : {rounded(apache)}", f"{ours / apache:.2f}"][: 1 + column.has_ratio]

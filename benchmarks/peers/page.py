@@ -1,25 +1,24 @@
 """Writes the campaign's summary, one row for each workload, into docs/performance.md."""
 
 import re
-import statistics
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.peers.cells import Cell
 from benchmarks.peers.clients import Row
 from benchmarks.peers.comparison import Comparison
-from benchmarks.peers.conditions import conditions, java_settings, rounded, valid_results
-from benchmarks.peers.plan import AFTER, APACHE, BEFORE, CELLS
-from benchmarks.peers.report import FIGURES, Results, bookie_rows
+from benchmarks.peers.conditions import conditions, java_settings, valid_results
+from benchmarks.peers.plan import AFTER, APACHE, BEFORE, CELLS, PYTHON_AFTER
+from benchmarks.peers.report import FIGURES, Figure, Results, bookie_rows, client_table
+from benchmarks.peers.tables import Column, Runs, by_run, table
 from tools.pages.markdown import update_page
 
-# The key of each figure, its heading, and whether a column with its ratio follows.
 _COLUMNS = (
-    ("per_s", "Entries/s", True),
-    ("p99_ms", "p99, ms", True),
-    ("p50_ms", "Median, ms", False),
-    ("bookies_cpu_us_per_entry", "CPU, µs", True),
-    ("bookies_rss_bytes", "Memory, MiB", False),
+    Column("per_s", "Entries/s", True),
+    Column("p99_ms", "p99, ms", True),
+    Column("p50_ms", "Median, ms"),
+    Column("bookies_cpu_us_per_entry", "CPU, µs", True),
+    Column("bookies_rss_bytes", "Memory, MiB"),
 )
 
 
@@ -31,28 +30,24 @@ def insert(rows: Sequence[Row], comparisons: Sequence[Comparison], page: Path) -
     ]
     if current:
         described = re.sub(rf"\S+ \({BEFORE}\), | \({AFTER}\)", "", conditions(current))  # one commit
-        parts |= {"bookies": _table(valid_results(current)), "conditions": f"{described}\n{java_settings()}"}
+        good = valid_results(current)
+        parts["bookies"] = _table(good)
+        parts["clients"] = client_table(good, PYTHON_AFTER.name, AFTER)
+        parts["conditions"] = f"{described}\n{java_settings()}"
     update_page(page, {name: part for name, part in parts.items() if part})
 
 
 def _table(good: Results) -> str:
-    headings = [text for _, title, has_ratio in _COLUMNS for text in (title, "Ratio")[: 1 + has_ratio]]
-    lines = [f"| Workload | {' | '.join(headings)} |", f"| --- |{' ---: |' * len(headings)}"]
-    found = {cell.title: list(_values(good, cell)) for cell in CELLS}
-    lines += [f"| {title} | {' | '.join(values)} |" for title, values in found.items() if any(values)]
-    return "\n".join([*lines, ""])
+    by_key = {figure.key: figure for figure in FIGURES}
+    figures = [by_key[column.key] for column in _COLUMNS]
+    rows = {
+        cell.title: [(_runs(good, cell, each, AFTER), _runs(good, cell, each, APACHE)) for each in figures]
+        for cell in CELLS
+    }
+    return table("Workload", _COLUMNS, rows)
 
 
-def _values(good: Results, cell: Cell) -> Iterator[str]:
-    figures = {figure.key: figure for figure in FIGURES}
-    for key, _, has_ratio in _COLUMNS:
-        figure = figures[key]
-        ours, apache = (
-            figure.values(good, cell, side)[1] if cell in figure.cells else [] for side in (AFTER, APACHE)
-        )
-        yield (
-            " : ".join(rounded(statistics.median(each)) for each in (ours, apache)) if ours and apache else ""
-        )
-        if has_ratio:
-            # Bold marks a missed target, and the page does not state the targets.
-            yield figure.ratio_to(APACHE, cell, ours, apache).strip("*")
+def _runs(good: Results, cell: Cell, figure: Figure, side: str) -> Runs:
+    """Return the values of the side's best setup for this figure."""
+    best = figure.values(good, cell, side)[0] if cell in figure.cells else None
+    return by_run(good[cell.name, best.name], figure.key, figure.unit) if best else {}

@@ -39,7 +39,16 @@ _WORKLOADS: dict[str, tuple[str, str, dict[str, Any]]] = {
     "random": ("read", "random reads, 100 outstanding", {"outstanding": 100, "random": True}),
     "catch-up": ("catch-up", "catch-up reads beside 5,000 adds/s", {"outstanding": 1000, "rate": 5000}),
 }
+_STRIPED = {"outstanding": 1000, "write": 2}
 _SINGLE_PROTOCOL_WORKLOADS: dict[str, tuple[str, str, dict[str, Any]]] = {
+    "single-adds": ("write", "one ledger, one add at a time", {"outstanding": 1}),
+    "striped-one-ledger": ("write", "striped 3/2/2, one ledger, 1,000 outstanding", _STRIPED),
+    "striped-100-ledgers": (
+        "write",
+        "striped 3/2/2, 100 ledgers, 1,000 outstanding",
+        _STRIPED | {"ledgers": 100},
+    ),
+    "striped-sequential": ("read", "striped 3/2/2, sequential reads, 1,000 outstanding", _STRIPED),
     "cold-sequential": ("cold", "cold sequential reads, 1,000 outstanding", {"outstanding": 1000}),
     "cold-random": ("cold", "cold random reads, 100 outstanding", {"outstanding": 100, "random": True}),
     # The last long poll always expires, and a short timeout keeps that idle time out of the measurement.
@@ -58,30 +67,51 @@ def _cell(workload: str, proto: str, *, tls: bool = False) -> Cell:
 
 
 _TAIL = _cell("tail", "v3")  # the Java client has no long poll in v2
+_STRIPED_CELLS = tuple(_cell(f"striped-{name}", "v2") for name in ("one-ledger", "100-ledgers", "sequential"))
 _PLAINTEXT = (
+    _cell("single-adds", "v2"),
     *(_cell(workload, "v2") for workload in (*_WORKLOADS, "cold-sequential", "cold-random")),
+    *_STRIPED_CELLS,
     *(_cell(workload, "v3") for workload in _WORKLOADS),
     _TAIL,
 )
+_UNSTRIPED = tuple(cell for cell in _PLAINTEXT if cell not in _STRIPED_CELLS)
 _STEADY = tuple(_cell("steady", proto) for proto in ("v2", "v3"))
 _TLS = (
     *(_cell(workload, "v2", tls=True) for workload in ("one-ledger", "large", "sequential")),
     _cell("one-ledger", "v3", tls=True),
 )
 CELLS = (*_PLAINTEXT, *_TLS)
+_OF_BOTH_CLIENTS = tuple(
+    _cell(workload, "v2")
+    for workload in (
+        "single-adds",
+        "one-ledger",
+        "sequential",
+        "random",
+        "striped-one-ledger",
+        "striped-sequential",
+    )
+)
+UNPUBLISHED = {"apache-defaults", "v3-100-outstanding", "v3-large", "v3-steady", "v3-tls-one-ledger"}
+"""The setups and cells that the page omits. Syncs, copies or TLS dominate these cells, as they do in v2."""
 
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """Three bookies of one kind, and the workloads that they run. `side` is APACHE, BEFORE or AFTER."""
+    """Three bookies of one kind, and the workloads that they run. `side` is APACHE, BEFORE or AFTER.
+
+    With `python`, the client is that of the side's checkout. Setups with one contender share their cluster.
+    """
 
     side: str
     contender: Contender
     cells: tuple[Cell, ...]
+    python: bool = False
 
     @property
     def name(self) -> str:
-        return self.contender.name
+        return f"{self.contender.name}-python" if self.python else self.contender.name
 
 
 def _setup(side: str, name: str, bookies: str, what: str, cells: tuple[Cell, ...]) -> Setup:
@@ -89,12 +119,15 @@ def _setup(side: str, name: str, bookies: str, what: str, cells: tuple[Cell, ...
 
 
 SETUPS = (
-    _setup(APACHE, "apache-defaults", "java", "defaults", _PLAINTEXT),
+    _setup(APACHE, "apache-defaults", "java", "defaults", _UNSTRIPED),
     _setup(APACHE, "apache-recommended", "java-recommended", "recommended", _PLAINTEXT),
     _setup(APACHE, "apache-no-wait", "java-no-wait", "no group wait", (*_STEADY, _TAIL)),
     _setup(APACHE, "apache-tls", "java-recommended", "recommended", _TLS),
     *(_setup(side, side, "bkctl", side, _PLAINTEXT) for side in (BEFORE, AFTER)),
     *(_setup(side, f"{side}-tls", "bkctl", side, _TLS) for side in (BEFORE, AFTER)),
+)
+PYTHON_BEFORE, PYTHON_AFTER = (
+    Setup(side, Contender(side, "bkctl", side), _OF_BOTH_CLIENTS, python=True) for side in (BEFORE, AFTER)
 )
 
 
@@ -112,13 +145,22 @@ class Measurement(NamedTuple):
 def in_order(setups: Sequence[Setup], runs: int) -> list[Measurement]:
     """Return all measurements. The setups of a workload follow each other, and the sides rotate with the run.
 
-    All writes come first, because their garbage collections would compact the ledger to read.
+    All writes come first, because their garbage collections would compact the ledger to read. Striped reads
+    come last, because their ledger displaces the other one from the caches.
     """
     sides = list(dict.fromkeys(setup.side for setup in setups))
 
     def position(each: Measurement) -> tuple[int, ...]:
         place = (sides.index(each.setup.side) - each.run + 1) % len(sides)
-        return *each.phase, each.cell.kind != "write", each.run, CELLS.index(each.cell), place
+        reads = each.cell.kind != "write"
+        return (
+            *each.phase,
+            reads,
+            -each.cell.write_quorum if reads else 0,
+            each.run,
+            CELLS.index(each.cell),
+            place,
+        )
 
     found = (
         Measurement(run, setup, cell)
@@ -138,7 +180,7 @@ def timed_load(cell: Cell, durations: Durations) -> dict[str, Any]:
         share = _COLD_RANDOM_SHARE if load.get("random") else 1
         return load | {"seconds": durations.read_s, "entries": round(share * durations.read_entries)}
     load["warmup_seconds"] = durations.lead_s
-    if cell.kind == "tail":
+    if cell.kind == "tail" or load["outstanding"] == 1:  # these write too little for a flush to matter
         return load | {"seconds": durations.read_s}
     if cell.kind == "catch-up":  # the adds start half a second before the reads, and outlast them
         return load | {"seconds": durations.read_s + 1.5, "read_seconds": durations.read_s}
@@ -147,12 +189,23 @@ def timed_load(cell: Cell, durations: Durations) -> dict[str, Any]:
 
 def expected_s(measurements: Sequence[Measurement], durations: Durations) -> float:
     """Estimate the duration of these measurements on two idle cores."""
-    total = len({(each.setup.name, each.phase) for each in measurements}) * (
-        10 + durations.rounds_max * (durations.round_s + 2)
+    warm_ups = {
+        (
+            each.setup.side,
+            each.setup.contender,
+            each.phase,
+            each.cell.kind == "read" and each.cell.write_quorum,
+        )
+        for each in measurements
+    }
+    total = sum(
+        8 + durations.round_s * (durations.rounds_max if side == APACHE else 1) for side, *_ in warm_ups
     )
-    for _, _, cell in measurements:
+    for _, setup, cell in measurements:
         load = timed_load(cell, durations)
-        total += load["seconds"] + load.get("warmup_seconds", 0) + (4.5 if cell.kind == "write" else 1)
+        total += load["seconds"] + load.get("warmup_seconds", 0) + (2.5 if cell.kind == "write" else 0.3)
         if cell.kind == "cold":
             total += durations.read_entries / _FILL_PER_S
+        elif cell.kind == "read" and setup.python:
+            total += 2 * durations.lead_s
     return total

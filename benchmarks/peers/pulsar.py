@@ -1,21 +1,24 @@
 """Compares a Pulsar broker on bkctl bookies and on Apache bookies.
 
-Both kinds use the settings of Pulsar's bookkeeper.conf, and the JVMs get the memory of its bkenv.sh. Each
-turn has a new cluster with a warmed-up broker, and reads every acknowledged message back.
+Both kinds use the settings of Pulsar's bookkeeper.conf, and the JVMs get the memory of its bkenv.sh. Both
+clusters stay up after a warm-up, and take turns at each load. Every acknowledged message is read back.
 """
 
+import contextlib
 import os
 import statistics
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import groupby, product
 from pathlib import Path
 
 from benchmarks.measurements.usage import Usage
 from benchmarks.peers.clients import Row
-from benchmarks.peers.comparison import Column, Comparison, Turn
+from benchmarks.peers.comparison import Comparison, Turn
 from benchmarks.peers.plan import AFTER
+from benchmarks.peers.tables import Column
 from tests.interop.apache import resolve_broker
 from tests.pulsar.cluster import UNSORTED, Cluster, pulsar_cluster
 from tests.pulsar.worlds import settings
@@ -86,15 +89,19 @@ def _publish(cluster: Cluster, name: str, seconds: float, topics: int, rate: int
 def _measure(home: Path, turns: Sequence[Turn], quick: bool) -> Iterator[tuple[Turn, str, Row]]:
     apache = resolve_broker()
     apache = replace(apache, options=(*apache.options, *_JIT))
-    for turn in turns:
-        kinds, broker = ["bkctl" if turn.side == AFTER else "java"] * 3, settings() | _BROKER_SETTINGS
-        with (
-            tempfile.TemporaryDirectory(prefix="bkctl-bench-", dir=home) as directory,
-            pulsar_cluster(apache, Path(directory), kinds, broker, _SETTINGS, _MEMORY) as cluster,
-        ):
-            _publish(cluster, "warm-up", _QUICK_S if quick else _WARM_UP_S, 20, 0)
-            for case, load in _LOADS.items():
-                yield turn, case, _publish(cluster, case, _QUICK_S if quick else _LOAD_S, *load)
+    with contextlib.ExitStack() as stack:
+        clusters: dict[str, Cluster] = {}
+        for side in dict.fromkeys(turn.side for turn in turns):
+            kinds, broker = ["bkctl" if side == AFTER else "java"] * 3, settings() | _BROKER_SETTINGS
+            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="bkctl-bench-", dir=home))
+            clusters[side] = stack.enter_context(
+                pulsar_cluster(apache, Path(directory), kinds, broker, _SETTINGS, _MEMORY)
+            )
+            _publish(clusters[side], "warm-up", _QUICK_S if quick else _WARM_UP_S, 20, 0)
+        seconds = _QUICK_S if quick else _LOAD_S
+        for run, of_run in groupby(turns, key=lambda turn: turn.run):
+            for (case, load), turn in product(_LOADS.items(), of_run):
+                yield turn, case, _publish(clusters[turn.side], f"run{run}-{case}", seconds, *load)
 
 
 PULSAR = Comparison(
@@ -113,5 +120,5 @@ PULSAR = Comparison(
         Column("memory_mib", "Memory, MiB"),
     ],
     _measure,
-    turn_s=150,
+    turn_s=105,
 )

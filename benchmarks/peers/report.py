@@ -15,7 +15,8 @@ from benchmarks.peers.conditions import (
     valid_results,
 )
 from benchmarks.peers.jit import SETTLED_CORES
-from benchmarks.peers.plan import AFTER, APACHE, BEFORE, CELLS, SETUPS, Setup
+from benchmarks.peers.plan import AFTER, APACHE, BEFORE, CELLS, PYTHON_AFTER, PYTHON_BEFORE, SETUPS, Setup
+from benchmarks.peers.tables import Column, paired, table
 from benchmarks.peers.worlds import BOOKIES
 
 Results = Mapping[tuple[str, str], Sequence[Row]]
@@ -34,9 +35,9 @@ checkout is bba3dd9c. These workloads have higher targets for their throughput:
 
 {targets}
 
-Each row shows the Apache configuration with the best median for that figure. The defaults and the recommended
-settings run all plaintext workloads, "no group wait" runs the steady and long-polling ones, and TLS uses the
-recommended settings. Sequential v2 reads are batched.
+Each row shows the Apache configuration with the best median for that figure. The recommended settings run all
+workloads, the defaults run the unstriped ones without TLS, and "no group wait" runs the steady and
+long-polling ones. Sequential v2 reads are batched, unless the ledger is striped.
 
 Reads fetch recently written entries, unless they are cold. Cold reads start on a ledger that is neither in a
 bookie's caches nor in the page cache, and fetch it once, or a twentieth of it at random. Read-ahead during a
@@ -46,6 +47,7 @@ only after a later add has carried its confirmation, so its latency includes tha
 _THROUGHPUT_TARGETS = {
     "v2-one-ledger": 2.1,
     "v2-100-ledgers": 1.5,
+    "v2-striped-100-ledgers": 1.4,
     "v2-100-outstanding": 1.35,
     "v2-sequential": 2.0,
     "v2-random": 1.15,
@@ -107,6 +109,20 @@ FIGURES = (
     ),
     Figure("Memory of a bookie, MiB", "bookies_rss_bytes", CELLS, unit=BOOKIES << 20),
 )
+_CLIENT_COLUMNS = (
+    Column("per_s", "Entries/s", True),
+    Column("p99_ms", "p99, ms"),
+    Column("client_cpu_us", "CPU, µs", True),
+)
+
+
+def client_table(good: Results, first: str, second: str) -> str:
+    """Return the table that compares the clients of two setups, or "" without results."""
+    rows = {
+        cell.title: paired(_CLIENT_COLUMNS, *(good.get((cell.name, name), []) for name in (first, second)))
+        for cell in PYTHON_AFTER.cells
+    }
+    return table("Workload", _CLIENT_COLUMNS, rows)
 
 
 def bookie_rows(rows: Sequence[Row]) -> list[Row]:
@@ -121,6 +137,12 @@ def report(rows: Sequence[Row]) -> str:
     valid = [row for row in rows if "error" not in row]
     runs = max(row["run"] for row in rows)
     tables = [_table(figure, good, runs) for figure in FIGURES]
+    for title, other in (
+        ("Python client : Java client", AFTER),
+        ("Python client, after : before", PYTHON_BEFORE.name),
+    ):
+        if clients := client_table(good, PYTHON_AFTER.name, other):
+            tables.append(f"## {title}\n\n{clients}")
     notes = calibration(valid) + "\n".join(_notes(good))
     failed = failures([row for row in rows if "error" in row])
     titles = {cell.name: cell.title for cell in CELLS}

@@ -21,8 +21,9 @@ from pathlib import Path
 from benchmarks.measurements.usage import Usage
 from benchmarks.peers.cells import BKCTL
 from benchmarks.peers.clients import Row
-from benchmarks.peers.comparison import Column, Comparison, Turn
+from benchmarks.peers.comparison import Comparison, Turn
 from benchmarks.peers.plan import APACHE
+from benchmarks.peers.tables import Column
 from benchmarks.peers.worlds import BOOKIE_MEMORY, World, java, world
 from bkctl.bench.load import InFlightWindow, Load, Measurement
 from bkctl.client.bookkeeper import BookKeeper

@@ -1,29 +1,19 @@
-"""Compares the two client libraries, and bkctl's commands with the Java shell, on the same bkctl bookies."""
+"""Compares bkctl's commands with the Java shell, on the same bkctl bookies."""
 
-import asyncio
 import contextlib
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from benchmarks.peers.cells import BKCTL, KIB
-from benchmarks.peers.checks import checked, delete
-from benchmarks.peers.clients import BkctlClient, JavaClient, LoadProcess, Row
-from benchmarks.peers.comparison import Column, Comparison, Turn
-from benchmarks.peers.plan import AFTER, QUICK, Durations
+from benchmarks.peers.clients import BkctlClient, Row
+from benchmarks.peers.comparison import Comparison, Turn
+from benchmarks.peers.plan import AFTER, QUICK
+from benchmarks.peers.tables import Column
 from benchmarks.peers.worlds import TOOL_MEMORY, World, java, timed, world
 from tests.interop.apache import Apache, resolve
 from tests.support.zookeeper_server import ZooKeeperServer
 
-_WRITES: dict[str, Row] = {
-    "adds": {"size": KIB, "outstanding": 1000},
-    "single-adds": {"size": KIB, "outstanding": 1},
-}
-_READS: dict[str, Row] = {
-    "sequential": {"outstanding": 1000},
-    "random": {"outstanding": 100, "random": True},
-}
-_READ_LEDGER_TIMES = 3  # longer than that of the other part, because a measurement is only one pass
 _SHOWN_ENTRIES = 10_000
 
 # The arguments of bkctl, and those of `bookkeeper shell`.
@@ -50,42 +40,6 @@ def _fill(cluster: World, entries: int) -> int:
     return int(BkctlClient(cluster).write(load)["ledger_ids"][0])
 
 
-def _measure_clients(home: Path, turns: Sequence[Turn], quick: bool) -> Iterator[tuple[Turn, str, Row]]:
-    apache, durations = resolve(), QUICK if quick else Durations()
-    entries = _READ_LEDGER_TIMES * durations.read_entries
-    with (
-        _cluster(apache, home) as cluster,
-        contextlib.closing(LoadProcess(apache, home / "client.log")) as jvm,
-    ):
-        ours, apaches = BkctlClient(cluster), JavaClient(jvm, cluster, "v2")
-
-        def write(client: BkctlClient | JavaClient, load: Row) -> Row:
-            row = client.write(load | {"seconds": durations.read_s, "warmup_seconds": durations.lead_s})
-            asyncio.run(checked(cluster.uri, row["ledger_ids"], row["entries"] + row["warmup_entries"], KIB))
-            asyncio.run(delete(cluster.uri, row["ledger_ids"]))
-            return _figures(row, "cpu_us_per_add")
-
-        def read(client: BkctlClient | JavaClient, load: Row) -> Row:
-            count = entries // 10 if load.get("random") else entries
-            row = client.read(ledger_id, load | {"entries": count, "warmup_entries": count // 10})
-            assert row["entries"] == count, f"{row['entries']} of {count} entries were read"
-            return _figures(row, "cpu_us_per_read")
-
-        for measure, loads in ((write, _WRITES), (read, _READS)):
-            if measure is read:
-                cluster.collect_garbage()
-                ledger_id = _fill(cluster, entries)
-            for case, load in loads.items():
-                for _ in range(durations.rounds_max - 1):  # for the JIT compiler
-                    measure(apaches, load)
-                for turn in turns:
-                    yield turn, case, measure(ours if turn.side == AFTER else apaches, load)
-
-
-def _figures(row: Row, cpu_key: str) -> Row:
-    return {"per_s": row["entries"] / row["seconds"], "p99_ms": row["p99_ms"], "cpu_us": row[cpu_key]}
-
-
 def _measure_commands(home: Path, turns: Sequence[Turn], quick: bool) -> Iterator[tuple[Turn, str, Row]]:
     apache = resolve()
     with _cluster(apache, home) as cluster:
@@ -101,19 +55,6 @@ def _measure_commands(home: Path, turns: Sequence[Turn], quick: bool) -> Iterato
                 yield turn, case, timed([*ours, *own_words] if turn.side == AFTER else [*shell, *shell_words])
 
 
-CLIENTS = Comparison(
-    "clients",
-    "Workload",
-    {
-        "adds": "adds, 1,000 outstanding",
-        "single-adds": "adds, one at a time",
-        "sequential": "sequential reads, 1,000 outstanding",
-        "random": "random reads, 100 outstanding",
-    },
-    [Column("per_s", "Entries/s", True), Column("p99_ms", "p99, ms"), Column("cpu_us", "CPU, µs", True)],
-    _measure_clients,
-    turn_s=25,
-)
 COMMANDS = Comparison(
     "commands",
     "Command",

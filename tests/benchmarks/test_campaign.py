@@ -14,11 +14,12 @@ import pytest
 from benchmarks.peers import results
 from benchmarks.peers.campaign import _Loads, pending
 from benchmarks.peers.checkouts import Checkout
-from benchmarks.peers.comparison import Column, Comparison
+from benchmarks.peers.comparison import Comparison
 from benchmarks.peers.jit import JitWatch
 from benchmarks.peers.page import insert
-from benchmarks.peers.plan import CELLS, QUICK, SETUPS, Durations, expected_s, in_order
+from benchmarks.peers.plan import CELLS, PYTHON_AFTER, QUICK, SETUPS, Durations, expected_s, in_order
 from benchmarks.peers.report import report
+from benchmarks.peers.tables import Column
 
 BEGIN, END = "<!-- bookies: begin -->", "<!-- bookies: end -->"
 MACHINE = {"cpus": 2, "memory_bytes": 1 << 34, "load_1m": 0.1, "commit": "abc (before), def (after)"}
@@ -185,9 +186,37 @@ def test_the_page_gets_one_row_for_each_workload_between_its_markers(tmp_path: P
         assert "outdated" not in text
         assert "- commit: def\n" in text
         assert [line for line in text.splitlines() if line.startswith("| v")] == [
-            "| v2: one ledger, 1,000 outstanding | 40 : 25 | 1.60 | 12 : 30 | 0.40 | 1 : 1 | 1 : 1 | 1.00"
-            " | 100 : 500 |"
+            "| v2: one ledger, 1,000 outstanding | 40 : 25 | 40 : 25 | 1.60 | 12 : 30 | 0.40 | 1 : 1"
+            " | 1 : 1 | 1.00 | 100 : 500 |"
         ]
+
+
+def test_both_tables_show_the_same_measurement_of_the_java_client(tmp_path: Path) -> None:
+    page, parts = tmp_path / "page.md", ("bookies", "clients", "conditions")
+    page.write_text("".join(f"<!-- {name}: begin --><!-- {name}: end -->\n" for name in parts))
+    # A resumed campaign stores its runs in any order.
+    rates = {"apache-recommended": {2: 30, 1: 10}, "after": {1: 20, 2: 40}, "after-python": {1: 10, 2: 10}}
+    rows = [result(name, run, "v2-random", per_s=rates[name][run]) for name in rates for run in rates[name]]
+    insert(rows, [], page)
+    assert [line.split(" | ")[1:4] for line in page.read_text().splitlines() if line.startswith("| v")] == [
+        ["30 : 20", "20–40 : 10–30", "1.50 (1.33–2.00)"],
+        ["10 : 30", "10 : 20–40", "0.33 (0.25–0.50)"],
+    ]
+
+
+def test_both_clients_read_the_ledger_of_the_workload_for_the_same_time_with_new_seeds() -> None:
+    cluster, java, python = Mock(), Mock(pid=os.getpid()), Mock()
+    cluster.processes.return_value = []
+    java.write.side_effect = lambda load: {"ledger_ids": [load["write"]]}
+    java.read.return_value = python.read.return_value = {"entries": 1, "seconds": 1, "entry_bytes": 1024}
+    loads, reads = _Loads(cluster, java, Durations()), []
+    for cell in (cell for cell in PYTHON_AFTER.cells if cell.kind == "read"):
+        loads.measure(cell)
+        reads.append(java.read.call_args.args)
+        loads.measure(cell, python)
+        reads.append(python.read.call_args.args)
+    assert [(ledger_id, load["seconds"]) for ledger_id, load in reads] == [(3, 4)] * 4 + [(2, 4)] * 2
+    assert (len({load["seed"] for _, load in reads}), java.write.call_count) == (6, 2)
 
 
 def test_a_comparison_alternates_resumes_and_shows_the_medians(tmp_path: Path) -> None:
@@ -207,7 +236,7 @@ def test_a_comparison_alternates_resumes_and_shows_the_medians(tmp_path: Path) -
     comparison.run(tmp_path, 3, {}, quick=True)
     assert [side for _, side in seen] == ["after", "apache", "apache", "apache", "after", "after", "apache"]
     assert comparison.table(results.load(tmp_path)).splitlines()[2:] == [
-        "| first | 1,500 : 1,000 | 1.50 |  |"
+        "| first | 1,500 : 1,000 | 100–2,000 : 900–5,000 | 1.50 (0.11–1.50) |  |"
     ]
 
 
