@@ -303,6 +303,10 @@ class _Generator:
         return [self.write(), *self._progress(), *crash, copy, *self._start_and_use()]
 
     def rolled_back_volumes(self) -> list[str]:
+        if self.layout.separate_indexes and self.random.random() < 0.25:
+            # A log is worth compacting, but no index has its live entries.
+            sparse = ["snapshot all", self.write(), "close A", self.write("C", "A"), "flush all", "delete C"]
+            return [*sparse, "rollback all index stop", *self._start_and_use()]
         bookie = self.one("A.0", "A.0", "A.0", "all")
         saved = [self.write(), *self._snapshot(bookie)]
         return [*saved, *self._progress(), self._rollback(bookie), *self._start_and_use()]
@@ -370,6 +374,10 @@ class _Generator:
         return [*saved, *changes, *fault, *self._start_and_use()]
 
     def undone_deletions(self) -> list[str]:
+        if self.layout.bookies > 2 and self.random.random() < 0.15:
+            # Only the journal of the snapshot has the ledger, and a third bookie lets its recovery finish.
+            deleted = [self.write(), "snapshot A.0", "add A 2", "undoable_delete A"]
+            return [*deleted, "rollback A.0 all stop", "start", "undo", self.crash("", "A.1"), "recover A"]
         name = self.one("A", "A", "B")  # the snapshot does not have B
         changes = self._progress() if name == "A" else [self.write("B"), *self.some(0.5, "flush all")]
         deleted = [*self._clock(), self.write(), *self._snapshot(), *changes, f"undoable_delete {name}"]
