@@ -83,6 +83,7 @@ class DirectoryWorker:
         self._obstacle = ""  # of the last pass
         self._has_failed = False  # since the last collection
         self._failed_logs: set[int] = set()  # likewise; their compaction has left them in place
+        self._irreducible_logs: dict[int, int] = {}  # with their live bytes; see `_note_irreducible`
         self._is_stepping = False  # the thread runs a batch of a compaction
         self._aborted = asyncio.Event()
 
@@ -276,7 +277,12 @@ class DirectoryWorker:
 
     def _candidates(self) -> Iterator[Candidate]:
         ranked = () if self.sweeper.survey is None else self.sweeper.survey.ranked
-        return (candidate for candidate in ranked if candidate.log_id not in self._failed_logs)
+        return (
+            each
+            for each in ranked
+            if each.log_id not in self._failed_logs
+            and self._irreducible_logs.get(each.log_id) != each.usage.live_bytes
+        )
 
     def _choose_sources(self, goal: Goal) -> list[int]:
         if self._disks is None:
@@ -304,9 +310,12 @@ class DirectoryWorker:
         """Run one compaction, and bring the survey and the free space up to date."""
         self.goal = goal
         self._aborted.clear()
+        chosen = set(sources)
+        usages = {each.log_id: each.usage for each in self._candidates() if each.log_id in chosen}
         try:
             done = await self._run_steps(steps)
             self._count(done)
+            self._note_irreducible(done, usages)
             # A log that waits for a clearance is tried again, as soon as it is a candidate again.
             self._failed_logs.update(
                 set(sources) - set(done.deleted_ids) - self.collector.unindexed.kept.keys()
@@ -359,6 +368,19 @@ class DirectoryWorker:
             self._is_stepping = False
             if not self.thread.is_stopped:  # a pause must not abort the sweeps
                 self.collector.stopped.clear()
+
+    def _note_irreducible(self, done: CompactionResult, usages: Mapping[int, LogUsage]) -> None:
+        """Exclude a new log that has kept garbage from compactions, until more of it is deleted.
+
+        A compaction copies every entry that the index locates, even if the index has no record of its ledger.
+        Such entries count as garbage, so their log would be compacted without end.
+        """
+        for source in done.deleted_ids:
+            self._irreducible_logs.pop(source, None)
+        if done.log_id is not None and usages.keys() >= set(done.deleted_ids):
+            live_bytes = sum(usages[source].live_bytes for source in done.deleted_ids)
+            if done.copied_bytes > live_bytes:
+                self._irreducible_logs[done.log_id] = live_bytes
 
     def _count(self, done: CompactionResult) -> None:
         counters = self._shared.counters

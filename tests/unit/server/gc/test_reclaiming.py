@@ -122,6 +122,22 @@ async def test_directories_compact_at_the_same_time(tmp_path):
         assert (stored_entries(w, 0), stored_entries(w, 1)) == (40, 40)
 
 
+async def test_garbage_that_the_index_still_locates_is_not_copied_again_and_again(tmp_path):
+    async with bookie_on_small_disks(tmp_path, **SLOW) as w, asyncio.timeout(100):
+        collector = w.server.collector
+        await write(w, 2, LIVE, DEAD, OTHER)
+        await delete(w, DEAD)
+        # A volume that has gone back in time can have the locations of a ledger without its record.
+        with patch.object(w.server.storage.directories[0]._locations, "delete_ledgers"):
+            for _ in range(2):
+                await collector.run_now(force=True)
+                assert (collector.status().counters.compacted_logs, stored_entries(w)) == (1, 6)
+        await delete(w, OTHER)
+        await collector.run_now(force=True)
+        assert (collector.status().counters.compacted_logs, stored_entries(w)) == (2, 4)
+        await assert_all_readable(w)
+
+
 async def test_a_slow_verification_of_moved_replicas_delays_no_deletion(tmp_path):
     async with bookie_on_small_disks(tmp_path, gcWaitTime="1000", gcOverreplicatedLedgerWaitTime="1000") as w:
         released = asyncio.Event()
