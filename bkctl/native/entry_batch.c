@@ -3,7 +3,6 @@
 #include "loops.h"
 
 enum { SIZE_BYTES = 4, HEADER_BYTES = 32, CRC32C_BYTES = 4, CRC32_BYTES = 8 };
-enum { REUSED_BYTES = 2 << 20 }; /* about what the batches and payloads of one event loop iteration occupy */
 
 /* The records of a batch read that are not consumed yet. */
 typedef struct {
@@ -212,7 +211,7 @@ PyObject *unpack_batch(PyObject *module, PyObject *arguments)
     Entries entries;
     if (open_entries(&entries, source) < 0)
         return NULL;
-    raise_trim_threshold(REUSED_BYTES);
+    raise_trim_threshold(CLIENT_BATCHES_BYTES);
     PyObject *found = PyList_New(0);
     const unsigned char *entry;
     while (found && next_entry(&entries, &entry, &size)) {

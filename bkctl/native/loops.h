@@ -147,6 +147,7 @@ static inline void regain_gil(PyThreadState *released)
 
 /* Let the allocator keep twice this much free memory, instead of returning it to the kernel. This needs the GIL. */
 void raise_trim_threshold(size_t size);
+enum { CLIENT_BATCHES_BYTES = 2 << 20 }; /* about what a client allocates and frees in one event loop iteration */
 
 /* The wire and disk formats are big-endian and unaligned. */
 static inline uint32_t read_u32(const unsigned char *at)
@@ -258,6 +259,7 @@ PyObject *copy_records(PyObject *module, PyObject *records);
 PyObject *count_records(PyObject *module, PyObject *records);
 PyObject *decode_ledger(PyObject *module, PyObject *arguments);
 PyObject *fetch_reads(PyObject *module, PyObject *arguments);
+PyObject *find_pattern(PyObject *module, PyObject *arguments);
 PyObject *first_add(PyObject *module, PyObject *arguments);
 PyObject *format_positions(PyObject *module, PyObject *positions);
 PyObject *gather_records(PyObject *module, PyObject *arguments);
@@ -266,34 +268,33 @@ PyObject *journal_offsets(PyObject *module, PyObject *arguments);
 PyObject *json_objects(PyObject *module, PyObject *arguments);
 PyObject *json_value(PyObject *module, PyObject *arguments);
 PyObject *match_crcs(PyObject *module, PyObject *arguments);
+PyObject *merge_replicas(PyObject *module, PyObject *arguments);
 PyObject *new_outcome(PyObject *module, PyObject *loop);
 PyObject *note_flushed(PyObject *module, PyObject *arguments);
 PyObject *note_stored(PyObject *module, PyObject *arguments);
-PyObject *open_response(PyObject *module, PyObject *arguments);
 PyObject *open_checked(PyObject *module, PyObject *arguments);
+PyObject *open_response(PyObject *module, PyObject *arguments);
+PyObject *pack_batch(PyObject *module, PyObject *arguments);
 PyObject *pack_checked(PyObject *module, PyObject *arguments);
 PyObject *pack_records(PyObject *module, PyObject *arguments);
-PyObject *pack_batch(PyObject *module, PyObject *arguments);
 PyObject *payload_sizes(PyObject *module, PyObject *payloads);
 PyObject *pick_records(PyObject *module, PyObject *arguments);
 PyObject *plain_read(PyObject *module, PyObject *arguments);
 PyObject *read_responses(PyObject *module, PyObject *arguments);
 PyObject *request_reads(PyObject *module, PyObject *arguments);
-PyObject *select_ids(PyObject *module, PyObject *arguments);
-PyObject *settle_reads(PyObject *module, PyObject *arguments);
-PyObject *find_pattern(PyObject *module, PyObject *arguments);
-PyObject *merge_replicas(PyObject *module, PyObject *arguments);
 PyObject *run_callbacks(PyObject *module, PyObject *waiting);
 PyObject *scan_records(PyObject *module, PyObject *arguments);
+PyObject *select_ids(PyObject *module, PyObject *arguments);
 PyObject *serve_reads(PyObject *module, PyObject *arguments);
 PyObject *settle_appends(PyObject *module, PyObject *arguments);
+PyObject *settle_reads(PyObject *module, PyObject *arguments);
 PyObject *settle_records(PyObject *module, PyObject *arguments);
 PyObject *split_entries(PyObject *module, PyObject *arguments);
 PyObject *split_records(PyObject *module, PyObject *arguments);
 PyObject *split_stripes(PyObject *module, PyObject *arguments);
 PyObject *stored_runs(PyObject *module, PyObject *arguments);
-PyObject *take_add_run(PyObject *module, PyObject *arguments);
 PyObject *summarize_group(PyObject *module, PyObject *arguments);
+PyObject *take_add_run(PyObject *module, PyObject *arguments);
 PyObject *time_response(PyObject *module, PyObject *arguments);
 PyObject *unpack_batch(PyObject *module, PyObject *arguments);
 PyObject *user_records(PyObject *module, PyObject *arguments);

@@ -63,6 +63,7 @@ PyObject *stripes_of(PyObject *frames, long long first_entry_id, Py_ssize_t ense
         PyErr_SetString(PyExc_ValueError, "split_stripes: invalid entry id or quorum");
         return NULL;
     }
+    raise_trim_threshold(CLIENT_BATCHES_BYTES);
     Py_ssize_t count = count_stripes(ensemble_size, write_quorum_size);
     PyObject *result = PyList_New(count);
     if (!result)

@@ -94,8 +94,7 @@ def _replica_orders(
 @lru_cache(maxsize=256)
 def write_sets(schedule: RoundRobinSchedule) -> Sequence[Sequence[BookieIndex]]:
     """Return the distinct write sets, of which an unstriped ledger has one."""
-    count = schedule.ensemble_size if schedule.striped else 1
-    return tuple(schedule.write_set(EntryId(entry_id)) for entry_id in range(count))
+    return tuple(schedule.write_set(EntryId(entry_id)) for entry_id in range(schedule.stripe_count))
 
 
 def ids_on(
