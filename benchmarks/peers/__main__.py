@@ -50,7 +50,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--cells", nargs="+", default=["*"], metavar="NAME", help="of the bookies; patterns such as v2-*")
     add("--setups", nargs="+", default=["*"], metavar="NAME", help="of the bookies; names or patterns")
     add("--before-cells", nargs="+", default=["*"], metavar="NAME", help="limits the cells of --before")
-    add("--published", action="store_true", help="only the setups and cells of docs/performance.md")
+    add("--published", action="store_true", help="only the setups of docs/performance.md")
     add("--runs", type=int, default=3)
     add("--warm-up-rounds", type=int, metavar="N", help="the limit, if the JVMs stay busy")
     add("--quick", action="store_true", help="tiny workloads, to check that everything works")
@@ -114,9 +114,7 @@ def _setups(options: argparse.Namespace) -> list[Setup]:
     omitted = UNPUBLISHED if options.published else set()
     setups = []
     for setup in (*SETUPS, PYTHON_BEFORE, PYTHON_AFTER) if "bookies" in options.parts else ():
-        cells = [
-            cell for cell in setup.cells if _matches(cell.name, options.cells) and cell.name not in omitted
-        ]
+        cells = [cell for cell in setup.cells if _matches(cell.name, options.cells)]
         if setup.side == BEFORE:
             cells = [cell for cell in cells if options.before and _matches(cell.name, options.before_cells)]
         if cells and _matches(setup.name, options.setups) and setup.name not in omitted:

@@ -93,8 +93,7 @@ _OF_BOTH_CLIENTS = tuple(
         "striped-sequential",
     )
 )
-UNPUBLISHED = {"apache-defaults", "v3-100-outstanding", "v3-large", "v3-steady", "v3-tls-one-ledger"}
-"""The setups and cells that the page omits. Syncs, copies or TLS dominate these cells, as they do in v2."""
+UNPUBLISHED = {"apache-defaults"}  # the setups that the page omits
 
 
 @dataclass(frozen=True, slots=True)
