@@ -1,4 +1,4 @@
-/* Splits a block of add frames among the bookies of an ensemble. Python version: formats/add_block.py. */
+/* Splits a block of add frames among the bookies of an ensemble. Python version: formats/frame.py. */
 
 #include "loops.h"
 

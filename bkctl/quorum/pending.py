@@ -11,8 +11,8 @@ from itertools import islice
 from typing import NamedTuple
 
 from bkctl.errors import BkctlError
-from bkctl.formats.add_block import frames_in, split_stripes
 from bkctl.formats.entry import HEADER_BYTES, Digester
+from bkctl.formats.frame import frames_in, split_stripes
 from bkctl.formats.request_v2 import ADD_PREFIX
 from bkctl.quorum.acks import AckWatermarks
 from bkctl.quorum.actions import Acked, Failed, SendAdds

@@ -18,10 +18,10 @@ from bkctl.errors import BookKeeperError, NoSuchEntryError, NoSuchLedgerError, W
 from bkctl.formats import index as index_format
 from bkctl.formats import journal as journal_format
 from bkctl.formats import request_v2 as v2
-from bkctl.formats.add_block import frames_in
 from bkctl.formats.availability import Availability
 from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.entry import HEADER
+from bkctl.formats.frame import frames_in
 from bkctl.formats.request_v2 import RECOVERY_ADD
 from bkctl.formats.result_code import error_from_rc
 from bkctl.quorum.lac import NEGATIVE

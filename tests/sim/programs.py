@@ -21,7 +21,7 @@ from bkctl.errors import (
     RequestTimeoutError,
     UnexpectedConditionError,
 )
-from bkctl.formats.add_block import frames_in
+from bkctl.formats.frame import frames_in
 from bkctl.formats.request_v2 import RECOVERY_ADD
 from bkctl.quorum.add_pipeline import WriterState
 from bkctl.quorum.lac import NEGATIVE

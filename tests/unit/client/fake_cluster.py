@@ -17,10 +17,10 @@ from bkctl.errors import (
     NoSuchEntryError,
     NoSuchLedgerError,
 )
-from bkctl.formats.add_block import frames_in
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import read_header
 from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch
+from bkctl.formats.frame import frames_in
 from bkctl.formats.request_v2 import ADD_PREFIX, RECOVERY_ADD, pack_records
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore

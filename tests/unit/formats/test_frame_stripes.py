@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from bkctl.formats.add_block import frames_in
 from bkctl.formats.entry import Digester
+from bkctl.formats.frame import frames_in
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieIndex, DigestType
 
