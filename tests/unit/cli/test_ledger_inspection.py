@@ -352,6 +352,7 @@ def test_dummy_replicas_are_compared_only(bkctl: Bkctl, cluster: ScriptedCluster
     result = bkctl("ledger", "verify", "42", "-o", "json")
     assert verified(result, 7) == [(42, 4, 4, 1, "b", "differs")]
     assert "without a digest: their replicas were only compared" in result.err
+    assert "omit --bookie to compare" in bkctl("ledger", "verify", "42", "--bookie", "b").err
 
 
 def test_mac_replicas_take_the_password_as_read_does(

@@ -136,7 +136,7 @@ def verify(
     if _only_ledger_failed(wanted, result):
         _ledger_id, error = result.errors[0]
         raise error
-    for line in _summary(result):
+    for line in _summary(result, all_bookies=not bookies):
         note(line)
     states = result.states
     if states[VerificationState.BAD]:
@@ -199,7 +199,7 @@ class _Ledgers:
                     yield parse_ledger_range(text)
 
 
-def _summary(result: "VerificationResult") -> Iterator[str]:
+def _summary(result: "VerificationResult", *, all_bookies: bool) -> Iterator[str]:
     """Yield the lines that are printed at the end."""
     for ledger_id, error in result.errors:
         yield f"not checked, or only partly: ledger {ledger_id}: {error}"
@@ -209,8 +209,12 @@ def _summary(result: "VerificationResult") -> Iterator[str]:
     entries, replicas = count_of(result.entries, "entry"), count_of(result.replicas, "replica")
     yield f"{ledgers}, {entries}, {replicas} read: {bad or 'none bad'}"
     if result.without_digest:
-        dummies = result.without_digest
-        yield f"{dummies:,} of them are DUMMY, without a digest: their replicas were only compared"
+        checked = (
+            "their replicas were only compared"
+            if all_bookies
+            else "omit --bookie to compare all their replicas"
+        )
+        yield f"{result.without_digest:,} of them are DUMMY, without a digest: {checked}"
     others = ", ".join(f"{n:,} {state}" for state, n in sorted(result.states.items()) if n and state != "ok")
     if others and count > 1:
         yield f"ledgers: {others}"
