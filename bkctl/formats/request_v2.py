@@ -22,13 +22,14 @@ returns a whole frame, whereas the decode functions take a frame body.
 Source: upstream BookieProtocol, BookieProtoEncoding.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from struct import Struct, error
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats.entry_batch import EntryBatch, IdPattern
 from bkctl.formats.frame import LENGTH_BYTES, pack_frame
+from bkctl.native import loop
 
 # The values below are part of the wire protocol and must not change.
 VERSION = 2
@@ -343,3 +344,38 @@ def _decode_auth(body: bytes, version: int) -> AuthPacket:
     if not message.IsInitialized() or not isinstance(message.authPluginName, str):
         raise CorruptDataError("v2 auth: plugin name or payload is missing or malformed")
     return AuthPacket(message.authPluginName, message.payload, version)
+
+
+def frames_in(block: bytes) -> Iterator[tuple[int, int]]:
+    """Yield the start and end offset of every add frame in a block."""
+    start = 0
+    while start < len(block):
+        end = start + LENGTH_BYTES + int.from_bytes(block[start : start + LENGTH_BYTES])
+        yield start, end
+        start = end
+
+
+@loop
+def split_stripes(
+    block: bytes, first_entry_id: int, ensemble_size: int, write_quorum_size: int
+) -> list[bytes]:
+    """Return the frames of each stripe, for a block of consecutive entries.
+
+    A striped ledger has one stripe for each ensemble position, which is empty if the block has no entry for
+    it. Any other ledger has a single stripe, which all bookies receive.
+
+    Raises:
+        ValueError: The id or the sizes are invalid, or a block that must be split ends within a frame.
+    """
+    if first_entry_id < 0 or not 1 <= write_quorum_size <= ensemble_size:
+        raise ValueError("split_stripes: invalid entry id or quorum")
+    if ensemble_size == write_quorum_size:
+        return [block]
+    stripes: list[list[bytes]] = [[] for _ in range(ensemble_size)]
+    for entry_id, (start, end) in enumerate(frames_in(block), first_entry_id):
+        if end > len(block):
+            raise ValueError("split_stripes: incomplete frame")
+        frame = block[start:end]
+        for replica in range(write_quorum_size):
+            stripes[(entry_id + replica) % ensemble_size].append(frame)
+    return [b"".join(frames) for frames in stripes]

@@ -1,4 +1,4 @@
-/* Splits a block of add frames among the bookies of an ensemble. Python version: formats/frame.py. */
+/* Splits a block of add frames among the bookies of an ensemble. Python version: formats/request_v2.py. */
 
 #include "loops.h"
 

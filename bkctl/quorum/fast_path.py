@@ -7,7 +7,7 @@ its loops access them directly. The state machines use them as ordinary attribut
 from typing import Any
 
 from bkctl.formats.entry import Digester
-from bkctl.formats.frame import split_stripes
+from bkctl.formats.request_v2 import split_stripes
 from bkctl.native import loop
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
 

@@ -12,8 +12,7 @@ from typing import NamedTuple
 
 from bkctl.errors import BkctlError
 from bkctl.formats.entry import HEADER_BYTES, Digester
-from bkctl.formats.frame import frames_in, split_stripes
-from bkctl.formats.request_v2 import ADD_PREFIX
+from bkctl.formats.request_v2 import ADD_PREFIX, frames_in, split_stripes
 from bkctl.quorum.acks import AckWatermarks
 from bkctl.quorum.actions import Acked, Failed, SendAdds
 from bkctl.quorum.fast_path import AddCounts, FastPath, PendingCounts

@@ -21,8 +21,7 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats.availability import Availability
 from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.entry import HEADER
-from bkctl.formats.frame import frames_in
-from bkctl.formats.request_v2 import RECOVERY_ADD
+from bkctl.formats.request_v2 import RECOVERY_ADD, frames_in
 from bkctl.formats.result_code import error_from_rc
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.pending import entries_in

@@ -21,8 +21,7 @@ from bkctl.errors import (
     RequestTimeoutError,
     UnexpectedConditionError,
 )
-from bkctl.formats.frame import frames_in
-from bkctl.formats.request_v2 import RECOVERY_ADD
+from bkctl.formats.request_v2 import RECOVERY_ADD, frames_in
 from bkctl.quorum.add_pipeline import WriterState
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.pending import entries_in

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from bkctl.formats.entry import Digester
-from bkctl.formats.frame import frames_in
+from bkctl.formats.request_v2 import frames_in
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieIndex, DigestType
 
