@@ -122,7 +122,7 @@ async def test_directories_compact_at_the_same_time(tmp_path):
         assert (stored_entries(w, 0), stored_entries(w, 1)) == (40, 40)
 
 
-async def test_garbage_that_the_index_still_locates_is_not_copied_again_and_again(tmp_path):
+async def test_a_compaction_pass_ends_if_its_output_keeps_indexed_garbage(tmp_path):
     async with bookie_on_small_disks(tmp_path, **SLOW) as w, asyncio.timeout(100):
         collector = w.server.collector
         await write(w, 2, LIVE, DEAD, OTHER)
