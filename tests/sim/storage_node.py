@@ -218,6 +218,9 @@ class StorageNode:
     def checkpoint(self) -> None:
         asyncio.run(self._checkpointer.checkpoint())
 
+    def flush_caches(self) -> None:
+        asyncio.run(self._checkpointer.flush_caches())
+
     def end_journal_logs(self) -> None:
         """Close the journal files that serve as entry logs, as a forced collection or a shutdown does."""
 

@@ -40,6 +40,19 @@ def checkpoints(node: StorageNode) -> None:
     node.checkpoint()
 
 
+def deferred_marks(node: StorageNode) -> None:
+    """Flush stripes, a replaced entry and a fence several times before the log mark advances."""
+    for flush in range(4):
+        for ledger_id in (1, 2):
+            for entry_id in (3 * flush, 3 * flush + 1):
+                node.add(ledger_id, entry_id, bytes([entry_id]) * 200)
+        node.add(3, 0, bytes([flush]) * 50)
+        node.fence(4 + flush)
+        node.sync()
+        node.flush_caches()
+    node.checkpoint()
+
+
 def overwrites(node: StorageNode) -> None:
     """Add an entry again after a checkpoint. Reads must return the last acknowledged version."""
     for copy in range(3):
@@ -83,7 +96,7 @@ def ended_logs(node: StorageNode) -> None:
     node.collect(0.8, end_newest=True)
 
 
-WORK: list[Work] = [adds_and_fences, checkpoints, overwrites, collections, ended_logs]
+WORK: list[Work] = [adds_and_fences, checkpoints, deferred_marks, overwrites, collections, ended_logs]
 
 
 def run_work(work: Work, disk: Disk, **layout: int) -> StorageNode:
