@@ -12,9 +12,8 @@ from bkctl.cli.standard_streams import discard_unwritable_output, prepare_stream
 _SCRIPT_COMMAND = "__script"  # for the files of `bkctl generate image`
 _OPEN_FILES_MACOS = 10_240  # more is refused there, though the hard limit says "unlimited"
 
-# Python searches for garbage after every 700 new objects. While a command loads it makes 40,000, which stay.
-# Under load, new objects live for some milliseconds, and none are in cycles. With a hundred ledgers, these
-# searches took a sixth of the time.
+# By default, Python's cyclic garbage collector runs far more often. That wastes CPU time, because a command's
+# imports create about 40,000 permanent objects, and the objects of a request are not in reference cycles.
 _NEW_OBJECTS_PER_SEARCH = 50_000
 
 
