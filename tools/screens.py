@@ -11,7 +11,20 @@ from tests.unit.tui.screens import SCREENS
 from tests.unit.tui.stage import Stage, play, replayed
 
 DIRECTORY = Path(__file__).parents[1] / "docs" / "screens"
-SIZES = ((80, 24), (160, 48))
+PUBLISHED = {  # the screens that the manual shows, by the size of the terminal
+    (80, 24): ("overview", "ledger", "replication", "problem", "entries"),
+    (160, 48): (
+        "overview",
+        "overview-healthy",
+        "bookies",
+        "bookie",
+        "ledgers",
+        "ledger",
+        "replication",
+        "disk-and-gc",
+        "events",
+    ),
+}
 
 _ENTRIES = 33_600  # as in the recording
 _FONTS = re.compile(r"\s*@font-face \{.*?\}\n", re.DOTALL)  # fetched from a foreign host
@@ -38,7 +51,7 @@ async def _entry_shown(stage: Stage, entry_id: int) -> None:
 
 
 def pictures(recording: Path, size: tuple[int, int]) -> dict[str, str]:
-    """Return all screens at that size, as SVG."""
+    """Return the published screens of that size, as SVG."""
     made: dict[str, str] = {}
 
     async def story(stage: Stage) -> None:
@@ -54,7 +67,7 @@ def pictures(recording: Path, size: tuple[int, int]) -> dict[str, str]:
     logs = GeneratedLogs(GeneratedReader(_ENTRIES, _order, closed=False))
     play(replayed(recording, entry_logs=logs), story, size)
     play(replayed(recording, at=recorded.FILLS_AT - 1), healthy, size)
-    return made
+    return {name: made[name] for name in PUBLISHED[size]}
 
 
 def main() -> int:
@@ -62,7 +75,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as directory:
         recording = Path(directory) / "cluster.jsonl"
         recorded.record(recording)
-        for size in SIZES:
+        for size in PUBLISHED:
             for name, svg in pictures(recording, size).items():
                 path_of(name, size).write_text(svg)
     return 0
