@@ -45,6 +45,7 @@ plugins:
 
 nav:
   - Overview: README.md
+  - contents.md
   - tutorial.md
   - concepts.md
   - install.md

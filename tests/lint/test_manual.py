@@ -7,6 +7,7 @@ import pytest
 
 from bkctl.cli.exit_codes import BOOKIE_START_MEANINGS, MEANINGS
 from tests.support.manual import DOCS, ROOT
+from tools import screens
 
 README = ROOT / "README.md"
 PAGES = [README, *sorted(DOCS.rglob("*.md"))]
@@ -38,9 +39,25 @@ def test_every_link_leads_to_a_file_and_a_heading(page: Path) -> None:
             )
 
 
-def test_the_readme_links_to_every_page() -> None:
-    linked = {ROOT / link for link in re.findall(r"\]\(([^)#]+)", README.read_text())}
-    assert set(DOCS.rglob("*.md")) - linked == set()
+def linked_files(*pages: Path) -> set[Path]:
+    return {
+        (page.parent / link).resolve()
+        for page in pages
+        for link in re.findall(r"\]\(([^)#]+)", page.read_text())
+    }
+
+
+def test_the_tables_of_contents_lead_from_the_readme_to_every_page() -> None:
+    contents, internals = DOCS / "contents.md", DOCS / "internals/README.md"
+    assert contents in linked_files(README)
+    assert set(DOCS.rglob("*.md")) - linked_files(contents, internals) == {contents}
+
+
+def test_exactly_the_screenshots_that_pages_use_are_generated_and_stored() -> None:
+    used = {path for path in linked_files(*PAGES) if path.parent == screens.DIRECTORY}
+    generated = {screens.path_of(name, size) for size, names in screens.PUBLISHED.items() for name in names}
+    assert generated == used, "update PUBLISHED in tools/screens.py"
+    assert set(screens.DIRECTORY.iterdir()) == used
 
 
 def test_the_design_is_an_introduction_of_at_most_25_kb() -> None:
