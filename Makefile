@@ -61,8 +61,8 @@ test-selection: needs-test-selection native ## the long and interop tests that C
 test-upgrade: needs-test-upgrade native ## rolling upgrades from the previous release and rollbacks, under writers; needs the Git history
 	$(BIN)/python -m pytest -q tests/upgrade
 
-test-all: $(READY) ## run every suite, which takes hours, and list those that failed or could not run: OXIA=PATH
-	OXIA="$(OXIA)" $(BIN)/python -m tools.suites all
+test-all: $(READY) ## run every suite, which takes hours, and list those that failed or could not run; resumable: OXIA=PATH SUITES="interop pulsar"
+	OXIA="$(OXIA)" $(BIN)/python -m tools.suites all $(SUITES)
 
 ci: $(READY) ## the checks of every commit, which .ci/run starts
 	STRICT=1 $(BIN)/python -m tools.suites ci

@@ -2,7 +2,9 @@
 
 import argparse
 import enum
+import hashlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -11,8 +13,10 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
+from pathlib import Path
 from typing import IO
 
+from tests.support.sources import digest_of
 from tools.install import describe, provide
 from tools.prerequisites import NEEDS
 
@@ -35,6 +39,10 @@ ALL_SUITES = [
     "interop", "upstream-tests", "availability", "pulsar", "pulsar-migration", "oxia-test",
     "torture", "deploy-systemd", "deploy-images", "deploy-k8s", "dist-test", "cross",
 ]  # fmt: skip
+
+_PRODUCT = ("bkctl", "hatch_build.py", "pyproject.toml", "requirements.lock")
+# These suites also check the manual, or build the release's files, so an earlier result does not count.
+_ALWAYS_RUN = {"lint", "docs", "test", "test-system", "dist-test"}
 
 
 class Outcome(enum.StrEnum):
@@ -70,13 +78,31 @@ def run_ci(stages: Sequence[Sequence[str]]) -> Iterator[Result]:
             yield from _make_concurrently(stage)
 
 
-def run_all(targets: Sequence[str]) -> Iterator[Result]:
-    """Run each target whose prerequisites are present or can be installed."""
+def run_all(targets: Sequence[str], records: Path) -> Iterator[Result]:
+    """Run each target whose prerequisites are present or can be installed, unless it has already passed.
+
+    The directory `records` has a file for each target that has passed, with its duration.
+    """
+    records.mkdir(parents=True, exist_ok=True)
     for target in targets:
-        if missing := provide(NEEDS.get(target, ())):
+        record = records / target
+        if target not in _ALWAYS_RUN and record.exists() and (seconds := record.read_text()):
+            yield Result(target, Outcome.PASSED, float(seconds), "in an earlier run")
+        elif missing := provide(NEEDS.get(target, ())):
             yield Result(target, Outcome.COULD_NOT_RUN, 0, describe(missing))
         else:
-            yield _make(target)
+            result = _make(target)
+            if result.outcome is Outcome.PASSED:
+                record.write_text(str(result.seconds))
+            yield result
+
+
+def records_directory(root: Path, make_flags: str) -> Path:
+    """Return a directory that changes with the product and with make's variables, such as `SEEDS`."""
+    words = re.split(r"(?<!\\) ", make_flags)  # make escapes the spaces within a value
+    variables = sorted(word for word in words if re.match(r"(?!SUITES=)\w+=", word))
+    selection = hashlib.sha256(repr(variables).encode()).hexdigest()[:8]
+    return root / ".cache" / "suites" / digest_of(*(root / name for name in _PRODUCT)) / selection
 
 
 def _drop_root() -> list[str]:
@@ -128,7 +154,14 @@ def report(running: Iterator[Result]) -> int:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tools.suites", description=__doc__)
     parser.add_argument("suites", choices=("ci", "all"))
-    return report(run_ci(CI_STAGES) if parser.parse_args().suites == "ci" else run_all(ALL_SUITES))
+    parser.add_argument("only", nargs="*", metavar="SUITE", help="limits `all` to these suites")
+    arguments = parser.parse_args()
+    if arguments.suites == "ci":
+        return report(run_ci(CI_STAGES))
+    if unknown := [name for name in arguments.only if name not in ALL_SUITES]:
+        parser.error(f"no suite {', '.join(unknown)}; the suites are {' '.join(ALL_SUITES)}")
+    records = records_directory(Path.cwd(), os.environ.get("MAKEFLAGS", ""))
+    return report(run_all(arguments.only or ALL_SUITES, records))
 
 
 if __name__ == "__main__":

@@ -1,10 +1,11 @@
 """Runs bkctl from a particular checkout, and identifies the code that it contains."""
 
-import hashlib
 import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+
+from tests.support.sources import digest_of
 
 _PROBE = "import bkctl.native as n; print(n.compiled is not None, n.__file__)"
 
@@ -33,11 +34,7 @@ class Checkout:
         compiled, _, file = probe.stdout.strip().partition(" ")
         why = probe.stderr.strip()[-300:] or f"it imports {file}"
         assert Path(file).is_relative_to(root / "bkctl"), f"{root} is not a working checkout of bkctl: {why}"
-        digest = hashlib.sha256()
-        for path in sorted((root / "bkctl").rglob("*")):
-            if path.suffix in (".py", ".c", ".h"):
-                digest.update(path.read_bytes())
-        return cls(python, _commit(root), digest.hexdigest()[:12], compiled == "True")
+        return cls(python, _commit(root), digest_of(root / "bkctl"), compiled == "True")
 
 
 def _commit(root: Path) -> str:

@@ -4,7 +4,6 @@ The results are kept for each state of the sources, so a second call resumes an 
 """
 
 import argparse
-import hashlib
 import os
 import shutil
 import signal
@@ -30,6 +29,7 @@ from tests.availability.results import (
 )
 from tests.availability.rows import ROWS, MassRecovery
 from tests.support.forking.process import COMMAND
+from tests.support.sources import digest_of
 
 _HERE = Path(__file__).parent
 _ROOT = _HERE.parents[1]
@@ -59,11 +59,8 @@ def _parse_arguments() -> argparse.Namespace:
 
 def _results_path(checkout: Path) -> Path:
     """Return the file of results for the current sources of the bookie and of this suite."""
-    digest = hashlib.sha256()
-    for path in sorted([*(checkout / "bkctl").rglob("*"), *_HERE.rglob("*")]):
-        if path.suffix in (".py", ".c", ".h", ".java"):
-            digest.update(path.read_bytes())
-    directory = _ROOT / ".cache" / "availability" / digest.hexdigest()[:16]
+    digest = digest_of(checkout / "bkctl", _HERE, without={PUBLISHED.name})
+    directory = _ROOT / ".cache" / "availability" / digest
     directory.mkdir(parents=True, exist_ok=True)
     return directory / "results.json"
 

@@ -5,7 +5,6 @@ has passed or is listed in expected.py.
 """
 
 import argparse
-import hashlib
 import os
 import socket
 import subprocess
@@ -13,6 +12,7 @@ import sys
 from pathlib import Path
 
 from tests.support.forking.server import preload
+from tests.support.sources import digest_of
 from tests.upstream import shim
 from tests.upstream.classes import CLASSES, TestClass
 from tests.upstream.report import Report, is_unexpected
@@ -46,11 +46,8 @@ def _arguments() -> argparse.Namespace:
 
 def _default_directory() -> Path:
     """Return a directory that changes with the sources, so that results of other code are never reused."""
-    suffixes = {".py", ".c", ".h", ".java", ".xml"}
-    paths = [path for top in ("bkctl", "tests/upstream") for path in (_ROOT / top).rglob("*")]
-    sources = sorted(path for path in paths if path.suffix in suffixes and path.name != "expected.py")
-    digest = hashlib.sha256(b"".join(path.read_bytes() for path in sources))
-    return _ROOT / ".cache" / "upstream" / digest.hexdigest()[:16]
+    digest = digest_of(_ROOT / "bkctl", _ROOT / "tests/upstream", without={"expected.py"})
+    return _ROOT / ".cache" / "upstream" / digest
 
 
 def _run(classes: list[TestClass], results: Results, *, java: bool) -> None:
