@@ -10,6 +10,7 @@ from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
 SINGLE_READS_MIN = 64
 SINGLE_READS_MAX = 1000  # a bookie with many more rejects them, or also pauses the connection's adds
 _PROMPT_S = 0.1  # far below the timeouts of reads
+BACKOFF_S = 60.0  # after a rejection, because its cause may be permanent, such as a short queue
 
 Responses = Sequence[bytes | BookKeeperError]
 
@@ -24,7 +25,7 @@ class BatchReader:
     def __init__(self) -> None:
         self._in_flight = 0
         self._limit = SINGLE_READS_MIN
-        self._limit_max = SINGLE_READS_MAX
+        self._backoff_until_s = 0.0
 
     async def read(
         self, channel: BookieChannel, ledger_id: int, entry_ids: Sequence[int], bytes_max: int
@@ -61,12 +62,13 @@ class BatchReader:
         finally:
             self._in_flight -= len(entry_ids)
         if limit > SINGLE_READS_MIN and TooManyRequestsError in map(type, responses):
-            self._limit = self._limit_max = SINGLE_READS_MIN
+            self._limit = SINGLE_READS_MIN
+            self._backoff_until_s = clock() + BACKOFF_S
             return ()
         if clock() - sent_s > _PROMPT_S:
             self._limit = max(SINGLE_READS_MIN, self._limit - len(entry_ids) // 2)
-        else:
-            self._limit = min(self._limit_max, self._limit + len(entry_ids))
+        elif clock() >= self._backoff_until_s:
+            self._limit = min(SINGLE_READS_MAX, self._limit + len(entry_ids))
         return responses
 
 

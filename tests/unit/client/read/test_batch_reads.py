@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from bkctl.client.read.batch_reads import SINGLE_READS_MAX, SINGLE_READS_MIN, BatchReader
+from bkctl.client.read.batch_reads import BACKOFF_S, SINGLE_READS_MAX, SINGLE_READS_MIN, BatchReader
 from bkctl.client.repair.entry_copier import EntryCopier
 from bkctl.errors import TooManyRequestsError
 from bkctl.formats.entry import Digester
@@ -130,3 +130,13 @@ async def test_reads_that_overflow_a_short_queue_are_repeated():
     bookie.queue_max = 0
     responses, _ = await reader.read(bookie, 1, range(100), 0)
     assert [*map(type, responses)] == [TooManyRequestsError] * 100
+
+
+async def test_a_rejection_limits_the_reads_only_until_the_backoff_ends():
+    reader = BatchReader()
+    await reader.read(OldBookie(1e-5, queue_max=SINGLE_READS_MIN), 1, range(500), 0)
+    for peak in (SINGLE_READS_MIN, SINGLE_READS_MAX):
+        bookie = OldBookie(1e-5)
+        await reader.read(bookie, 1, range(5000), 0)
+        assert bookie.peak == peak
+        await asyncio.sleep(BACKOFF_S)
