@@ -16,6 +16,7 @@ import pytest
 
 from bkctl.client import BookKeeper
 from bkctl.errors import BkctlError, ReadError, RequestTimeoutError
+from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
 from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.bookies.probe import require_disk_progress
 from bkctl.types import Address
@@ -117,7 +118,11 @@ class Site:
             case "single_reads":
                 await self.verify(HUNG)
             case "batch_reads":  # more than a read pool has threads
-                await asyncio.gather(*(self.channel.batch_read(HUNG, n, 5, 1 << 20) for n in range(8)))
+                reads = [
+                    self.channel.batch_read(HUNG, first, 5, 1 << 20, pattern)
+                    for first, pattern in enumerate([CONSECUTIVE, IdPattern(3, 3)] * 4)
+                ]
+                await asyncio.gather(*reads)
             case "flush":
                 await self.admin.flush_bookie(NAME)
             case "compaction":

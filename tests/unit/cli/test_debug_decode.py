@@ -9,6 +9,8 @@ import pytest
 
 from bkctl.cli.commands.debug.decode import Kind, decoded, detect_kind
 from bkctl.formats import entry_log, journal
+from bkctl.formats import request_v2 as v2
+from bkctl.formats.entry_batch import IdPattern
 from tests.support.golden_data import vectors
 from tests.unit.cli import json_output
 from tests.unit.cli.conftest import Bkctl
@@ -34,6 +36,15 @@ def test_a_frame_shows_its_ids_and_no_key(vector: dict[str, Any]) -> None:
     for name, value in inputs.items():
         if "key" in name and value:
             assert value not in json.dumps(fields)
+
+
+def test_a_striped_batch_read_shows_its_flag_and_its_pattern() -> None:
+    frames = v2.BatchReadRequest(v2.STRIPED, 7, 0, 1, 10, 1000, pattern=IdPattern(3, 5)).encode()
+    frames += v2.BatchReadResponse(0, 7, 0, 1, v2.pack_records([bytes(32)]), striped=True).encode()
+    request, response = (item["fields"] for item in decoded(Kind.FRAME, frames, None))
+    assert (request["direction"], request["period"], request["mask"]) == ("request", 3, 5)
+    assert (response["direction"], len(response["entries"])) == ("response", 1)
+    assert request["flags"] == response["flags"] == ["striped"]
 
 
 def test_the_kind_of_a_frame_shows() -> None:

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.entry import HEADER_BYTES
+from bkctl.formats.entry_batch import IdPattern
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.request_v3 import DEFERRED_SYNC
 from bkctl.formats.result_code import ResultCode
@@ -44,6 +45,10 @@ def _lac(ledger_id: int) -> tuple[int, dict[str, Any]]:
 OPERATIONS = (
     Operation("read an entry", lambda n: read(n, 0), _read_v3),
     Operation("batch read", lambda n: v2.BatchReadRequest(0, n, 0, 7, 10, 1 << 20)),
+    Operation(
+        "striped batch read",
+        lambda n: v2.BatchReadRequest(v2.STRIPED, n, 0, 7, 10, 1 << 20, pattern=IdPattern(3, 3)),
+    ),
     Operation(
         "long poll",
         None,

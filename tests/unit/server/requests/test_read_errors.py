@@ -6,6 +6,7 @@ import itertools
 import pytest
 
 from bkctl.formats import request_v2 as v2
+from bkctl.formats.entry_batch import IdPattern
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import BY_RC, BY_STATUS, ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
@@ -16,6 +17,7 @@ pytestmark = pytest.mark.simulated
 
 NO_RESPONSE = None
 KINDS = list(itertools.product(["v2", "batch", "v3"], ["plain", "fencing"], ["Java", "bkctl"]))
+KINDS.append(("striped", "plain", "bkctl"))
 
 
 async def result_of(server, protocol, purpose, client, entry_id):
@@ -28,6 +30,9 @@ async def result_of(server, protocol, purpose, client, entry_id):
             return BY_RC[(await wire.ask(v2.ReadRequest(flags, 7, entry_id, key))).rc]
         if protocol == "batch":
             return BY_RC[(await wire.ask(v2.BatchReadRequest(flags, 7, entry_id, 1, 10, 1000, key))).rc]
+        if protocol == "striped":
+            request = v2.BatchReadRequest(v2.STRIPED, 7, entry_id, 1, 10, 1000, pattern=IdPattern(3, 3))
+            return BY_RC[(await wire.ask(request)).rc]
         fencing = {"masterKey": key, "flag": pb.ReadRequest.FENCE_LEDGER} if key else {}
         return BY_STATUS[(await wire.ask_v3(pb.READ_ENTRY, ledgerId=7, entryId=entry_id, **fencing)).status]
     except TimeoutError:
