@@ -79,7 +79,10 @@ def _are_identical_and_intact(
     ledger_id: int, requests: EntryRequests, responses: EntryResponses, digester: Digester
 ) -> bool:
     """Decide the common case, in which all replicas have the same bytes, with one digest for each entry."""
-    merged = merge_replicas([(ids, raw(responses[bookie_id])) for bookie_id, ids in requests.items()])
+    replicas = [(ids, responses[bookie_id]) for bookie_id, ids in requests.items()]
+    if replicas and replicas.count(replicas[0]) == len(replicas):  # a single stripe needs no merge
+        return not digester.verify_batch(ledger_id, *replicas[0]).invalid
+    merged = merge_replicas([(ids, raw(entries)) for ids, entries in replicas])
     return merged is not None and not digester.verify_batch(ledger_id, *merged).invalid
 
 

@@ -105,7 +105,8 @@ def ids_on(
     >>> ids_on(0, write_sets(RoundRobinSchedule(3, 2, 2)), range(6))
     [0, 2, 3, 5]
     """
-    return select_ids(entry_ids, bytes([index in positions for positions in bookies]))
+    selected = bytes([index in positions for positions in bookies])
+    return [*entry_ids] if all(selected) else select_ids(entry_ids, selected)
 
 
 @loop
