@@ -12,6 +12,7 @@ If the output belongs to a state that the shared cluster is not in, a comment be
 
 The commands of such a block are not run, and need no entry in the lists below. Like those in NOT_RUN, they
 must parse against the command tree, and the longer phrases of their output must occur in bkctl's source.
+If the comment begins with `runbook:` instead, test_runbooks.py produces that state and runs the block.
 
 test_library_examples.py runs the Python examples. The pages in OWN_TESTS need several terminals and real
 failures, so test_tutorial.py and test_recipes.py run them.

@@ -1,4 +1,4 @@
-/* An LD_PRELOAD library that makes a directory hang, for Linux with glibc; see hung_disk.py.
+/* An LD_PRELOAD library that makes a directory hang or sync slowly, for Linux with glibc; see hung_disk.py.
  *
  * It also records each file access below HUNG_DISK_ROOT on the main thread or with the GIL. */
 #define _GNU_SOURCE
@@ -18,7 +18,7 @@ enum { CURRENT_DIRECTORY = -100, READ_WRITE = 2, NO_WAIT = 8, PATH_BYTES = 1024,
 enum { WORKING, ARMED, HUNG };
 
 static struct {
-    _Atomic int64_t parent, state, blocked_calls, longest_pause_ns, report_bytes;
+    _Atomic int64_t parent, state, blocked_calls, longest_pause_ns, report_bytes, sync_ms;
     char directory[PATH_BYTES], trigger[PATH_BYTES], report[REPORT_BYTES];
 } *shared;
 static const char *root;
@@ -65,6 +65,12 @@ static void enter(const char *call, const char *path) {
         nanosleep(&(struct timespec){0, 20000000}, NULL);
 }
 
+static void delay_sync(const char *path) {
+    int64_t ms = shared->sync_ms;
+    if (ms && is_below(path, shared->directory))
+        nanosleep(&(struct timespec){ms / 1000, ms % 1000 * 1000000}, NULL);
+}
+
 static const char *path_of(long fd) {
     static __thread char path[PATH_BYTES];
     char link[32];
@@ -106,7 +112,7 @@ static void time_iteration(int begins) {
 #define BOTH(KIND, name) KIND(name) KIND(name##64)
 #define POLL(name) WRAP(name, time_iteration(0), time_iteration(1))
 /* No test cuts the power, and a slow real sync could make a healthy directory time out. */
-#define SYNC(name) WRAP(name, enter(#name, path_of(a)); return 0, )
+#define SYNC(name) WRAP(name, enter(#name, path_of(a)); delay_sync(path_of(a)); return 0, )
 /* Nothing of a hung directory is in the page cache. */
 #define FLAGGED_READ(name) \
     WRAP(name, if (!(e & NO_WAIT)) enter(#name, path_of(a)); else if (is_hung(path_of(a))) return (errno = EAGAIN, -1), )

@@ -29,7 +29,7 @@ class _Shared(ctypes.Structure):
     _fields_ = (
         *(
             (name, ctypes.c_int64)
-            for name in ("parent", "state", "blocked_calls", "longest_pause_ns", "report_bytes")
+            for name in ("parent", "state", "blocked_calls", "longest_pause_ns", "report_bytes", "sync_ms")
         ),
         ("directory", ctypes.c_char * 1024),
         ("trigger", ctypes.c_char * 1024),
@@ -65,8 +65,12 @@ class Disks:
         self.shared.directory, self.shared.trigger = bytes(self.root / name), trigger.encode()
         self.shared.blocked_calls, self.shared.state = 0, _ARMED
 
+    def slow_down(self, name: str, sync_ms: int) -> None:
+        """Let each sync in a directory take this long, until `thaw`."""
+        self.shared.directory, self.shared.sync_ms = bytes(self.root / name), sync_ms
+
     def thaw(self) -> None:
-        self.shared.state = _WORKING
+        self.shared.state, self.shared.sync_ms = _WORKING, 0
 
     @property
     def violations(self) -> list[str]:

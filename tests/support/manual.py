@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.polling import ConditionTimeoutError, eventually
+from tests.support.polling import TIMEOUT_S, ConditionTimeoutError, eventually
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
@@ -23,7 +23,10 @@ OMITTED = "..."
 # With a dumb terminal, commands print their tables and sentences, but neither colours nor progress bars.
 TERMINAL = {"TERM": "dumb", "COLUMNS": "100"}
 
-_BLOCK = re.compile(r"(?m)^(?:<!-- state: (?P<state>.+) -->\n+)?```console\n(?P<body>(?s:.*?))^```$")
+_BLOCK = re.compile(
+    r"(?m)^(?:<!-- (?P<kind>state|runbook): (?P<state>.+) -->\n+)?```console\n(?P<body>(?s:.*?))^```$"
+)
+_FENCED = re.compile(r"(?ms)^```.*?^```$")
 _STEP = re.compile(r"(?m)^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)")
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
 _NUMBER = r"\d(?:[\d.,:TZ-]*[\dZ])?"
@@ -39,7 +42,9 @@ class Step:
     line: int
     text: str
     shown: tuple[str, ...]
-    state: str | None  # from the block's `<!-- state: ... -->` comment
+    section: str  # the anchor of the last heading before the block
+    state: str | None  # from the block's `<!-- state: ... -->` or `<!-- runbook: ... -->` comment
+    is_runbook: bool  # whether it is the latter
 
     @property
     def command(self) -> str:
@@ -54,10 +59,16 @@ def steps_of(page: Path) -> Iterator[Step]:
     """Yield the commands of a page in order."""
     text = page.read_text()
     for block in _BLOCK.finditer(text):
+        section, is_runbook = _last_anchor(text[: block.start()]), block["kind"] == "runbook"
         for entry in _STEP.finditer(block["body"]):
             line = text.count("\n", 0, block.start("body") + entry.start()) + 1
             command = re.sub(r" *\\\n *", " ", entry[1])
-            yield Step(page, line, command, tuple(entry[2].splitlines()), block["state"])
+            yield Step(page, line, command, tuple(entry[2].splitlines()), section, block["state"], is_runbook)
+
+
+def _last_anchor(text: str) -> str:
+    headings = re.findall(r"(?m)^#+ (.+)", _FENCED.sub("", text))
+    return re.sub(r"[^\w -]", "", headings[-1].lower()).replace(" ", "-") if headings else ""
 
 
 def shape_of(text: str) -> str:
@@ -138,9 +149,9 @@ class TerminalCommand:
         self.printed()
         return self.process.poll() is not None
 
-    def wait(self) -> int:
+    def wait(self, timeout_s: float = TIMEOUT_S) -> int:
         """Wait until the command has exited, and return its exit code."""
-        eventually(self.has_exited, f"{self.process.args} has exited")
+        eventually(self.has_exited, f"{self.process.args} has exited", timeout_s)
         return self.process.returncode
 
     def wait_for(self, shown: Sequence[str]) -> None:
