@@ -28,7 +28,7 @@ REJECTED = {
 UNSUPPORTED = {
     "extraServerComponents": "components of Apache BookKeeper do not run in this bookie",
     "localConsistencyCheckOnStartup": "the storage is not checked at startup; use bkctl index verify",
-    "localScrubInterval": "the storage is not checked while the bookie runs; use bkctl entrylog verify",
+    "localScrubInterval": "the bookie scrubs on its own schedule; use bkctl.scrubPeriodSeconds",
     "persistBookieStatusEnabled": "a bookie that was set read-only is writable after a restart; use"
     " forceReadOnlyBookie",
 }
