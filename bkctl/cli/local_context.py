@@ -1,6 +1,7 @@
 """Selects a local cluster's context while the cluster runs, and restores the previous one afterwards."""
 
 import os
+import shlex
 from dataclasses import replace
 
 from bkctl.cli import confirm
@@ -67,8 +68,8 @@ def require_running(context: Context, *, leave: bool) -> None:
             now = f"; commands now work on '{contexts.current}'" if contexts.current else ""
     directory = directory_of(context.metadata_uri)
     raise MetadataUnreachableError(
-        f"the local cluster '{context.name}' is not running: start it with 'bkctl cluster up -d --dir"
-        f" {directory}', or read its metadata with -C {context.name}{now}"
+        f"the local cluster '{context.name}' is not running: start it with `bkctl cluster up -d --dir"
+        f" {shlex.quote(str(directory))}`, or read its metadata with -C {context.name}{now}"
     )
 
 

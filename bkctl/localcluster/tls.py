@@ -7,6 +7,7 @@ client.conf         the client settings of the cluster's context
 java-client.conf    the same for Apache BookKeeper's Java client
 """
 
+import shlex
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -73,8 +74,10 @@ def how_to_use(directory: Path) -> list[str]:
         f"the bookies require client certificates; permissions are in {directory / 'rights'}",
         "permissions cover only requests to bookies: a user who can write the metadata store can still"
         " create, delete and change ledgers",
-        f"another user: bkctl cluster certificates --client NAME=readers --dir {directory / 'certificates'}",
+        f"another user: bkctl cluster certificates --client NAME=readers"
+        f" --dir {shlex.quote(str(directory / 'certificates'))}",
         "from Java, which needs ZooKeeper:",
-        f"    bkctl bookie start -c {directory / _BOOKIE_CONF} -u zk://localhost:2181/ledgers",
+        f"    bkctl bookie start -c {shlex.quote(str(directory / _BOOKIE_CONF))}"
+        f" -u zk://localhost:2181/ledgers",
         f'    configuration.loadConf(new URL("file:{directory / "java-client.conf"}"))',
     ]

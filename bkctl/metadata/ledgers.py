@@ -4,6 +4,7 @@ Source: upstream AbstractZkLedgerManager.
 """
 
 import asyncio
+import shlex
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -470,7 +471,9 @@ async def _in_order(names: list[str]) -> AsyncIterator[list[str]]:
 
 
 def _reject_stray(path: str) -> None:
-    raise CorruptDataError(f"{path} is a stray node among the ledgers; bkctl ledger delete {path} removes it")
+    raise CorruptDataError(
+        f"{path} is a stray node among the ledgers; bkctl ledger delete {shlex.quote(path)} removes it"
+    )
 
 
 def _no_such_ledger(ledger_id: LedgerId) -> NoSuchLedgerOnMetadataServerError:

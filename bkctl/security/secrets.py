@@ -11,6 +11,7 @@ process list. A source has one of these forms:
 import json
 import logging
 import os
+import shlex
 import stat
 import sys
 from contextlib import suppress
@@ -109,7 +110,10 @@ def warn_if_exposed(path: Path, content: str = "passwords") -> None:
     with suppress(OSError):
         if (mode := path.stat().st_mode) & (stat.S_IROTH | stat.S_IWOTH):
             access = "read" if mode & stat.S_IROTH else "change"
-            warn_once(f"{path} has {content}, and every user may {access} it; run: chmod o-rwx {path}")
+            warn_once(
+                f"{path} has {content}, and every user may {access} it;"
+                f" run: chmod o-rwx {shlex.quote(str(path))}"
+            )
 
 
 @lru_cache(maxsize=256)

@@ -12,6 +12,7 @@ Source: upstream BKDistributedLogNamespace, BKDistributedLogManager.
 import asyncio
 import logging
 import os
+import shlex
 import socket
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
@@ -433,7 +434,9 @@ async def find_binding(tree: MetadataTree, path: str) -> Binding:
             except CorruptDataError as error:
                 raise CorruptDataError(f"{above}: {error}") from None
         above = above.rpartition("/")[0]
-    raise NotFoundError(f"no namespace of log streams at {path}: create one with `bkctl log bind {path}`")
+    raise NotFoundError(
+        f"no namespace of log streams at {path}: create one with `bkctl log bind {shlex.quote(path)}`"
+    )
 
 
 async def _cluster_of(

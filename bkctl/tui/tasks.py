@@ -5,6 +5,7 @@ Each task gathers its input through dialogs and reports its result in a notifica
 
 import io
 import os
+import shlex
 from dataclasses import replace
 from pathlib import Path
 
@@ -62,7 +63,7 @@ async def record(top: TopHost) -> None:
     if feed.recording is not None:
         path = feed.recording.absolute()
         count = feed.stop_recording()
-        words = f"{whole(count)} snapshots in {path}; show them: bkctl top --replay {path}"
+        words = f"{whole(count)} snapshots in {path}; show them: bkctl top --replay {shlex.quote(str(path))}"
         top.notify(words, title="recorded", timeout=10, markup=False)
         return
     if top.is_web:

@@ -1,5 +1,6 @@
 """Reads the metadata of all ledgers, and reports the ledgers and nodes that have to be skipped."""
 
+import shlex
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, NamedTuple
@@ -27,7 +28,8 @@ class SkipReport:
     def stray(self, path: str) -> None:
         """Count a node in the ledger hierarchy that is not a ledger."""
         self.note(
-            f"{path} is in the ledger hierarchy but is not a ledger; bkctl ledger delete {path} removes it"
+            f"{path} is in the ledger hierarchy but is not a ledger;"
+            f" bkctl ledger delete {shlex.quote(path)} removes it"
         )
 
     def note(self, what: str) -> None:

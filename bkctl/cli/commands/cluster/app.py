@@ -1,5 +1,6 @@
 """`bkctl cluster`: commands about whole clusters, and a local cluster for experiments."""
 
+import shlex
 import shutil
 import tempfile
 from pathlib import Path
@@ -136,7 +137,10 @@ def down(
     report_previous_context(before)
     finish_shutdown(directory, state)
     if not state.temporary:
-        confirm.note(f"the data is kept; to restart the cluster: bkctl cluster up -d --dir {directory}")
+        confirm.note(
+            f"the data is kept; to restart the cluster:"
+            f" bkctl cluster up -d --dir {shlex.quote(str(directory))}"
+        )
     if global_options().output or has_row_options():
         row = {
             "directory": str(directory),

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import shlex
 import signal
 import subprocess
 import time
@@ -154,7 +155,8 @@ def start_detached(
                 if state.ready and state.supervisor is not None and state.supervisor.pid == process.pid:
                     _announce(directory, state)
                     confirm.note(
-                        f"running in the background; stop it with: bkctl cluster down --dir {directory}"
+                        f"running in the background; stop it with:"
+                        f" bkctl cluster down --dir {shlex.quote(str(directory))}"
                     )
                     return
         log.seek(0)

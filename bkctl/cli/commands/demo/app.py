@@ -1,5 +1,6 @@
 """`bkctl demo`: demonstrates BookKeeper's guarantees with real local processes."""
 
+import shlex
 import shutil
 import sys
 import tempfile
@@ -75,7 +76,9 @@ def demo(
         ]
         emit("Demo", rows, _COLUMNS)
     if kept:
-        note(f"the bookies keep running; end them with: bkctl cluster down --dir {directory}")
+        note(
+            f"the bookies keep running; end them with: bkctl cluster down --dir {shlex.quote(str(directory))}"
+        )
     if any(act.state != "ok" for act in acts):
         raise typer.Exit(ExitCode.INTEGRITY)
 
