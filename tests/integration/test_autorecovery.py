@@ -69,7 +69,7 @@ def test_a_bookie_dies_under_load_and_a_worker_in_the_middle_of_its_work(tmp_pat
             await busy.close()
 
     with bookies(uri, tmp_path, 4) as started:
-        with autorecovery(uri, tmp_path / "first", "replicationRateByBytes=300000") as first:
+        with autorecovery(uri, tmp_path / "first", "replicationRateByBytes=1000") as first:  # cannot finish
             asyncio.run(load(started[1]))
             eventually(lambda: any(i["worker"] for i in items(uri, "autorecovery", "list")), "it copies")
             first.kill()
