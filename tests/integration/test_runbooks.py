@@ -166,9 +166,8 @@ def lost_disk(cluster, operator):
     cluster.write(3)
     cluster.stop("b1")
     shutil.rmtree(cluster.data / "1/ledgers/current")
-    for path in cluster.data.rglob(
-        "*.txn"
-    ):  # as after enough later writes; a replay would restore all entries
+    # Later writes would have removed the journal, whose replay would restore all entries.
+    for path in cluster.data.rglob("*.txn"):
         path.unlink()
 
     operator.run("bookie start", {5})
@@ -279,6 +278,29 @@ def corrupt_entries(cluster, operator):
     operator.run("ledger diagnose", {7})
     assert "2:100-100" in operator.run("--dry-run")
     operator.run("accept-loss")
+
+
+@follows("backup.md#export-and-import-ledgers", "backup.md#restore-a-ledger-from-an-export")
+def exported_ledger(cluster, operator):
+    cluster.add("b1", "b2", "b3")
+    with cluster.client() as client:
+        cluster.append(writer := client.create_ledger(ack_quorum_size=3))
+        writer.abort()
+    cluster.run("ledger recover 0 --yes")
+    operator.run("ledger export")
+    operator.run("ledger import")
+    cluster.stop()
+    payload = cluster.acknowledged[0][100]
+    for log in cluster.home.rglob("current/*.log"):
+        log.write_bytes(log.read_bytes().replace(payload, payload.upper()))
+    cluster.start()
+    assert cluster.bkctl.run("ledger", "verify", "0").returncode == 7
+
+    operator.run("--new-ids")
+    operator.run("ledger verify")
+    cluster.acknowledged[1] = cluster.acknowledged.pop(0)
+    cluster.run("ledger delete 0 --confirm 1")
+    assert b"EFENCED" in cluster.bkctl.run("ledger", "import", f"{cluster.directory}/ledgers.tar").stderr
 
 
 @follows("troubleshooting.md#after-a-power-failure-with-unsynced-journals")
