@@ -98,7 +98,10 @@ def test_a_full_disk_is_freed(uri, tmp_path):
                 choose(terminal, "gc run b1 --major --wait")
                 confirm(terminal)
                 close(terminal)
-                terminal.shows("This problem is resolved", "● ok  1 rw")
+                terminal.shows("This problem is resolved", "1 rw")
+                # This small disk is still close to its limit, so its long gcWaitTime deserves a warning.
+                terminal.press("1")
+                terminal.shows("! GC_BLOCKED", "● rw")
         finally:
             bookie.kill()
 
