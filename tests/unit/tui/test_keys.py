@@ -286,9 +286,10 @@ def test_z_gives_a_box_the_whole_screen_and_tab_the_next(recording: Path) -> Non
         assert "directories" in stage.lines[3]
         assert "garbage collection" not in stage.text
         assert stage.lines[-2].startswith("╰")
-        await stage.press("tab")
-        await stage.settled()
-        assert "garbage collection" in stage.lines[3]
+        for title in ("disk of the chosen directory", "garbage collection"):
+            await stage.press("tab")
+            await stage.settled()
+            assert title in stage.lines[3]
         assert "directories" not in stage.text
         await stage.press("shift+tab", "escape")
         await stage.settled()
