@@ -7,13 +7,16 @@ import pytest
 
 from tests.sim.retention import DISK_BYTES, HOUR_S, retention
 
+# A month needs several minutes of CPU time for each disk, so the usual timeout would take it for a hang.
+MONTH = [pytest.mark.long, pytest.mark.timeout(7200)]
+
 
 @pytest.mark.parametrize(
     ("disks", "days"),
     [
         pytest.param(1, 2, marks=pytest.mark.system),
-        pytest.param(1, 30, marks=pytest.mark.long),
-        pytest.param(3, 30, marks=pytest.mark.long),
+        pytest.param(1, 30, marks=MONTH),
+        pytest.param(3, 30, marks=MONTH),
     ],
 )
 def test_no_add_is_rejected_with_live_data_at_70_percent_of_the_disk(tmp_path, disks, days):
