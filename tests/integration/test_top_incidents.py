@@ -102,6 +102,10 @@ def test_a_full_disk_is_freed(uri, tmp_path):
                 # This small disk is still close to its limit, so its long gcWaitTime deserves a warning.
                 terminal.press("1")
                 terminal.shows("! GC_BLOCKED", "● rw")
+                terminal.until(
+                    lambda text: sum(map(text.partition("PROBLEM")[2].partition("AGO")[0].count, "!✗")) == 1,
+                    "no other warning or error remains",
+                )
         finally:
             bookie.kill()
 
