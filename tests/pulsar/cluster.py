@@ -74,6 +74,22 @@ class Broker(JavaProcess):
         }
         super().__init__(apache, directory, "broker", defaults | dict(settings))
 
+    def kill_and_restart(self) -> None:
+        """Kill the broker, and start it again without waiting for its ZooKeeper session to expire.
+
+        The new broker deletes the leader node of the old session, and exits if the session's expiry
+        deletes it first. No bookie is involved in this race, so the start is then repeated.
+        """
+        self.kill()
+        try:
+            self.start()
+        except AssertionError as error:
+            if "NoNode for /loadbalance/leader" not in str(error):
+                raise
+            print("the broker's start has coincided with the expiry of its old session, so it is repeated")
+            self.kill()
+            self.start()
+
     def ready(self) -> bool:
         try:
             return bool(self.ask("brokers/ready") == "ok")

@@ -87,8 +87,7 @@ def broker_killed(cluster: Cluster) -> str:
     open_ones = f"persistent://{NAMESPACE}/open-transactions"
     cluster.client.call("begin", topic=open_ones)
     load = Load(cluster, "broker-killed")
-    cluster.broker.kill()
-    cluster.broker.start()
+    cluster.broker.kill_and_restart()
     load.goes_on()
     counted = load.count()
     return f"{counted}; {cluster.client.call('end', topic=open_ones)}"
