@@ -48,11 +48,14 @@ def _said_by_java(java: JavaClient, ledger_id: int) -> dict[str, Any]:
 
 # -- deleted under a writer ----------------------------------------------------------------------
 
+# With a smaller ack quorum, a slow bookie could process its first add after the deletion, and reject it.
+_ALL_BOOKIES = 3
+
 
 def test_bkctl_writer_learns_at_its_end_that_java_deleted_the_ledger(
     java: JavaClient, ours: BlockingBookKeeper
 ) -> None:
-    writer = ours.create_ledger()
+    writer = ours.create_ledger(ack_quorum_size=_ALL_BOOKIES)
     writer.append(payload(0, 100))
     java.call("delete", id=writer.ledger_id)
     assert writer.append(payload(1, 100)) == 1  # neither kind of writer watches its ledger
@@ -63,7 +66,7 @@ def test_bkctl_writer_learns_at_its_end_that_java_deleted_the_ledger(
 
 
 def test_java_writer_learns_at_its_end_that_bkctl_deleted_the_ledger(java: JavaClient, uri: str) -> None:
-    made = java.call("create", handle="w")
+    made = java.call("create", handle="w", ack=_ALL_BOOKIES)
     java.call("add", handle="w", count=10)
     done = bkctl("ledger", "delete", str(made["id"]), "--confirm", "1", "-u", uri)
     assert done.returncode == 0, done.stderr
