@@ -114,7 +114,7 @@ NEEDS: dict[str, list[Prerequisite]] = {
     "pulsar-migration": _PULSAR_5,
     "oxia-test": [
         *_PULSAR_5,
-        Prerequisite("an oxia executable (OXIA=PATH)", _succeeds(os.environ.get("OXIA", ""), "--version")),
+        Prerequisite("an oxia executable (OXIA=PATH)", _succeeds(os.environ.get("OXIA", ""), "--help")),
     ],
     "torture": [
         _ROOT,
