@@ -251,6 +251,10 @@ def main() -> None:
                 from tests.released.fill_clusters import add_interrupted_cluster
 
                 add_interrupted_cluster(common + _MANY)
+            if int(version.removeprefix("v")) >= 6:
+                from tests.released.fill_clusters import add_reused_cluster
+
+                add_reused_cluster(common + _MANY)
             for name, directories in BOOKIES.items():
                 Path(f"{name}.conf").write_text((common + directories).format(name))
             bkctl("cluster", "init")

@@ -8,6 +8,8 @@
     oxia         a bookie, and in `keys.json` the keys and values of its Oxia namespace
     interrupted  from version 5 on: the retained journals and ledger identities of a directory that vanished,
                  the progress of the gap check, and an open ledger with an announced spare bookie
+    reused       from version 6 on: the leftovers of a deleted ledger whose id a shorter ledger has reused,
+                 and the garbage collector's schedules
 
 Each has `ledgers.json`, which maps the only entry of each ledger to the ledger's id.
 """
@@ -154,3 +156,15 @@ def add_interrupted_cluster(conf: str) -> None:
         eventually(lambda: any(cluster.directory.rglob("bkctl-identities-*")))
         cluster.bookies.end("a")
         unmounted.rename(mounted)
+
+
+def add_reused_cluster(conf: str) -> None:
+    """Create the cluster with what version 6 has added. `conf` is that of `add_clusters`."""
+    with _cluster("reused", f"sqlite://{Path.cwd()}/reused/metadata.db") as cluster:
+        cluster.run("cluster init")
+        cluster.add_bookie("a", conf)
+        ledger_id = cluster.run("ledger write -E 1 -o name", "deleted\n" * 3)
+        cluster.run("gc run a --force --wait")  # so that the bookie knows the first ledger's identity
+        cluster.run(f"ledger delete {ledger_id} --confirm 1")
+        cluster.ledgers["reused"] = cluster.run(f"ledger write --id {ledger_id} -E 1 -o name", "reused\n")
+        cluster.bookies.end("a")

@@ -8,7 +8,8 @@ import pytest
 
 from bkctl.client import BlockingBookKeeper
 from bkctl.errors import EntryGivenUpError
-from bkctl.formats import gap_check
+from bkctl.formats import gap_check, gc_schedule
+from bkctl.offline.indexes import DbIndex
 from bkctl.operations.metadata.backup_file import read_head
 from bkctl.operations.metadata.backup_rotation import backup_name
 from bkctl.storage.fs import OsFs
@@ -154,3 +155,18 @@ def test_a_directory_returns_with_its_retained_journals_and_identities(version, 
         cluster.items("disk", "online", "a", "a/ledgers-2", *WITH_ITS_DATA)
         for text in ("in one directory", "in the other directory", "announced"):
             check_ledger(cluster.directory, cluster.uri, text)
+
+
+@pytest.mark.parametrize("version", VERSIONS[VERSIONS.index("v6") :])
+def test_leftovers_and_the_schedules_of_garbage_collection_are_read(version, tmp_path):
+    cluster = Store(version, Store.copied(version, tmp_path).directory / "reused")
+    ledger_id = ledger_ids(cluster.directory)["reused"]
+    states = [
+        DbIndex(path.parent, path.parent).ledger(ledger_id)
+        for path in cluster.directory.glob("a/*/current/ledgers")
+    ]
+    assert [state.leftovers for state in states if state] == [range(1, 3)]
+    schedules = [gc_schedule.decode(path.read_bytes()) for path in cluster.directory.rglob("bkctl-gc")]
+    assert min(each.collection_ms for each in schedules) > 0
+    with cluster.bookies_running():
+        check_ledger(cluster.directory, cluster.uri, "reused")
