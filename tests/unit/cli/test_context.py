@@ -28,6 +28,17 @@ def uri(**options: str) -> str:
     return resolve_context(GlobalOptions(**options)).metadata_uri  # type: ignore[arg-type]
 
 
+@pytest.mark.parametrize("option", ["--protect", "--read-only"])
+def test_a_context_is_protected_without_a_warning(bkctl: Bkctl, option: str) -> None:
+    assert bkctl("context", "add", "prod", PROD, option).err == "commands now work on 'prod'\n"
+    assert json.loads(contexts_path().read_text())["contexts"]["prod"]["read_only"]
+
+
+def test_a_global_read_only_option_warns_that_it_does_not_protect_a_context(bkctl: Bkctl) -> None:
+    assert "--read-only has no effect" in bkctl("--read-only", "context", "add", "prod", PROD).err
+    assert not json.loads(contexts_path().read_text())["contexts"]["prod"]["read_only"]
+
+
 def test_contexts_live_in_the_configuration_directory(two: Bkctl, tmp_path: Path) -> None:
     assert contexts_path() == tmp_path / "config" / "bkctl" / "contexts.json"
     assert json.loads(contexts_path().read_text())["contexts"]["prod"] == {

@@ -59,6 +59,15 @@ def test_a_global_option_is_in_the_help_or_causes_a_warning(warnings_of):
     assert silent == {"cluster up --context", "repl --color", "repl --output", "repl --timeout", "repl --yes"}
 
 
+def test_an_own_option_does_not_cause_the_warning_of_a_global_one(warnings_of):
+    """Click gives a value to all options with the same parameter name, so both count as given."""
+    shared = {each.name: name_of(each) for each in SHARED_OPTIONS}
+    for name, command in _COMMANDS.items():
+        for each in command.params:
+            if each.expose_value and each.name in shared:
+                assert "has no effect" not in warnings_of(name, name_of(each), shared[each.name]), name
+
+
 def test_a_command_reads_each_of_its_own_options_or_warns(warnings_of):
     silent = set()
     for name, command in _COMMANDS.items():
