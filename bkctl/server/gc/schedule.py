@@ -47,6 +47,10 @@ class Schedule:
         self.ended_s[kind] = now_s()
         self.counts[kind] += 1
 
+    def make_due(self, kind: CompactionType, interval_s: float) -> None:
+        """End the current interval of this kind of compaction."""
+        self._compaction_s[kind] -= max(0, interval_s)
+
     def times(self) -> ScheduleTimes:
         began = (self.collection_s, self.moved_replicas_s, *self._compaction_s.values())
         return ScheduleTimes(*(now_ms() - int(1000 * (now_s() - each)) for each in began))

@@ -73,6 +73,7 @@ class Sweeper:
 
     Attributes:
         survey: The result of the last sweep, or None before the first.
+        cleared_count_at_survey: How many ledgers had been cleared when that sweep began.
         failure: Why the last sweep or clearance did not finish, or "".
         turn: A sweep holds this lock, and so does each step of a compaction.
     """
@@ -88,6 +89,7 @@ class Sweeper:
         target_bytes: Callable[[], int],
     ) -> None:
         self.survey: Survey | None = None
+        self.cleared_count_at_survey = 0
         self.failure = ""
         self.phase = GcPhase.IDLE
         self.turn = asyncio.Lock()
@@ -109,6 +111,11 @@ class Sweeper:
     def is_queued(self) -> bool:
         """Whether a sweep is requested that has not begun yet."""
         return self._sweeps.is_requested_again
+
+    @property
+    def is_clearing(self) -> bool:
+        """Whether a running or recent clearance may release logs that the survey does not rank yet."""
+        return self._clearances.is_running or self._cleared_count > self.cleared_count_at_survey
 
     def examine_again(self, *, corrupt_logs: bool) -> None:
         """Let the next sweep retry the ledgers that were not cleared, and optionally the corrupt logs."""
@@ -138,6 +145,7 @@ class Sweeper:
 
     async def _sweep(self) -> None:
         collector, thread, storage = self._collector, self._thread, self._collector.storage
+        cleared_count = self._cleared_count
         self.phase = GcPhase.READING_LOGS
         try:
             async with self.turn:
@@ -150,6 +158,7 @@ class Sweeper:
                 self.survey = await thread.call(
                     partial(take_survey, collector, open_logs, moved, target_bytes)
                 )
+                self.cleared_count_at_survey = cleared_count
         finally:
             self.phase = GcPhase.IDLE
         if not collector.unindexed.kept:

@@ -84,6 +84,8 @@ class DirectoryWorker:
         self._has_failed = False  # since the last collection
         self._failed_logs: set[int] = set()  # likewise; their compaction has left them in place
         self._irreducible_logs: dict[int, int] = {}  # with their live bytes; see `_note_irreducible`
+        # The passes that ended during a clearance, each with the `cleared_count_at_survey` of that time.
+        self._premature_passes: dict[CompactionType, int] = {}
         self._is_stepping = False  # the thread runs a batch of a compaction
         self._aborted = asyncio.Event()
 
@@ -238,6 +240,7 @@ class DirectoryWorker:
     async def _compact_while_due(self) -> None:
         """Rewrite the repaired logs, and run each pass that is due, until a new request arrives."""
         serves_request = self._is_request_swept
+        self._repeat_premature_passes()
         if self._choose_goal() is not None:
             await self._update_free_space()
         if self.collector.storage.corruption.rewritable_logs:
@@ -250,8 +253,19 @@ class DirectoryWorker:
             finished.add(goal.kind)
             if serves_request:
                 self._requested = ()
+            if self.sweeper.is_clearing:
+                self._premature_passes[goal.kind] = self.sweeper.cleared_count_at_survey
             self.schedule.note_compaction(goal.kind, began_s)
             await self._store_schedule()
+
+    def _repeat_premature_passes(self) -> None:
+        """Make a pass due again if it has missed logs that a concurrent clearance has released since."""
+        for kind, cleared_count in [*self._premature_passes.items()]:
+            has_missed_logs = self.sweeper.cleared_count_at_survey > cleared_count
+            if has_missed_logs:
+                self.schedule.make_due(kind, self._shared.policy.compactions[kind].interval_s)
+            if has_missed_logs or not self.sweeper.is_clearing:
+                del self._premature_passes[kind]
 
     async def _run_pass(self, goal: Goal) -> bool:
         """Compact the logs that the goal selects. Return False if another goal has replaced it."""

@@ -3,6 +3,7 @@
 The tests change the index through the running bookie, so that no check at startup can notice it.
 """
 
+import asyncio
 from dataclasses import replace
 from unittest.mock import AsyncMock, Mock, patch
 
@@ -13,6 +14,7 @@ from bkctl.errors import MetadataUnreachableError
 from bkctl.formats.entry_log import file_name, pack_location
 from bkctl.formats.index import entry_key
 from bkctl.server.gc.clearance import ClearanceCheck
+from bkctl.server.gc.ledgers import GarbageLedgerFinder
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import OsFs
 from tests.support.bookie_health import problems_of
@@ -98,6 +100,37 @@ async def test_an_entry_that_a_stale_index_misses_is_kept_until_it_is_stored_aga
         await collect(w)
         assert not on_disk(w, garbage)
         assert await w.read(ledger_id, 2) == "EOK"
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+async def test_a_scheduled_compaction_is_repeated_only_if_a_clearance_releases_logs(tmp_path, is_deleted):
+    clear, responds = GarbageLedgerFinder.clear, asyncio.Event()
+
+    async def clear_slowly(finder, ledger_ids):
+        await responds.wait()
+        return await clear(finder, ledger_ids)
+
+    async with world(tmp_path) as w:
+        in_dead_log = await w.written(described([ME]))
+        await w.restart()
+        live, garbage = await w.written(described([ME])), await w.written(described([ME]), 30)
+        for ledger_id in (in_dead_log, garbage):
+            await drop_from_index(w, ledger_id)
+        await w.stop()
+        if is_deleted:
+            await w.store.ledgers.delete(in_dead_log)
+            await w.store.ledgers.delete(garbage)
+
+        with patch.object(GarbageLedgerFinder, "clear", clear_slowly):
+            await w.start(gcWaitTime="1000", minorCompactionInterval="0", majorCompactionInterval="30")
+            await asyncio.sleep(35)
+            assert on_disk(w, garbage)
+            assert w.server.collector.status().counters.major_compactions == 1
+            responds.set()
+            await asyncio.sleep(5)
+        assert on_disk(w, garbage) != is_deleted
+        assert w.server.collector.status().counters.major_compactions == (2 if is_deleted else 1)
+        assert await w.read(live) == "EOK"
 
 
 async def test_an_earlier_deletion_does_not_cover_a_ledger_that_reuses_the_id(tmp_path):
