@@ -149,9 +149,7 @@ def new_collector(
     return GarbageCollector(
         settings,
         bookie,
-        GarbageLedgerFinder(
-            deletions, bookie.storage, rate, peers, bookie.pending_deletion, bookie.pending_hand_off
-        ),
+        GarbageLedgerFinder(deletions, bookie.storage, rate, peers, bookie.departures),
         checkpointer,
         context.environment.fs,
         open_metadata=context.environment.open_log_metadata,

@@ -41,6 +41,7 @@ from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.backpressure import Backpressure, Pausable
 from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
+from bkctl.server.gc.departures import Departures
 from bkctl.server.lac_waiters import LacWaiters
 from bkctl.server.overwrite_check import HeldAdd, Lookup, OverwriteCheck
 from bkctl.server.recent_deletions import RecentDeletions
@@ -137,7 +138,8 @@ class Bookie:
             when_capacity_available=self.when_capacity_available,
             on_released=self.backpressure.resume_if_drained,
         )
-        self._redundant_adds = RedundantAdds(overwrite_lookup, self._is_leaving)
+        self.departures = Departures()
+        self._redundant_adds = RedundantAdds(overwrite_lookup, self.departures.is_pending)
         self.lac_waiters = LacWaiters()
         self.recent_deletions = RecentDeletions(self._now_ns)
         self.received_adds = 0  # by `process_adds`
@@ -146,9 +148,6 @@ class Bookie:
         self.holds_appends = False
         self.read_only = False
         self.high_priority_writes = True  # accept recovery adds while read-only
-        # Ledgers about to be garbage-collected. Listing a ledger's entries removes it; see server.gc.ledgers.
-        self.pending_deletion: set[int] = set()
-        self.pending_hand_off: set[int] = set()
         self._was_handed_off = was_handed_off
         self._on_new_ledger = on_new_ledger
         self._on_offline_ledger = on_offline_ledger
@@ -274,9 +273,6 @@ class Bookie:
         if descriptor is None or self.recovery_adds(descriptor.directory) is not RecoveryAdds.STORED:
             return None
         return descriptor
-
-    def _is_leaving(self, ledger_id: int) -> bool:
-        return ledger_id in self.pending_deletion or ledger_id in self.pending_hand_off
 
     def delete_ledger(self, ledger_id: int) -> None:
         """Delete a ledger that is no longer placed on this bookie, and wake its long polls."""

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of
 from bkctl.server.bookie import Bookie
+from bkctl.server.gc.departures import Departure
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
 from bkctl.server.gc.schedule import now_s
 from bkctl.server.gc.status import GcCounters
@@ -92,7 +93,7 @@ class LedgerDeletion:
         async with aclosing(self._garbage.deleted(local)) as groups:
             async for group in groups:
                 for ledger_id in group:
-                    if self._is_pending(ledger_id, self._bookie.pending_deletion):
+                    if self._is_pending(ledger_id, Departure.DELETION_PENDING):
                         self._on_deleted(ledger_id)
                         await self._delete(ledger_id)
                         count += 1
@@ -106,7 +107,7 @@ class LedgerDeletion:
         try:
             async with aclosing(self._garbage.over_replicated(lengths)) as ledger_ids:
                 async for ledger_id in ledger_ids:
-                    if self._is_pending(ledger_id, self._bookie.pending_hand_off):
+                    if self._is_pending(ledger_id, Departure.HAND_OFF_PENDING):
                         await self._delete(ledger_id)
                         count += 1
         finally:
@@ -117,8 +118,9 @@ class LedgerDeletion:
         storage = self._bookie.storage
         return await run_in(storage.shared_pool, storage.ledger_ids, on_cancel=Cancel.ABANDON)
 
-    def _is_pending(self, ledger_id: int, pending: Set[int]) -> bool:
-        return ledger_id in pending and self._bookie.storage.ledger(ledger_id) is not None
+    def _is_pending(self, ledger_id: int, stage: Departure) -> bool:
+        bookie = self._bookie
+        return bookie.departures.stage_of(ledger_id) is stage and bookie.storage.ledger(ledger_id) is not None
 
     async def _delete(self, ledger_id: int) -> None:
         is_cached = ledger_id in self._bookie.storage.directory_for(ledger_id).active.last_entry

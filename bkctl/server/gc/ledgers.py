@@ -10,10 +10,10 @@ In case of doubt, nothing is garbage. Invariants:
    exist, the listing was incomplete, and the pass is aborted.
 4. A ledger that has moved to other bookies is garbage only if they have its entries (see `replica_check`),
    and neither its metadata nor its replication lock changed during that verification.
-5. Before the final metadata check, a ledger is added to `pending_deletion` or `pending_hand_off`. A later
-   request for its entry list removes it from both sets, and the ledger is kept. A client that restores
-   metadata and then queries the bookies therefore never receives a list of entries that are deleted a moment
-   later. The sets are separate because the searches for both kinds of garbage run concurrently.
+5. Before the final metadata check, a ledger becomes pending in `Departures`. A later request for its entry
+   list ends that stage, and the ledger is kept. A client that restores metadata and then queries the bookies
+   therefore never receives a list of entries that are deleted a moment later. There are two pending stages,
+   because the searches for both kinds of garbage run concurrently.
 6. Each deletion is first recorded durably, so that the bookie does not deny the ledger's entries to a
    recovery if the metadata is rolled back.
 
@@ -22,7 +22,7 @@ Source: upstream ScanAndCompareGarbageCollector, which trusts the listing unless
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 
@@ -40,6 +40,7 @@ from bkctl.formats.underreplication import lock_path
 from bkctl.metadata.flat_store import create_missing_parents
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.gc.clearance import ClearanceCheck
+from bkctl.server.gc.departures import Departure, Departures
 from bkctl.server.gc.replica_check import ListingPeers, ReplicaCheck, held_entries
 from bkctl.server.rollback.deletions import Deletions
 from bkctl.storage.ledger_ids import ascending_ids
@@ -110,18 +111,16 @@ class GarbageLedgerFinder:
         storage: LedgerStorage,
         rate: GcRateLimits,
         peers: ListingPeers | None,
-        pending_deletion: set[int],
-        pending_hand_off: set[int],
+        departures: Departures,
     ) -> None:
-        """Without `peers`, over-replicated ledgers are never reported. Both sets are the bookie's."""
+        """Without `peers`, over-replicated ledgers are never reported."""
         self._deletions = deletions
         self._guard = deletions.guard
         self._store = self._guard.store
         self._bookie_id = self._guard.bookie_id
         self._storage = storage
         self._peers = peers
-        self._pending_deletion = pending_deletion
-        self._pending_hand_off = pending_hand_off
+        self._departures = departures
         self.moved_obstacle = ""
         self._rate = rate
         self._reads = RateLimiter(rate.reads_per_second)
@@ -153,7 +152,7 @@ class GarbageLedgerFinder:
             return
         await self._deletions.record_deleted(garbage, local)
         for group in self._groups(garbage):
-            _replace_content(self._pending_deletion, group)
+            self._departures.set_pending(Departure.DELETION_PENDING, group)
             # A lagging server may miss a ledger that was just restored.
             await self._store.tree.sync(self._store.root)
             for ledger_id, exists in zip(group, await asyncio.gather(*map(self._exists, group)), strict=True):
@@ -247,7 +246,7 @@ class GarbageLedgerFinder:
         self, ledger_ids: list[LedgerId], check: ReplicaCheck, obstacles: dict[LedgerId, str]
     ) -> AsyncGenerator[LedgerId, None]:
         """Lock, verify and record `ledger_ids`, and yield those that may be deleted."""
-        _replace_content(self._pending_hand_off, ledger_ids)
+        self._departures.set_pending(Departure.HAND_OFF_PENDING, ledger_ids)
         verified: dict[LedgerId, Versioned[LedgerMetadata]] = {}
         async with AsyncExitStack() as locks:
             for ledger_id in ledger_ids:
@@ -331,11 +330,6 @@ class GarbageLedgerFinder:
             await self._store.underreplication.unlock(ledger_id)
         except NoNodeError:  # it vanished with a lost session
             log.debug("the replication lock of ledger %d was gone", ledger_id)
-
-
-def _replace_content(pending: set[int], ledger_ids: Collection[LedgerId]) -> None:
-    pending.clear()
-    pending.update(ledger_ids)
 
 
 def _batches(lengths: Mapping[LedgerId, int], count_max: int) -> Iterator[list[LedgerId]]:

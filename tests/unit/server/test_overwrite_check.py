@@ -18,6 +18,7 @@ from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
+from bkctl.server.gc.departures import Departure
 from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.storage.entry_log import EntryLogReader
 from bkctl.storage.index import LocationsIndex
@@ -436,7 +437,7 @@ async def test_without_space_a_corrupt_replica_does_not_stand_for_a_recovery_add
         assert await add_all(w.wire, [intact], flags=RECOVERY) == [READ_ONLY]
 
 
-@pytest.mark.parametrize("doubt", ["pending_deletion", "pending_hand_off", "leftover", "failing disk"])
+@pytest.mark.parametrize("doubt", ["DELETION_PENDING", "HAND_OFF_PENDING", "leftover", "failing disk"])
 async def test_without_space_a_replica_that_may_not_last_does_not_stand_for_a_recovery_add(tmp_path, doubt):
     async with world(tmp_path, **CHECKED) as w:
         await write_old(w)
@@ -448,7 +449,7 @@ async def test_without_space_a_replica_that_may_not_last_does_not_stand_for_a_re
             w.server.mode.policy.set_reason("checkpoints", "checkpoints fail")
             w.server.mode.apply()
         else:
-            getattr(w.server.bookie, doubt).add(7)
+            w.server.bookie.departures.set_pending(Departure[doubt], [7])
         assert await add_all(w.wire, entries("old0"), flags=RECOVERY) == [READ_ONLY]
 
 
