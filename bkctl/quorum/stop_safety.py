@@ -14,13 +14,14 @@ the same after they have stopped. Only write sets that include such a bookie are
 - RECOVERY: While the bookies are down, a recovery could not determine the end of the ledger.
 
 An acknowledged entry may be on an ack quorum only. If fewer than Qw - Qa + 1 bookies of a write set remain,
-the metadata therefore proves no replica, and `find_uncovered` needs the entries that these bookies have.
+the metadata therefore proves no replica, and the remaining bookies must show that they have the entries. If
+the replicas are given up permanently, they must show that for every write set (see `Proof`).
 
 Apache BookKeeper has no such check.
 """
 
 import enum
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
@@ -47,6 +48,14 @@ class StopRisk(enum.StrEnum):
     FEW_COPIES = "few_copies"
 
 
+class Proof(enum.Enum):
+    """What shows that another replica remains. The harder a step is to reverse, the more it requires."""
+
+    QUORUM = enum.auto()  # a member of every ack quorum remains, or else as for LIST
+    LIST = enum.auto()  # a remaining bookie lists the entry
+    READ = enum.auto()  # a remaining bookie returns the entry with a valid digest
+
+
 @dataclass(frozen=True, slots=True)
 class StopScenario:
     """The bookies to stop, all registered bookies, and the writable ones.
@@ -60,6 +69,7 @@ class StopScenario:
     writable: frozenset[BookieId]
     reserved: frozenset[BookieId] = frozenset()
     hosts: Hosts = NO_HOSTS
+    proof: Proof = Proof.QUORUM
 
     @property
     def left(self) -> frozenset[BookieId]:
@@ -75,7 +85,8 @@ class StopScenario:
 class StopFinding:
     """The worst case of one risk: `left` of `needed` remain in the segment at `first_entry_id`.
 
-    `left` counts replicas, or bookies for NO_REPLACEMENT and ACK_QUORUM.
+    `left` counts replicas, or bookies for NO_REPLACEMENT and ACK_QUORUM. `entries` is the number of
+    entries for which the bookies were asked and showed no replica.
     """
 
     reason: StopRisk
@@ -83,6 +94,7 @@ class StopFinding:
     first_entry_id: EntryId
     left: int
     needed: int
+    entries: int = 0
 
 
 def assess_stop(
@@ -118,48 +130,59 @@ def assess_stop(
 def bookies_to_verify(
     metadata: LedgerMetadata, bookies: StopScenario, missing: frozenset[BookieId]
 ) -> set[BookieId]:
-    """Return the remaining bookies of the write sets that would lose an ack quorum. Raises as above."""
-    return {bookie_id for *_, left in _thin_write_sets(metadata, bookies, missing) for bookie_id in left}
+    """Return the remaining bookies of the write sets that need a proof. Raises as above."""
+    return {bookie_id for *_, left in _unproven_write_sets(metadata, bookies, missing) for bookie_id in left}
 
 
-def find_uncovered(
-    metadata: LedgerMetadata,
-    bookies: StopScenario,
-    missing: frozenset[BookieId],
-    end: EntryId,
-    stored: Mapping[BookieId, Availability | None],
-) -> tuple[StopFinding, list[BookieId]] | None:
-    """Find an entry that no remaining bookie has, and return the finding with the bookies that lack it.
+def entries_to_verify(
+    metadata: LedgerMetadata, bookies: StopScenario, missing: frozenset[BookieId], end: EntryId
+) -> EntrySet:
+    """Return the entries that need a proof. `end` is the last one that may have been acknowledged."""
+    runs = [
+        (first, end if last is None else last)
+        for first, last, _ in _unproven_write_sets(metadata, bookies, missing)
+    ]
+    return EntrySet(step_of(metadata), runs) - LossRecord.of(metadata).entries
 
-    `stored` has the entries of `bookies_to_verify`, where None means all. `end` is the last entry that may
-    have been acknowledged. Raises CorruptDataError if a list is invalid.
+
+def listed_entries(
+    metadata: LedgerMetadata, bookie_id: BookieId, end: EntryId, listed: Availability | None
+) -> EntrySet:
+    """Return the entries that belong on a bookie and are `listed`, where None means all.
+
+    Raises CorruptDataError if the list is invalid.
     """
-    schedule, step = RoundRobinSchedule.of(metadata), step_of(metadata)
-    for segment, first, segment_end, left in _thin_write_sets(metadata, bookies, missing):
-        last = end if segment_end is None else segment_end
-        if last < first:
-            continue
-        lacking = EntrySet(step, [(first, last)]) - LossRecord.of(metadata).entries
-        for bookie_id in left:
+    schedule, found = RoundRobinSchedule.of(metadata), EntrySet(step_of(metadata))
+    for segment, segment_end in _segments(metadata):
+        first, last = segment.first_entry_id, end if segment_end is None else segment_end
+        if bookie_id in segment.ensemble and first <= last:
             stripe = Stripe(schedule, BookieIndex(segment.ensemble.index(bookie_id)), first, last)
-            has = stored[bookie_id]
-            lacking &= stripe.entries(() if has is None else gaps_of(has, stripe, stripe.entry_count).gaps)
-        if lacking:
-            return StopFinding(StopRisk.LAST_COPY, True, segment.first_entry_id, 0, 1), left
-    return None
+            gaps = () if listed is None else gaps_of(listed, stripe, stripe.entry_count).gaps
+            found |= stripe.entries() - stripe.entries(gaps)
+    return found
 
 
-def _thin_write_sets(
+def may_hide_entries(metadata: LedgerMetadata, bookies: StopScenario, reported: Collection[BookieId]) -> bool:
+    """Return whether a stopping bookie may have acknowledged entries after the known end of a ledger.
+
+    `reported` are the bookies that have reported their last entry of this unclosed ledger.
+    """
+    schedule, stopping = RoundRobinSchedule.of(metadata), bookies.stopping - bookies.reserved
+    unknown = (set(each).difference(reported) for each in _write_sets(schedule, metadata.last_segment, None))
+    return any(len(members) >= schedule.ack_quorum_size and members & stopping for members in unknown)
+
+
+def _unproven_write_sets(
     metadata: LedgerMetadata, bookies: StopScenario, missing: frozenset[BookieId]
-) -> Iterator[tuple[Segment, int, EntryId | None, list[BookieId]]]:
-    """Yield the segment, first entry, segment end and remaining bookies of each write set to verify."""
+) -> Iterator[tuple[int, EntryId | None, list[BookieId]]]:
+    """Yield the first entry, segment end and remaining bookies of each write set that needs a proof."""
     schedule, readable = RoundRobinSchedule.of(metadata), bookies.left - missing
     for segment, last in _segments(metadata):
         for first, members in enumerate(_write_sets(schedule, segment, last), segment.first_entry_id):
             left = [member for member in members if member in readable]
-            is_thin = 0 < len(left) <= len(members) - schedule.ack_quorum_size
-            if is_thin and not bookies.stopping.isdisjoint(members):
-                yield segment, first, last, left
+            is_proven = bookies.proof is Proof.QUORUM and len(left) > len(members) - schedule.ack_quorum_size
+            if not is_proven and not bookies.stopping.isdisjoint(members):
+                yield first, last, left
 
 
 def _segments(metadata: LedgerMetadata) -> Iterator[tuple[Segment, EntryId | None]]:

@@ -1,16 +1,18 @@
 """Describes what depends on ledgers or on one bookie's data, for prompts and warnings."""
 
 from collections.abc import Sequence
-from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
+from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.operation_events import show_events
+from bkctl.errors import BadInputError
 from bkctl.operations.ledgers.impact import LedgerImpact, measure_impact
 from bkctl.types import BookieId, LedgerId
 
 if TYPE_CHECKING:
-    from bkctl.operations.bookies.last_replicas import BookieReplicas
+    from bkctl.operations.bookies.erasure import ErasureCheck
 
 
 async def assess_impact(uri: str, ledger_ids: Sequence[LedgerId]) -> LedgerImpact:
@@ -19,23 +21,31 @@ async def assess_impact(uri: str, ledger_ids: Sequence[LedgerId]) -> LedgerImpac
         return await measure_impact(store, ledger_ids)
 
 
-async def assess_replicas(uri: str, bookie_id: BookieId, directories: Sequence[str] = ()) -> "BookieReplicas":
-    """Determine what depends on a bookie's data. This reads the metadata of all ledgers.
+async def assess_replicas(
+    uri: str, bookie_id: BookieId, directories: Sequence[Path] | None = None, *, reads: bool = False
+) -> "ErasureCheck":
+    """Determine what depends on a bookie's data, or on the data in `directories`.
 
-    If the `directories` have a cookie, that decides whose data they hold.
+    With `reads`, the other replicas are read instead of only listed.
     """
-    from bkctl.offline.cookies import version_source
-    from bkctl.operations.bookies.last_replicas import find_replicas, find_replicas_on_disk
+    from bkctl.client.factory import client_settings
+    from bkctl.client.transport.handshake import credentials_of
+    from bkctl.offline.erase import identify_data
+    from bkctl.operations.bookies.erasure import check_directories, check_erasure
+    from bkctl.quorum.stop_safety import Proof
 
-    cookie = None
-    for directory in directories:
-        with suppress(OSError):  # a bad sector must not prevent a format
-            cookie = cookie or version_source(directory).cookie
+    proof = Proof.READ if reads else Proof.LIST
+    data = None if directories is None else identify_data(directories)
     async with metadata_store(uri) as store:
+        try:
+            credentials = credentials_of(client_settings())
+        except BadInputError as error:  # a bookie that no ledger needs can still be formatted
+            note(f"warning: cannot connect to the other bookies: {error}")
+            credentials = None
         with show_events() as progress:
-            if cookie is not None:
-                return await find_replicas_on_disk(store, cookie, progress)
-            return await find_replicas(store, bookie_id, progress)
+            if data is None:
+                return await check_erasure(store, credentials, bookie_id, None, progress, proof)
+            return await check_directories(store, credentials, bookie_id, data, progress, proof)
 
 
 async def describe_ledgers(uri: str, bookie_id: BookieId) -> str:

@@ -93,6 +93,7 @@ class DirectoryOperations(AdminBase):
             progress=progress,
             reserved=reserved,
             concerns=lambda ledger_id: ledger_id % directory.count == directory.number,
+            permanent=True,
         )
         return OfflinePlan(directory, check)
 

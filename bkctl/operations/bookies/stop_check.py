@@ -8,7 +8,8 @@ restart do not apply.
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import starmap
@@ -36,6 +37,7 @@ from bkctl.placement.hosts import Hosts
 from bkctl.placement.selection import hosts_suffice
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.stop_safety import (
+    Proof,
     StopFinding,
     StopRisk,
     StopScenario,
@@ -182,9 +184,8 @@ class _Scan:
 
     def needs_evidence(self, metadata: LedgerMetadata) -> bool:
         """Return whether the bookies must be asked about a ledger, even if none is known to lack entries."""
-        if self.evidence is None or (
-            metadata.closed and metadata.ack_quorum_size == metadata.write_quorum_size
-        ):
+        is_complete = metadata.closed and metadata.ack_quorum_size == metadata.write_quorum_size
+        if self.evidence is None or (is_complete and self.scenario.proof is Proof.QUORUM):
             return False
         try:
             return not metadata.closed or bool(bookies_to_verify(metadata, self.scenario, _NO_BOOKIES))
@@ -249,12 +250,14 @@ async def check_stop(
     settled: SettledLedgers | None = None,
     concerns: Callable[[int], bool] | None = None,
     writers_only: bool = False,
+    permanent: bool = False,
 ) -> StopCheck:
     """Run the check that `BookKeeperAdmin.check_stop` describes.
 
     A caller that is about to reserve the bookies passes the others in maintenance as `reserved`, and verifies
     them afterwards. `settled` carries knowledge from one check of a single bookie's restart to the next.
-    With `concerns`, only those ledgers are checked, and with `writers_only`, only the open ones.
+    With `concerns`, only those ledgers are checked, and with `writers_only`, only the open ones. With
+    `permanent`, the replicas are not expected to return, so another bookie must list each of their entries.
     """
     advisory = reserved is None
     if reserved is None:
@@ -264,18 +267,15 @@ async def check_stop(
             await _warn_of_rereplication(store, stopping, progress)
     reserved -= stopping
     for_restart = for_restart and not reserved
-    connect = partial(temporary_pool, store.addresses.locate, _TIMEOUT_MS, credentials)
-    async with connect() as pool, connect(read_timeout_ms=LIST_TIMEOUT_MS) as lists:
-        try:
-            scenario = await _read_scenario(store, stopping, reserved)
-        except CorruptDataError as error:
-            raise MetadataUnreachableError(f"the bookies could not be listed: {error}") from error
-        down = {} if trust_registration else await _find_unresponsive(store, pool, scenario.left)
-        registered, writable = scenario.registered.difference(down), scenario.writable.difference(down)
-        hosts = await _read_hosts(store, scenario)
-        scenario = replace(scenario, registered=registered, writable=writable, hosts=hosts)
-        lister = ReplicaLister(pool, lists, _TIMEOUT_MS)
-        evidence = None if trust_registration else StopEvidence(scenario, pool, lister)
+    try:
+        scenario = await _read_scenario(store, stopping, reserved)
+    except CorruptDataError as error:
+        raise MetadataUnreachableError(f"the bookies could not be listed: {error}") from error
+    proof = Proof.LIST if permanent else Proof.QUORUM
+    scenario = replace(scenario, hosts=await _read_hosts(store, scenario), proof=proof)
+    async with open_evidence(store, credentials, scenario, probe=not trust_registration) as opened:
+        scenario, pool, down = opened.scenario, opened.pool, dict(opened.unresponsive)
+        evidence = None if trust_registration else opened
         new_scan = partial(_Scan, scenario, for_restart, listed_max, down, pool, evidence, writers_only)
         scan = new_scan(_NO_BOOKIES, concerns)
         try:
@@ -297,6 +297,17 @@ async def check_stop(
         scan.reasons["changed", True] = 1
         return _summarize(scan, ensemble_size, problem=f"left: {', '.join(sorted(left_meanwhile))}")
     return _summarize(scan, ensemble_size)
+
+
+@asynccontextmanager
+async def open_evidence(
+    store: MetadataStore, credentials: Credentials, scenario: StopScenario, *, probe: bool = True
+) -> AsyncIterator[StopEvidence]:
+    """Connect to the bookies. With `probe`, the remaining ones that do not respond count as down."""
+    connect = partial(temporary_pool, store.addresses.locate, _TIMEOUT_MS, credentials)
+    async with connect() as pool, connect(read_timeout_ms=LIST_TIMEOUT_MS) as lists:
+        down = await _find_unresponsive(store, pool, scenario.left) if probe else {}
+        yield StopEvidence(scenario, pool, ReplicaLister(pool, lists, _TIMEOUT_MS), down)
 
 
 async def _warn_of_rereplication(
@@ -416,7 +427,8 @@ async def _assess_with_evidence(
         found = spare, *found
     if evidence is None or scan.writers_only or any(each.reason is StopRisk.LAST_COPY for each in found):
         return found
-    if (last_copy := await evidence.find_last_copy(ledger_id, metadata, missing)) is None:
+    last_copy = await evidence.find_last_copy(ledger_id, metadata, missing, for_restart=scan.for_restart)
+    if last_copy is None:
         return found
     await store.ledgers.read(ledger_id)  # fails if the entries are gone because the ledger was deleted
     return last_copy, *found

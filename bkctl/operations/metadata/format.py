@@ -25,7 +25,7 @@ from bkctl.metadata.cluster import (
 from bkctl.metadata.tree_walk import walk_nodes
 from bkctl.operations.metadata.backup_file import save_backup
 from bkctl.operations.metadata.identity import require_same_instance
-from bkctl.operations.metadata.new_cluster import skip_ledger_ids_of_streams
+from bkctl.operations.metadata.new_cluster import record_predecessors, skip_ledger_ids_of_streams
 from bkctl.operations.metadata.nodes import classify_node
 from bkctl.operations.metadata.recording import tree_session
 from bkctl.operations.metadata.undo_log import UndoLogWriter, create_undo_directory, record_name
@@ -117,6 +117,7 @@ async def execute_removal(
                 new_layout = layout if uri.manager is None else layout_of(uri.manager)
                 instance_id = await format_cluster(tree, uri.root, new_layout)
                 await skip_ledger_ids_of_streams(tree, uri.root, new_layout.manager)
+                await record_predecessors(tree, uri)
             else:
                 await nuke_cluster(tree, uri.root, force=True)
         except RefusedError:  # nothing was deleted

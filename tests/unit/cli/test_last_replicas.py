@@ -6,9 +6,11 @@ import pytest
 
 from bkctl.__main__ import main
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.errors import DataUnknownError
 from bkctl.formats import cookie
+from bkctl.formats.result_code import ResultCode
+from bkctl.operations.metadata.undo_log import undo_files
 from bkctl.types import MetadataState
+from tests.unit.cli.results import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
@@ -58,17 +60,106 @@ def test_the_cookie_decides_whose_data_is_deleted(bkctl, conf, tmp_path, instanc
     assert (refused.code, reason in refused.err) == (ExitCode.REFUSED, True)
 
 
-def test_a_bookie_that_has_lost_its_own_entries_is_no_other_replica(bkctl, uri, tmp_path):
+@pytest.fixture
+def cluster(uri):
+    """Return the running bookies a and b. Bookie c is stopped."""
+    with scripted_cluster(uri) as cluster:
+        cluster.store("available/c", None)
+        cluster.store("cookies/c", cookie.encode(cookie.make_cookie("c", ["/j"], ["/l"], None)))
+        yield cluster
+
+
+@pytest.fixture
+def format_c(bkctl, uri, tmp_path):
     (tmp_path / "d/current").mkdir(parents=True)
-    directories = ("-j", str(tmp_path / "d"), "-l", str(tmp_path / "d"))
-    words = ("bookie", "format", "-u", uri, *directories, "--bookie-id", "z", "--confirm", "z", "--dry-run")
-    with scripted_cluster(uri, 2) as cluster:
-        cluster.ledger(1, [], sizes=(2, 2, 2), segments={0: "az"}, state=MetadataState.OPEN)
-        assert bkctl(*words).code == 0
-        with patch(
-            "bkctl.client.transport.channel.BookieChannel.read_lac", side_effect=DataUnknownError("x")
-        ):
-            assert bkctl(*words).code == ExitCode.REFUSED
+    (tmp_path / "d/current/0.log").write_text("entry")
+    words = ("bookie", "format", "-u", uri, "-j", str(tmp_path / "d"), "-l", str(tmp_path / "d"))
+    return lambda name="c": bkctl(*words, "--bookie-id", name, "--confirm", name, "--dry-run")
+
+
+def corrupt(cluster, name):
+    cluster[name].entries[1][5] = cluster[name].entries[1][5][:-1] + b"?"
+
+
+FAULTS = {
+    "missed an entry": lambda cluster, name: cluster[name].entries[1].pop(5),
+    "lost the ledger": lambda cluster, name: cluster[name].entries.clear(),
+    "has a wrong digest": corrupt,
+    "cannot read": lambda cluster, name: cluster[name].errors.update({(1, 5): ResultCode.EIO}),
+    "does not respond": lambda cluster, name: cluster.down(name),
+    "is not registered": lambda cluster, name: cluster.store(f"available/{name}", None),
+}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("sizes", [(3, 3, 2), (3, 3, 3)])
+def test_a_format_needs_one_other_intact_replica(cluster, format_c, fault, sizes):
+    cluster.ledger(1, sizes=sizes)
+    FAULTS[fault](cluster, "a")
+    assert format_c().code == 0
+    FAULTS[fault](cluster, "b")
+    refused = format_c()
+    assert (refused.code, "on no running bookie (ledger 1)" in refused.err) == (ExitCode.REFUSED, True)
+    assert not cluster.changes
+
+
+def test_only_the_entries_of_the_formatted_bookie_count(cluster, format_c):
+    cluster.ledger(1, sizes=(3, 2, 2))
+    del cluster["a"].entries[1][3], cluster["b"].entries[1][3]
+    assert format_c().code == 0
+    del cluster["b"].entries[1][4]
+    assert "1 entry of 1 ledger" in format_c().err
+
+
+def test_an_end_that_only_the_stopped_bookie_may_know_is_a_possible_loss(bkctl, uri, cluster, format_c):
+    cluster.ledger(1, state=MetadataState.OPEN)
+    assert format_c().code == 0
+    cluster.ledger(2, sizes=(2, 2, 1), segments={0: "ac"}, state=MetadataState.OPEN)
+    refused = format_c()
+    assert (refused.code, "the last entries of 1 unclosed ledger" in refused.err) == (ExitCode.REFUSED, True)
+    assert "last_copy" in bkctl("bookie", "ok-to-stop", "c", "-u", uri, "-o", "json").out
+    assert bkctl("bookie", "ok-to-stop", "c", "--for-restart", "-u", uri).code == 0
+
+
+def test_a_bookie_that_has_lost_its_own_entries_is_no_other_replica(cluster, format_c):
+    cluster.ledger(1, [], sizes=(2, 2, 2), segments={0: "ac"}, state=MetadataState.OPEN)
+    assert format_c().code == 0
+    cluster["a"].limbo = True
+    assert format_c().code == ExitCode.REFUSED
+
+
+def test_corrupt_metadata_is_a_possible_loss(cluster, format_c):
+    cluster.store("00/0000/L0001", b"corrupt")
+    refused = format_c()
+    assert (refused.code, "1 ledger cannot be examined" in refused.err) == (ExitCode.REFUSED, True)
+
+
+def test_entries_without_a_cookie_need_a_bookie_that_the_cluster_knows(cluster, format_c):
+    assert (format_c().code, format_c("mistyped").code) == (0, ExitCode.REFUSED)
+
+
+def format_all_below(bkctl, directory, uri):
+    words = ("-u", uri, "-j", str(directory), "-l", str(directory), "--bookie-id", "b", "--confirm", "b")
+    return bkctl("bookie", "format", *words)
+
+
+def test_with_another_cluster_selected_only_an_empty_bookie_is_formatted(bkctl, conf, uri, tmp_path):
+    ThreadedBookie(uri, tmp_path / "empty", bookieId="e").end()
+    other = f"sqlite://{tmp_path}/other.db"
+    assert bkctl("cluster", "init", "-u", other).code == 0
+    refused = format_all_below(bkctl, tmp_path / "running", other)
+    assert (refused.code, "another cluster" in refused.err) == (ExitCode.REFUSED, True)
+    assert format_all_below(bkctl, tmp_path / "empty", other).code == 0
+
+
+@pytest.mark.parametrize("removal", [("metadata", "format"), ("cluster", "nuke")])
+def test_the_bookies_of_a_deleted_cluster_are_formatted_on_any_host(bkctl, conf, uri, tmp_path, removal):
+    (planned,) = items(bkctl(*removal, "--dry-run", "-u", uri, "-o", "json"))
+    assert bkctl(*removal, "--confirm", planned["instance_id"], "-u", uri).code == 0
+    assert bkctl("cluster", "init", "-u", uri).code == 0
+    for file in undo_files():
+        file.unlink()
+    assert format_all_below(bkctl, tmp_path / "running", uri).code == 0
 
 
 def test_an_unreadable_cookie_neither_skips_the_check_nor_prevents_the_format(bkctl, conf):

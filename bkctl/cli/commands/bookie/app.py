@@ -221,8 +221,9 @@ def format_bookie(
 
     `bkctl bookie format -c bk_server.conf --confirm b1:3181`
 
-    Afterwards only the other replicas of its entries are left. If some entries are on no running bookie, the
-    prompt says so, and --confirm also needs --accept-loss. This is Apache BookKeeper's `bookieformat`.
+    It first reads each of the bookie's entries from another bookie. If an entry has no other intact replica,
+    or if that cannot be determined, the prompt says so, and --confirm also needs --accept-loss. This is
+    Apache BookKeeper's `bookieformat`.
 
     If the bookie is registered but does not respond, this waits up to twice its zkTimeout for the
     registration to expire.
@@ -235,9 +236,16 @@ def format_bookie(
                 f"nothing was deleted, because this {plan}; check the cluster with 'bkctl health', start and"
                 f" decommission {identity}, or add --accept-loss"
             )
+        if loses_entries and confirmed == identity:
+            confirm.note(f"warning: this {plan}")
         confirm.confirm_destruction(plan, what="the bookie id", expected=identity, given=confirmed)
 
-    row = erase_bookie(loaded, confirm_format, delete_cookie=delete_cookie)
+    row = erase_bookie(
+        loaded,
+        confirm_format,
+        delete_cookie=delete_cookie,
+        accepts_loss=accept_loss and confirmed is not None,
+    )
     emit_sentences("BookieFormat", [row], _FORMAT_COLUMNS, _format_sentence)
 
 
@@ -248,12 +256,17 @@ def _format_sentence(row: Row) -> str:
 
 
 def erase_bookie(
-    loaded: "BookieSettings", confirm_format: Callable[[str, str, bool], None], *, delete_cookie: bool
+    loaded: "BookieSettings",
+    confirm_format: Callable[[str, str, bool], None],
+    *,
+    delete_cookie: bool,
+    accepts_loss: bool,
 ) -> Row:
     """Delete the data of a stopped bookie.
 
     `confirm_format` receives the plan, the bookie id, and whether last replicas may be deleted. It raises
-    RefusedError unless the user agrees.
+    RefusedError unless the user agrees. With `accepts_loss`, the user has agreed in advance, so the other
+    replicas are only listed and not read.
     """
     from bkctl.cli.shared.impact import assess_replicas
     from bkctl.operations.bookies.control import resolve_own_bookie_id
@@ -268,11 +281,10 @@ def erase_bookie(
         where = ", ".join(directories) or "no directory"
         if (loaded.tls or loaded.client_login) and (cluster := global_options().target) is not None:
             configure_client_security(cluster, loaded)  # the check connects to the other bookies
-        replicas = run(assess_replicas(loaded.metadata_uri, identity, directories))
-        has_data = any(Path(directory, "current").is_dir() for directory in directories)
-        loses_entries = has_data and bool(replicas.last_replicas)
+        paths = [*map(Path, directories)]
+        replicas = run(assess_replicas(loaded.metadata_uri, identity, paths, reads=not accepts_loss))
         plan = f"deletes all entries of bookie {identity} in {where}; {replicas}"
-        confirm_format(plan, identity, loses_entries)
+        confirm_format(plan, identity, not replicas.ok)
 
     directories = erase_directories(_directories(loaded), confirm_erasure)
     if delete_cookie:

@@ -84,8 +84,8 @@ def rollback(
 
     with _stopped(conf) as (loaded, identity, paths):
         newer = sum(map(old_layout.newer_files, paths))
-        replicas = run(assess_replicas(loaded.metadata_uri, identity))
-        if confirmed is not None and replicas.last_replicas:
+        replicas = run(assess_replicas(loaded.metadata_uri, identity, paths, reads=True))
+        if confirmed is not None and not replicas.ok:
             note(f"warning: bookie {identity} loses what it has stored since the upgrade; {replicas}")
         confirm_destruction(
             f"deletes its cookie and all entries that bookie {identity} has stored since the upgrade:"

@@ -34,7 +34,9 @@ def initbookie() -> None:
 @Traits(changes=True)
 def bookieformat(
     not_interactive: Annotated[bool, typer.Option("-n", "--nonInteractive", help="Do not ask.")] = False,
-    force: Annotated[bool, typer.Option("-f", "--force", help="With -n: delete existing data.")] = False,
+    force: Annotated[
+        bool, typer.Option("-f", "--force", help="With -n: delete existing data, even last replicas.")
+    ] = False,
     delete_cookie: Annotated[
         bool, typer.Option("-d", "--deleteCookie", help="Also delete the cookie in the metadata store.")
     ] = False,
@@ -52,7 +54,9 @@ def bookieformat(
 
     loaded = LocalBookie(configured_conf()).load()
     with exit_one_on_failure(RefusedError):
-        row = erase_bookie(loaded, confirm, delete_cookie=delete_cookie)
+        row = erase_bookie(
+            loaded, confirm, delete_cookie=delete_cookie, accepts_loss=force and not_interactive
+        )
     if uses_bkctl_output():
         _show("BookieFormat", row)
 

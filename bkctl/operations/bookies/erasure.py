@@ -1,0 +1,173 @@
+"""Checks whether the data of a stopped bookie can be deleted without a loss.
+
+`StopEvidence.find_last_copy` decides for each ledger, as it does before a stop. Whatever cannot be examined
+counts as a possible loss.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from bkctl.client.transport.handshake import Credentials
+from bkctl.errors import BkctlError, NoSuchLedgerOnMetadataServerError
+from bkctl.metadata.cluster import read_instance_id
+from bkctl.metadata.ledgers import LedgerResult
+from bkctl.metadata.predecessors import is_predecessor
+from bkctl.metadata.store import MetadataStore
+from bkctl.offline.erase import StoredData
+from bkctl.operations.bookies.recover import find_affected_ledgers
+from bkctl.operations.bookies.stop_check import open_evidence
+from bkctl.operations.bookies.stop_evidence import StopEvidence
+from bkctl.operations.ledgers.impact import measure_impact
+from bkctl.operations.metadata.new_cluster import removed_instance_ids
+from bkctl.operations.progress import ProgressCallback, report_step
+from bkctl.quorum.stop_safety import Proof, StopScenario
+from bkctl.runtime.text import count_of
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
+
+
+@dataclass(frozen=True, slots=True)
+class ErasureCheck:
+    """What depends on the data of a bookie. `ok` is the verdict.
+
+    Attributes:
+        ledgers: The number of ledgers that have replicas on it.
+        losses: Describes each kind of loss that the deletion may cause.
+    """
+
+    ledgers: int = 0
+    losses: tuple[str, ...] = ()
+
+    @property
+    def ok(self) -> bool:
+        """Whether every entry is known to have another replica."""
+        return not self.losses
+
+    def __bool__(self) -> bool:
+        """Return `ok`, so that a refusal cannot be mistaken for consent."""
+        return self.ok
+
+    def __str__(self) -> str:
+        losses = "; ".join(self.losses)
+        if not self.ledgers:
+            return losses or "no ledger has a replica there"
+        others = losses or "each entry is also assigned to a running bookie that has it"
+        return f"it has replicas of {count_of(self.ledgers, 'ledger')}, and {others}"
+
+
+async def check_directories(
+    store: MetadataStore,
+    credentials: Credentials | None,
+    bookie_id: BookieId,
+    data: StoredData,
+    progress: ProgressCallback | None = None,
+    proof: Proof = Proof.READ,
+) -> ErasureCheck:
+    """Run `check_erasure` for every bookie whose data is in some directories.
+
+    Their cookies decide whose data that is. The configured `bookie_id` applies only if they have none.
+    """
+    if not data.may_have_entries:
+        return ErasureCheck()
+    checks = [
+        await check_erasure(store, credentials, owner, instance_id, progress, proof)
+        for owner, instance_id in data.owners or [(bookie_id, None)]
+    ]
+    ledgers, losses = sum(each.ledgers for each in checks), [text for each in checks for text in each.losses]
+    if not data.owners and not ledgers and await store.cookies.read_bytes(bookie_id) is None:
+        losses.append(
+            f"the directories have no readable cookie and the cluster has no bookie {bookie_id}, so the other"
+            " replicas of their entries are unknown"
+        )
+    return ErasureCheck(ledgers, tuple(losses))
+
+
+async def check_erasure(
+    store: MetadataStore,
+    credentials: Credentials | None,
+    bookie_id: BookieId,
+    instance_id: str | None = None,
+    progress: ProgressCallback | None = None,
+    proof: Proof = Proof.READ,
+) -> ErasureCheck:
+    """Check that the other bookies have every entry of a stopped bookie.
+
+    `instance_id` is that of the cookie in its directories. Without `credentials`, no bookie can be asked.
+    Raises BkctlError if the ledgers cannot be listed.
+    """
+    await store.tree.sync(store.root)
+    if instance_id is not None and instance_id != await read_instance_id(store.tree, store.root):
+        return await _check_other_cluster(store, instance_id)
+    leaving = frozenset([bookie_id])
+    named = await find_affected_ledgers(store, leaving, progress=progress)
+    at_risk: dict[LedgerId, int | None] = dict.fromkeys(named.corrupt)
+    if credentials is None:
+        at_risk |= dict.fromkeys(named.sizes)
+    elif named.sizes:
+        scenario = StopScenario(
+            leaving, (await store.registration.sets()).registered, frozenset(), proof=proof
+        )
+        async with open_evidence(store, credentials, scenario) as evidence:
+            at_risk |= await _examine_ledgers(store, evidence, list(named.sizes), progress)
+    return ErasureCheck(named.count, await _describe_losses(store, at_risk) if at_risk else ())
+
+
+async def _check_other_cluster(store: MetadataStore, instance_id: str) -> ErasureCheck:
+    """Permit the deletion only if that cluster is known to have been deleted."""
+    is_recorded = await is_predecessor(store.tree, store.root, instance_id)
+    if is_recorded or instance_id in removed_instance_ids(store.uri.text):
+        return ErasureCheck()
+    loss = (
+        f"its directories belong to another cluster, with the instance id {instance_id}, so their other"
+        " replicas are unknown until that cluster is selected"
+    )
+    return ErasureCheck(losses=(loss,))
+
+
+async def _examine_ledgers(
+    store: MetadataStore,
+    evidence: StopEvidence,
+    ledger_ids: Sequence[LedgerId],
+    progress: ProgressCallback | None,
+) -> dict[LedgerId, int | None]:
+    """Return the ledgers at risk, each with its entries without another replica, or None if unexamined."""
+    at_risk: dict[LedgerId, int | None] = {}
+    done = 0
+
+    async def examine(result: LedgerResult) -> None:
+        nonlocal done
+        ledger_id, metadata = result
+        try:
+            if not isinstance(metadata, LedgerMetadata):
+                raise metadata
+            if finding := await evidence.find_last_copy(ledger_id, metadata, frozenset()):
+                await store.ledgers.read(ledger_id)  # fails if the ledger was deleted meanwhile
+                at_risk[ledger_id] = finding.entries
+        except NoSuchLedgerOnMetadataServerError:
+            pass
+        except BkctlError:
+            at_risk[ledger_id] = None
+        done += 1
+        update(done, f"{len(at_risk):,} at risk")
+
+    with report_step(progress, "other replicas", len(ledger_ids)) as update:
+        async for group in store.ledgers.read_many(ledger_ids):
+            await asyncio.gather(*map(examine, group))
+    return at_risk
+
+
+async def _describe_losses(store: MetadataStore, at_risk: dict[LedgerId, int | None]) -> tuple[str, ...]:
+    def name(ledger_ids: Sequence[LedgerId]) -> str:
+        return f"({'for example ' * (len(ledger_ids) > 1)}ledger {min(ledger_ids)})"
+
+    losses = []
+    if lost := [ledger_id for ledger_id, count in at_risk.items() if count]:
+        entries = count_of(sum(filter(None, at_risk.values())), "entry")
+        losses.append(f"{entries} of {count_of(len(lost), 'ledger')} are on no running bookie {name(lost)}")
+    if unclosed := [ledger_id for ledger_id, count in at_risk.items() if count == 0]:
+        ledgers = count_of(len(unclosed), "unclosed ledger")
+        losses.append(f"the last entries of {ledgers} may be on no running bookie {name(unclosed)}")
+    if unread := [ledger_id for ledger_id, count in at_risk.items() if count is None]:
+        losses.append(f"{count_of(len(unread), 'ledger')} cannot be examined {name(unread)}")
+    losses[-1] += (await measure_impact(store, sorted(at_risk))).users
+    return tuple(losses)
