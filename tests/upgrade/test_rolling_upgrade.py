@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.client import BookKeeper
 from tests.support.bookie_process import READY_S_MAX, BookieProcess
 from tests.support.polling import eventually
@@ -127,7 +126,7 @@ class Cluster:
                 assert intact, ledger_id
                 await reader.close()
 
-    def check_disks(self, version, may_keep_logs=False):
+    def check_disks(self, version):
         """Require that the bookies read, scrub and compact what the other version has written."""
         asyncio.run(self._read_unreplicated())
         scrubs = version.items("scrub start --all --wait")
@@ -135,8 +134,8 @@ class Cluster:
         garbage = self.unreplicated[::3]
         del self.unreplicated[::3]
         version.run(f"ledger delete --confirm {len(garbage)} {' '.join(map(str, garbage))}")
-        runs = version.items("gc run --all --major --wait", (0, ExitCode.PARTIAL) if may_keep_logs else (0,))
-        assert all("it is not closed" in each["skipped"] for each in runs if each["skipped"])
+        runs = version.items("gc run --all --major --wait")
+        assert not any(each["skipped"] for each in runs)
         assert [each["compacted_logs"] > 0 and not each["damaged_logs"] for each in runs] == [True] * BOOKIES
         asyncio.run(self._read_unreplicated())
 
@@ -163,8 +162,7 @@ def test_upgrades_and_a_rollback_lose_no_entry_and_end_no_writer(cluster, old):
             )
 
         cluster.switch(names, old, killed=names[2:])
-        # f056e7e3 can mistake the random bytes of a ledger's identity for a record, and then keeps that log.
-        cluster.check_disks(old, may_keep_logs=PREVIOUS_RELEASE == "f056e7e3")
+        cluster.check_disks(old)
 
         cluster.switch(names, new, killed=names[:2])
         cluster.check_disks(new)
