@@ -8,6 +8,7 @@ class ObstacleKind(enum.StrEnum):
 
     ERROR = "error"  # garbage collection fails
     PAUSED = "paused"  # by `gc pause`
+    PAUSED_DELETIONS = "paused deletions"  # by `gc pause --deletions`
     SETTING = "setting"  # a rate, interval, threshold or suspension that the operator has set
     NO_SPACE = "no space"  # for the output of a compaction, or for its changes to a separate index
     UNVERIFIED_REPLICAS = "unverified replicas"  # moved ones, which the other bookies do not confirm

@@ -70,10 +70,20 @@ def versions_path(root: str) -> str:
 
 async def ledger_history(tree: MetadataTree, root: str, ledger_id: LedgerId) -> VersionHistory:
     """Read the version history of a ledger's node. Raises CorruptDataError."""
-    path = f"{versions_path(root)}/ledgers/{ledger_id // _LEDGERS_PER_PARENT}/{ledger_id}"
+    path = _ledger_note_path(root, ledger_id)
     note, restored = await tree.get_many([path, _restored_path(root)])
     history = _history(path, note)
     return history._replace(highest=max(history.highest, _history(_restored_path(root), restored).highest))
+
+
+async def recreation_counts(tree: MetadataTree, root: str, ledger_ids: Sequence[LedgerId]) -> list[int]:
+    """Return for each ledger a number that rises whenever its node is recreated."""
+    notes = await tree.get_many([_ledger_note_path(root, ledger_id) for ledger_id in ledger_ids])
+    return [0 if note is None else note.stat.version + 1 for note in notes]
+
+
+def _ledger_note_path(root: str, ledger_id: LedgerId) -> str:
+    return f"{versions_path(root)}/ledgers/{ledger_id // _LEDGERS_PER_PARENT}/{ledger_id}"
 
 
 async def stream_history(tree: MetadataTree, root: str, stream_path: str) -> VersionHistory:

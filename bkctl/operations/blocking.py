@@ -123,6 +123,8 @@ class BlockingBookKeeperAdmin(Closeable):
     count_ledgers = _blocking(BookKeeperAdmin.count_ledgers)
     plan_ledger_deletion = _blocking(BookKeeperAdmin.plan_ledger_deletion)
     delete_ledgers = _blocking(BookKeeperAdmin.delete_ledgers)
+    pause_deletions = _blocking(BookKeeperAdmin.pause_deletions)
+    resume_deletions = _blocking(BookKeeperAdmin.resume_deletions)
     export_ledgers = _blocking(BookKeeperAdmin.export_ledgers)
     check_ledger_archive = staticmethod(_blocking_static(BookKeeperAdmin.check_ledger_archive))
     import_ledgers = _blocking(BookKeeperAdmin.import_ledgers)

@@ -14,8 +14,6 @@ from unittest import mock
 import pytest
 
 from bkctl.__main__ import main
-from bkctl.formats import gc_schedule
-from bkctl.runtime.timestamps import now_ms
 from tests.released.bookies import Bookies, environment_of
 
 HERE = Path(__file__).parent
@@ -62,7 +60,6 @@ class Store:
     @contextlib.contextmanager
     def bookies_running(self) -> Iterator[None]:
         """Runs today's bookies on the release's directories."""
-        _restart_gc_intervals(self.directory)
         bookies = Bookies(self.directory)
         try:
             bookies.start(*self.bookies)
@@ -90,13 +87,6 @@ class Store:
         assert code == 0, f"{words}\n{out}\n{err}"
         found: list[dict[str, Any]] = json.loads(out)["items"]
         return found
-
-
-def _restart_gc_intervals(store: Path) -> None:
-    """Hide the archive's age, because an overdue collection would remove the ledgers that `undo` restores."""
-    for path in store.glob(f"*/*/current/{gc_schedule.NAME}"):
-        times = gc_schedule.decode(path.read_bytes())
-        path.write_bytes(gc_schedule.encode(gc_schedule.ScheduleTimes(*(now_ms() for _ in times))))
 
 
 def packed(store: Path) -> bytes:

@@ -4,7 +4,9 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
+from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.operations.api.base import AdminBase, changing
+from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.arguments import ledger_id_list
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
@@ -116,8 +118,9 @@ class LedgerOperations(AdminBase):
     ) -> "LedgerDeletionResult":
         """Delete ledgers, after writing their metadata to the undo log.
 
-        Bookies delete the entries at their next garbage collection. Until then, `undo` can restore the
-        ledgers.
+        `undo` can restore the ledgers for ten minutes of each bookie's running time. `bkctl gc run`, a
+        shorter `gcWaitTime` or a disk that needs the space ends that earlier, and `pause_deletions` extends
+        it. Apache bookies promise no time.
 
         Args:
             plan: The result of `plan_ledger_deletion`. A ledger that was created after the plan is not
@@ -140,6 +143,28 @@ class LedgerOperations(AdminBase):
         return await execute_deletion(
             self._store, plan, None if undo_file is None else Path(undo_file), progress
         )
+
+    @changing(succeeded=unless_raised)
+    async def pause_deletions(self) -> bool:
+        """Keep all bookies from deleting ledgers and moved replicas, so that `undo` remains possible.
+
+        The pause is stored in the metadata store, so it survives restarts and needs no running bookie. It
+        lasts until `resume_deletions`, even if disks fill up. Apache bookies, and those of bkctl 0.6.0 or
+        earlier, ignore it.
+
+        Returns:
+            False if deletions were already paused.
+        """
+        return await set_deletions_paused(self._store.tree, self._store.root, True)
+
+    @changing(succeeded=unless_raised)
+    async def resume_deletions(self) -> bool:
+        """End the pause of `pause_deletions`. Ledgers whose grace period is over are deleted within seconds.
+
+        Returns:
+            False if deletions were not paused.
+        """
+        return await set_deletions_paused(self._store.tree, self._store.root, False)
 
     async def export_ledgers(
         self,

@@ -2,8 +2,9 @@
 
 These kinds of work run concurrently, so that nothing urgent waits behind throttled work:
 
-- A *collection* deletes the ledgers that the metadata store no longer has, and then has every directory
+- A *collection* searches for the ledgers that the metadata store no longer has, and then has every directory
   delete its dead entry logs (`ledger_deletion`, `sweeper`).
+- The deletion of these ledgers at the end of their grace period (`grace_keeper`).
 - The search for moved replicas, which verifies their entries on other bookies.
 - The compactions of each directory (`worker`).
 
@@ -17,7 +18,7 @@ store serves all directories.
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -30,6 +31,7 @@ from bkctl.server.disk_monitor import DirectoryReport
 from bkctl.server.gc import planner
 from bkctl.server.gc.attempts import Attempts
 from bkctl.server.gc.clearance import ClearedLedgers
+from bkctl.server.gc.grace_keeper import GraceKeeper
 from bkctl.server.gc.job import Job
 from bkctl.server.gc.ledger_deletion import LedgerDeletion
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
@@ -92,7 +94,7 @@ class GarbageCollector:
             self.policy,
             bookie,
             garbage,
-            LedgerDeletion(bookie, garbage, checkpointer, counters, self._note_deleted),
+            LedgerDeletion(self.policy, bookie, garbage, checkpointer, counters, self._note_deleted),
             checkpointer,
             labels,
             Attempts(settings, bookie.storage, shared_fs, checkpointer.check_directories, self._retry_soon),
@@ -107,6 +109,11 @@ class GarbageCollector:
         self._replaced: list[DirectoryWorker] = []
         self._searches = Job(spawn, self._delete_missing)
         self._moved_searches = Job(spawn, self._search_moved)
+        self._departures = bookie.departures
+        self._grace = GraceKeeper(self._shared, self._workers, self._delete_expired, self._hand_off_expired)
+        self._ends_grace = False  # in the next search, which an operator has requested
+        self._ends_moved_grace = False  # likewise
+        self._repeats_moved_search = False  # because a restart or a failure has interrupted its deletions
         self._moved_search_s = -math.inf  # when the last one ended
         self._reports: Sequence[DirectoryReport] = ()
         self._disks: Mapping[str, Disk] = {}
@@ -133,7 +140,7 @@ class GarbageCollector:
             separate_index=index_current != current,
         )
         return DirectoryWorker(
-            self._shared, collector, cleared, self._schedules[number], self._fs, index_current
+            self._shared, collector, cleared, self._schedules[number], self._fs, index_current, number=number
         )
 
     @property
@@ -155,6 +162,7 @@ class GarbageCollector:
         self._shared.load.sample()
         for worker, paths in zip(self._workers, self._paths, strict=True):
             worker.update_disks(*map(self._disks.get, paths))
+        self._grace.check_disks()
         self._changed.set()
 
     def add_rate_max(self) -> float:
@@ -165,6 +173,8 @@ class GarbageCollector:
         expects_deletions = not self.policy.is_interval_fixed and (
             has_recent_deletions or self._searches.is_running or not self._has_searched
         )
+        expects_deletions |= bool(self._departures.deleted)
+        expects_deletions &= not self._shared.garbage.is_paused
         rates = (
             planner.add_rate_max(self.policy, state.disk, is_freeing=worker.is_freeing)
             for worker in self._online_workers
@@ -198,13 +208,18 @@ class GarbageCollector:
     # -- periodic collections ----------------------------------------------------------------------
 
     async def _continue_schedule(self, worker: DirectoryWorker) -> None:
+        await worker.resume_grace_periods()
         await worker.continue_schedule()
+        self._repeats_moved_search = bool(self._departures.moved) and self.policy.moved_interval_s > 0
+        if self._departures.deleted or self._repeats_moved_search:  # no period ends without a search
+            self._retry_at_s = now_s()
         self._changed.set()
 
     async def run(self) -> None:
         """Collect whenever the planner finds it due, until cancelled."""
         for worker in self._online_workers:  # without waiting, because a disk may hang
             self._shared.spawn(self._continue_schedule(worker))
+        self._shared.spawn(self._grace.run())
         await self._shared.attempts.replenish_reserve()
         while True:
             self._changed.clear()
@@ -216,7 +231,7 @@ class GarbageCollector:
                 await self.collect()
 
     async def collect(self) -> None:
-        """Delete the ledgers that the store does not have, and start the work that follows from that."""
+        """Search for deleted ledgers, and start the work that follows from that. Grace periods apply."""
         await self._searches.run()
         self._start_sweeps()
         if self._is_moved_search_due():
@@ -237,6 +252,8 @@ class GarbageCollector:
         return max(0.0, min(last_s + interval_s, self._retry_at_s) - now_s())
 
     def _is_moved_deletion_due(self) -> bool:
+        if self._repeats_moved_search:
+            return True
         took_s = self._shared.ledgers.moved_search_s
         since_s = now_s() - min(schedule.moved_replicas_s for schedule in self._schedules)
         return since_s >= planner.moved_interval_s(self.policy, self._pressed_disks(), took_s)
@@ -264,17 +281,40 @@ class GarbageCollector:
 
     async def _delete_missing(self) -> None:
         shared, began_s = self._shared, now_s()
-        before, self._added_bytes = shared.counters.deleted_ledgers, shared.load.added_bytes
+        self._added_bytes = shared.load.added_bytes
+        ends_grace, self._ends_grace = self._ends_grace, False
         if not shared.attempts.errors:
             self._retry_s = _RETRY_S
-        self._retry_at_s, shared.attempts.has_garbage = math.inf, True
-        await shared.attempts.run(_LEDGERS, "deleted", shared.ledgers.delete_missing)
-        self._has_deletions = shared.attempts.has_garbage = shared.counters.deleted_ledgers > before
-        if self._has_deletions:
-            self._last_deletion_s = now_s()
+        self._retry_at_s = math.inf
+        has_deleted = await self._attempt_deletion(
+            partial(shared.ledgers.delete_missing, ends_grace=ends_grace)
+        )
+        self._has_deletions = has_deleted or bool(self._departures.deleted)
         self._has_searched, self._search_took_s = True, now_s() - began_s
         for schedule in self._schedules:
             schedule.collection_s = now_s()
+        self._grace.note_search()
+
+    async def _attempt_deletion(self, work: Callable[[], Awaitable[None]]) -> bool:
+        """Do `work`, and return whether ledgers were deleted."""
+        shared = self._shared
+        before, shared.attempts.has_garbage = shared.counters.deleted_ledgers, True
+        await shared.attempts.run(_LEDGERS, "deleted", work)
+        has_deleted = shared.attempts.has_garbage = shared.counters.deleted_ledgers > before
+        if has_deleted:
+            self._last_deletion_s = now_s()
+        return has_deleted
+
+    async def _delete_expired(self) -> None:
+        if await self._attempt_deletion(self._shared.ledgers.delete_expired):
+            self._start_sweeps()
+
+    async def _hand_off_expired(self) -> None:
+        shared = self._shared
+        if await shared.attempts.run(_LEDGERS, "moved", shared.ledgers.hand_off_expired):
+            self._repeats_moved_search = True
+        if not shared.garbage.is_paused:
+            self._start_sweeps()
 
     async def _search_moved(self) -> None:
         """Delete the moved replicas, or only find them for the status if a setting keeps them."""
@@ -283,27 +323,34 @@ class GarbageCollector:
         async def only_find() -> None:
             await shared.ledgers.find_moved()
 
-        is_requested = self._request.locked() and self.policy.moved_interval_s > 0
+        is_requested, self._ends_moved_grace = self._ends_moved_grace, False
         deletes = is_requested or self._is_moved_deletion_due()
-        work = shared.ledgers.delete_moved if deletes else only_find
+        work = partial(shared.ledgers.delete_moved, ends_grace=is_requested) if deletes else only_find
         if not await shared.attempts.run(_LEDGERS, "moved", work):
-            self._moved_search_s = now_s()
+            self._moved_search_s, self._repeats_moved_search = now_s(), False
             for schedule in self._schedules if deletes else ():
                 schedule.moved_replicas_s = now_s()
+        self._grace.note_search()
         if shared.ledgers.moved and not self._request.locked():
             self._start_sweeps()
 
     # -- requests ----------------------------------------------------------------------------------
 
-    async def run_now(self, *, minor: bool = False, major: bool = False, force: bool = False) -> bool:
+    async def run_now(
+        self, *, minor: bool = False, major: bool = False, force: bool = False, keeps_deleted: bool = False
+    ) -> bool:
         """Run a collection as `run_next` does, or return False if another request is in progress."""
         if self._request.locked():
             return False
-        await self.run_next(force=force, minor=minor, major=major)
+        await self.run_next(force=force, minor=minor, major=major, keeps_deleted=keeps_deleted)
         return True
 
-    async def run_next(self, *, minor: bool = False, major: bool = False, force: bool = False) -> None:
+    async def run_next(
+        self, *, minor: bool = False, major: bool = False, force: bool = False, keeps_deleted: bool = False
+    ) -> None:
         """Run a collection that includes the moved replicas, after the request in progress, if any.
+
+        It ends all grace periods, or with `keeps_deleted` only those of the moved replicas.
 
         `force` requests both kinds of compaction, of which major is preferred. A requested compaction also
         runs on a full disk, as far as its output fits, but not after `pause`.
@@ -312,6 +359,7 @@ class GarbageCollector:
             kinds = _chosen(minor or force, major or force)
             if kinds:
                 self._skipped = None
+            self._ends_grace = not keeps_deleted
             await self._searches.run()
             if not self._shared.attempts.errors.get((_LEDGERS, "deleted")):
                 await self._await_moved_search()
@@ -327,6 +375,7 @@ class GarbageCollector:
 
     async def _await_moved_search(self) -> None:
         """Search for moved replicas before a requested compaction copies them. Dead logs do not wait."""
+        self._ends_moved_grace = self.policy.moved_interval_s > 0
         ended = self._moved_searches.start()
         try:
             await asyncio.wait_for(ended.wait(), _SLOW_SEARCH_S)
@@ -382,6 +431,8 @@ class GarbageCollector:
             skipped=self._skipped,
             kept_logs=tuple(filter(None, (worker.collector.unindexed.warning for worker in workers))),
             retained_ledgers=sum(len(each.retained) for each in self._storage.directories),
+            grace_ledgers=len(self._departures.deleted),
+            grace_s=self.policy.grace_s,
             is_requested=self._request.locked(),
             next_run_s=self._next_collection_s(),
             disks=disk_uses(self._reports, self._disks, [*map(self._space_of, workers, self._paths)]),
@@ -390,7 +441,7 @@ class GarbageCollector:
     @property
     def phase(self) -> GcPhase:
         phases = [worker.phase for worker in self._workers]
-        if self._searches.is_running or self._moved_searches.is_running:
+        if self._searches.is_running or self._moved_searches.is_running or self._grace.is_deleting:
             phases.append(GcPhase.DELETING_LEDGERS)
         elif self._request.locked():  # clients wait for "idle"
             phases.append(GcPhase.READING_LOGS)
@@ -416,6 +467,8 @@ class GarbageCollector:
                 kept_logs=worker.collector.unindexed.warning,
                 moved_obstacle=shared.garbage.moved_obstacle,
                 has_deletions=self._has_deletions,
+                has_paused_deletions=shared.garbage.is_paused
+                and bool(self._departures.deleted or self._departures.moved),
                 added_bytes_per_s=shared.load.added_bytes_per_s / len(self._workers),
                 entry_bytes=worker.entry_bytes,
                 next_collection_s=self._next_collection_s(),

@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Set
 from contextlib import aclosing
+from functools import partial
 
 import numpy as np
 from numpy.typing import NDArray
@@ -13,6 +15,7 @@ from bkctl.runtime.text import count_of
 from bkctl.server.bookie import Bookie
 from bkctl.server.gc.departures import Departure
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
+from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.schedule import now_s
 from bkctl.server.gc.status import GcCounters
 from bkctl.storage.checkpoint import Checkpointer
@@ -30,7 +33,10 @@ _AFTER_CACHE_S = 0.005
 class LedgerDeletion:
     """Runs the searches for deleted ledgers and for moved replicas, which may overlap.
 
-    Both raise BkctlError or OSError. What they have deleted until then is still made durable.
+    A search starts grace periods, and deletes the ledgers whose period has ended. With `ends_grace`, it
+    deletes all that it finds. Periods that end before the next search need no further listing.
+
+    Coroutines raise BkctlError or OSError. What they have deleted until then is still made durable.
 
     Args:
         on_deleted: Receives each ledger that was deleted because the metadata store does not have it.
@@ -43,6 +49,7 @@ class LedgerDeletion:
 
     def __init__(
         self,
+        policy: GcPolicy,
         bookie: Bookie,
         garbage: GarbageLedgerFinder,
         checkpointer: Checkpointer,
@@ -58,21 +65,58 @@ class LedgerDeletion:
         self._counters = counters
         self._on_deleted = on_deleted
         self._durable_count = 0
+        self._policy = policy
+        self._departures = bookie.departures
+        self._deleting = asyncio.Lock()
+        self._handing_off = asyncio.Lock()
+        self._is_listing_valid = False  # there was a search, and nothing has failed since
+        self._unverified = np.empty(0, np.int64)  # the moved replicas that were not tried since their search
 
-    async def delete_missing(self) -> None:
-        """Delete the ledgers that the metadata store does not have."""
-        await self._durably(self._delete_missing, "ledger")
+    @property
+    def next_deletion_s(self) -> float:
+        """When `delete_expired` has work, or infinity. After a failure, only the next search retries."""
+        if not self._is_listing_valid:
+            return math.inf
+        return self._departures.deleted.next_end_s(self._policy.grace_s)
 
-    async def delete_moved(self) -> None:
-        """Delete the replicas that other bookies are verified to hold instead."""
-        await self._durably(self._delete_moved, "moved replica")
+    @property
+    def next_hand_off_s(self) -> float:
+        """When `hand_off_expired` has work, or infinity."""
+        return self._departures.moved.next_end_s(self._policy.moved_grace_s, self._unverified)
 
-    async def find_moved(self) -> dict[LedgerId, int]:
+    async def delete_missing(self, *, ends_grace: bool) -> None:
+        """Search for the ledgers that the metadata store does not have."""
+        await self._run_deletion(partial(self._delete_missing, ends_grace))
+
+    async def delete_expired(self) -> None:
+        """Delete the missing ledgers whose grace period has ended."""
+        await self._run_deletion(self._delete_expired)
+
+    async def delete_moved(self, *, ends_grace: bool) -> None:
+        """Search for moved replicas, which are deleted only if other bookies are verified to hold them."""
+        async with self._handing_off:
+            await self._durably(partial(self._delete_moved, ends_grace), "moved replica")
+
+    async def hand_off_expired(self) -> None:
+        """Verify and delete the moved replicas whose grace period has ended."""
+        async with self._handing_off:
+            await self._durably(self._hand_off_expired, "moved replica")
+
+    async def find_moved(self, *, starts_periods: bool = False) -> dict[LedgerId, int]:
         """Update `moved` without deleting anything, and return the length of each such ledger."""
         began_s = now_s()
-        lengths = await self._garbage.find_moved(await self._local_ledgers())
+        lengths = await self._garbage.find_moved(await self._local_ledgers(), starts_periods=starts_periods)
         self.moved, self.moved_search_s = lengths.keys(), now_s() - began_s
         return lengths
+
+    async def _run_deletion(self, delete: Callable[[], Awaitable[int]]) -> None:
+        async with self._deleting:
+            try:
+                await self._durably(delete, "ledger")
+            except (BkctlError, OSError):
+                self._is_listing_valid = False
+                raise
+            self._is_listing_valid = True
 
     async def _durably(self, delete: Callable[[], Awaitable[int]], noun: str) -> None:
         try:
@@ -88,30 +132,91 @@ class LedgerDeletion:
             await self._checkpointer.checkpoint(self._bookie.resume_writers)
             self._durable_count = max(self._durable_count, count)
 
-    async def _delete_missing(self) -> int:
+    async def _delete_missing(self, ends_grace: bool) -> int:
         local, count = await self._local_ledgers(), 0
-        async with aclosing(self._garbage.deleted(local)) as groups:
+        missing = await self._garbage.find_missing(local)
+        is_stored = np.isin(missing, local, assume_unique=True)
+        new = self._departures.deleted.keep_only(missing[is_stored])
+        if await self._garbage.read_pause():
+            await self._garbage.update_periods(new)
+        elif ends_grace:
+            count = await self._delete_confirmed(missing, local, None)
+        else:
+            await self._garbage.update_periods(new)
+            # Of a ledger that was handed off, only a record remains, which needs no grace period.
+            due = np.union1d(await self._find_expired(), missing[~is_stored])
+            count = await self._delete_confirmed(due, local, self._policy.grace_s)
+        await self._garbage.forget_returned(local)
+        return count
+
+    async def _delete_expired(self) -> int:
+        if not self._is_listing_valid:
+            return await self._delete_missing(ends_grace=False)
+        if await self._garbage.read_pause():
+            return 0
+        local = await self._local_ledgers()
+        self._departures.deleted.keep_only(local)
+        return await self._delete_confirmed(await self._find_expired(), local, self._policy.grace_s)
+
+    async def _find_expired(self) -> NDArray[np.int64]:
+        """Return the ledgers whose period has ended, and that have not been restored since it began."""
+        expired = partial(self._departures.deleted.expired, self._policy.grace_s, now_s())
+        await self._garbage.update_periods(candidates := expired())
+        return np.intersect1d(candidates, expired(), assume_unique=True)
+
+    async def _delete_confirmed(
+        self, ledger_ids: NDArray[np.int64], local: NDArray[np.int64], grace_s: float | None
+    ) -> int:
+        count = 0
+        async with aclosing(self._garbage.deleted(ledger_ids, local, grace_s)) as groups:
             async for group in groups:
                 for ledger_id in group:
                     if self._is_pending(ledger_id, Departure.DELETION_PENDING):
                         self._on_deleted(ledger_id)
                         await self._delete(ledger_id)
                         count += 1
-        await self._garbage.forget_returned(local)
+                    else:  # it is in use, and the next search starts a new period
+                        self._departures.deleted.cancel(ledger_id)
         return count
 
-    async def _delete_moved(self) -> int:
+    async def _delete_moved(self, ends_grace: bool) -> int:
+        lengths = await self.find_moved(starts_periods=True)
+        found = np.fromiter(lengths, np.int64)
+        self._departures.moved.keep_only(found)
+        self._unverified = found
+        if await self._garbage.read_pause():
+            return 0
+        return await self._hand_off(lengths, None if ends_grace else self._policy.moved_grace_s)
+
+    async def _hand_off_expired(self) -> int:
+        grace_s = self._policy.moved_grace_s
+        due = np.intersect1d(self._departures.moved.expired(grace_s, now_s()), self._unverified)
+        try:
+            if not due.size or await self._garbage.read_pause():
+                return 0
+            return await self._hand_off(await self._garbage.find_moved(due, starts_periods=True), grace_s)
+        except (BkctlError, OSError):
+            self._unverified = np.setdiff1d(self._unverified, due, assume_unique=True)
+            raise
+
+    async def _hand_off(self, lengths: dict[LedgerId, int], grace_s: float | None) -> int:
         """Clear no ledger for `storage.gc.unindexed`, because only the indexed entries are verified."""
-        lengths, count = await self.find_moved(), 0
+        if grace_s is not None:
+            expired = self._departures.moved.expired(grace_s, now_s()).tolist()
+            lengths = {ledger_id: lengths[ledger_id] for ledger_id in expired if ledger_id in lengths}
+        unverified, count = self._unverified, 0
+        self._unverified = np.setdiff1d(unverified, np.fromiter(lengths, np.int64), assume_unique=True)
         self.is_verifying = True
         try:
-            async with aclosing(self._garbage.over_replicated(lengths)) as ledger_ids:
+            async with aclosing(self._garbage.over_replicated(lengths, grace_s)) as ledger_ids:
                 async for ledger_id in ledger_ids:
                     if self._is_pending(ledger_id, Departure.HAND_OFF_PENDING):
                         await self._delete(ledger_id)
                         count += 1
         finally:
             self.is_verifying = False
+        if self._garbage.is_paused:  # the rest follows after the pause
+            self._unverified = unverified
         return count
 
     async def _local_ledgers(self) -> NDArray[np.int64]:
@@ -125,6 +230,7 @@ class LedgerDeletion:
     async def _delete(self, ledger_id: int) -> None:
         is_cached = ledger_id in self._bookie.storage.directory_for(ledger_id).active.last_entry
         self._bookie.delete_ledger(ledger_id)
+        self._departures.cancel(ledger_id)
         self._counters.deleted_ledgers += 1
         if self._counters.deleted_ledgers % _DELETIONS_MAX == 0:
             await self._checkpoint()

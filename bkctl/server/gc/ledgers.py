@@ -16,12 +16,17 @@ In case of doubt, nothing is garbage. Invariants:
    because the searches for both kinds of garbage run concurrently.
 6. Each deletion is first recorded durably, so that the bookie does not deny the ledger's entries to a
    recovery if the metadata is rolled back.
+7. The final check also requires that deletions are not paused, and that the grace period of this particular
+   deletion or move has ended. A fingerprint is read before the lookup that starts a period, and after the
+   lookup of the final check, so that it reveals every restore between the two.
 
 Source: upstream ScanAndCompareGarbageCollector, which trusts the listing unless verifyMetadataOnGC is set.
 """
 
 import asyncio
 import logging
+import zlib
+from array import array
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
@@ -37,11 +42,14 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
 )
 from bkctl.formats.underreplication import lock_path
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.metadata.flat_store import create_missing_parents
+from bkctl.metadata.recreation import recreation_counts
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.gc.clearance import ClearanceCheck
 from bkctl.server.gc.departures import Departure, Departures
 from bkctl.server.gc.replica_check import ListingPeers, ReplicaCheck, held_entries
+from bkctl.server.gc.schedule import now_s
 from bkctl.server.rollback.deletions import Deletions
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
@@ -102,7 +110,11 @@ class GcRateLimits:
 class GarbageLedgerFinder:
     """Finds garbage ledgers without deleting them. Every coroutine may raise MetadataStoreError.
 
-    `moved_obstacle` is why the last verification has kept a moved replica, or "".
+    An argument `grace_s` is the length of the grace periods, or None if an operator has ended them.
+
+    Attributes:
+        moved_obstacle: Why the last verification has kept a moved replica, or "".
+        is_paused: Whether deletions were paused when that was last read.
     """
 
     def __init__(
@@ -122,20 +134,26 @@ class GarbageLedgerFinder:
         self._peers = peers
         self._departures = departures
         self.moved_obstacle = ""
+        self.is_paused = False
         self._rate = rate
         self._reads = RateLimiter(rate.reads_per_second)
         self._store_is_trusted = False  # by the last listing
 
-    async def deleted(self, local: NDArray[np.int64]) -> AsyncGenerator[list[LedgerId], None]:
-        """Yield, in groups, the ledgers of `local` that the metadata store does not have.
+    async def read_pause(self) -> bool:
+        """Update and return `is_paused`."""
+        # A lagging server may miss a new pause, or a ledger that was just restored.
+        await self._store.tree.sync(self._store.root)
+        self.is_paused = await are_deletions_paused(self._store.tree, self._store.root)
+        return self.is_paused
 
-        The caller deletes those that are still pending deletion. `local` must be sorted, and read before the
-        call. Groups yielded before an error are still garbage.
+    async def find_missing(self, local: NDArray[np.int64]) -> NDArray[np.int64]:
+        """Return the ledgers of `local`, and the handed-off ones, that the metadata store does not list.
+
+        `local` must be sorted, and read before the call.
 
         Raises:
             MetadataLostError: The store is not this bookie's.
             CorruptDataError: The listing is unreliable.
-            RefusedError: There is garbage, but the settings do not allow deletions with this store.
         """
         try:
             plan, listed = await self._list(local)
@@ -147,22 +165,64 @@ class GarbageLedgerFinder:
             raise MetadataLostError(
                 "the metadata store lists no ledger and has no INSTANCEID: it may be the wrong one"
             )
-        garbage = plan.finish()
+        return plan.finish()
+
+    async def update_periods(self, ledger_ids: NDArray[np.int64]) -> None:
+        """Give each of these ledgers a grace period for its latest deletion, or none if it exists again."""
+        absent, fingerprints = array("q"), array("q")
+        for group in self._groups(ledger_ids):
+            found = await self._deletion_fingerprints(group)
+            await self._reads.acquire()
+            async for results in self._store.ledgers.read_many(group):
+                for ledger_id, result in results:
+                    if isinstance(result, NoSuchLedgerOnMetadataServerError):
+                        absent.append(ledger_id)
+                        fingerprints.append(found[ledger_id])
+                    else:
+                        self._departures.deleted.cancel(ledger_id)
+        self._departures.deleted.begin(absent, fingerprints, now_s())
+
+    async def deleted(
+        self, garbage: NDArray[np.int64], local: NDArray[np.int64], grace_s: float | None
+    ) -> AsyncGenerator[list[LedgerId], None]:
+        """Record the deletion of ledgers from `find_missing`, and yield in groups those that pass the check.
+
+        The caller deletes those that are still pending deletion. Groups yielded before an error are still
+        garbage. This raises as `find_missing`, and RefusedError if the settings allow no deletions.
+        """
         if not garbage.size:
             return
         await self._deletions.record_deleted(garbage, local)
-        for group in self._groups(garbage):
-            self._departures.set_pending(Departure.DELETION_PENDING, group)
-            # A lagging server may miss a ledger that was just restored.
-            await self._store.tree.sync(self._store.root)
-            for ledger_id, exists in zip(group, await asyncio.gather(*map(self._exists, group)), strict=True):
-                if exists:
-                    raise CorruptDataError(
-                        f"ledger {ledger_id} is in the metadata store, which did not list it"
-                    )
-            await self._guard.verify()
-            yield group
+        try:
+            for group in self._groups(garbage):
+                self._departures.set_pending(Departure.DELETION_PENDING, group)
+                if await self.read_pause():
+                    return
+                yield await self._confirm_deleted(group, grace_s)
+        finally:
+            self._departures.set_pending(Departure.DELETION_PENDING, ())
         await self._deletions.forget_handed_off(garbage)
+
+    async def _confirm_deleted(self, group: list[LedgerId], grace_s: float | None) -> list[LedgerId]:
+        for ledger_id, exists in zip(group, await asyncio.gather(*map(self._exists, group)), strict=True):
+            if exists:
+                raise CorruptDataError(f"ledger {ledger_id} is in the metadata store, which did not list it")
+        if grace_s is not None:
+            found, periods = await self._deletion_fingerprints(group), self._departures.deleted
+            group = [each for each in group if periods.has_expired(each, found[each], grace_s, now_s())]
+        await self._guard.verify()
+        return group
+
+    async def _deletion_fingerprints(self, ledger_ids: list[LedgerId]) -> dict[LedgerId, int]:
+        await self._reads.acquire()
+        counts = await recreation_counts(self._store.tree, self._store.root, ledger_ids)
+        return {i: self._fingerprint(i, count) for i, count in zip(ledger_ids, counts, strict=True)}
+
+    def _fingerprint(self, ledger_id: LedgerId, version: int) -> int:
+        """Combine a version from the store with the replica's identity, which changes if its id is reused."""
+        descriptor = self._storage.ledger(ledger_id)
+        identity = None if descriptor is None else descriptor.identity
+        return zlib.crc32(identity or b"") << 31 ^ version
 
     async def _list(self, local: NDArray[np.int64]) -> tuple[GarbagePlan, int]:
         """Compare the local ledgers with a listing of the store. Also return the length of that listing."""
@@ -209,18 +269,28 @@ class GarbageLedgerFinder:
         if returned:
             await self._deletions.forget_handed_off(np.array(returned, np.int64))
 
-    async def find_moved(self, local: NDArray[np.int64]) -> dict[LedgerId, int]:
+    async def find_moved(self, local: NDArray[np.int64], *, starts_periods: bool) -> dict[LedgerId, int]:
         """Return the length of each closed ledger of `local` whose metadata does not name this bookie."""
         lengths: dict[LedgerId, int] = {}
+        fingerprints = array("q")
         if self._peers is None or not self._deletions.may_delete:
             return lengths
         await self._guard.verify()
         for group in self._groups(local):
             found = await asyncio.gather(*map(self._elsewhere, group))
-            lengths |= {i: each.value.length for i, each in zip(group, found, strict=True) if each}
+            for ledger_id, each in zip(group, found, strict=True):
+                if each is None:
+                    self._departures.moved.cancel(ledger_id)
+                else:
+                    lengths[ledger_id] = each.value.length
+                    fingerprints.append(self._fingerprint(ledger_id, each.version))
+        if starts_periods:
+            self._departures.moved.begin([*lengths], fingerprints, now_s())
         return lengths
 
-    async def over_replicated(self, moved: Mapping[LedgerId, int]) -> AsyncGenerator[LedgerId, None]:
+    async def over_replicated(
+        self, moved: Mapping[LedgerId, int], grace_s: float | None
+    ) -> AsyncGenerator[LedgerId, None]:
         """Yield the ledgers from `find_moved` that other bookies have been verified to hold instead.
 
         Delete each one that is still pending hand-off, before asking for the next one: until then it is
@@ -230,9 +300,11 @@ class GarbageLedgerFinder:
         if self._peers is not None:
             check = ReplicaCheck(self._storage, self._peers, self._rate.replica_bytes_per_s)
             for batch in _batches(moved, min(self._rate.reads_at_once, _READS_BEGUN_MAX)):
-                async with aclosing(self._verified(batch, check, obstacles)) as verified:
+                async with aclosing(self._verified(batch, check, obstacles, grace_s)) as verified:
                     async for ledger_id in verified:
                         yield ledger_id
+                if self.is_paused:
+                    break
         self.moved_obstacle = next((f"ledger {i}: {reason}" for i, reason in obstacles.items()), "")
         if obstacles:
             log.warning(
@@ -243,7 +315,11 @@ class GarbageLedgerFinder:
             )
 
     async def _verified(
-        self, ledger_ids: list[LedgerId], check: ReplicaCheck, obstacles: dict[LedgerId, str]
+        self,
+        ledger_ids: list[LedgerId],
+        check: ReplicaCheck,
+        obstacles: dict[LedgerId, str],
+        grace_s: float | None,
     ) -> AsyncGenerator[LedgerId, None]:
         """Lock, verify and record `ledger_ids`, and yield those that may be deleted."""
         self._departures.set_pending(Departure.HAND_OFF_PENDING, ledger_ids)
@@ -254,7 +330,7 @@ class GarbageLedgerFinder:
                     continue
                 locks.push_async_callback(self._unlock, ledger_id)
                 found = await self._elsewhere(ledger_id)
-                if found is None:
+                if found is None or not self._has_move_expired(ledger_id, found.version, grace_s):
                     continue
                 obstacle = await self._cut_off_entries(ledger_id, found.value)
                 if obstacle := obstacle or await check.obstacle(ledger_id, found.value):
@@ -266,6 +342,10 @@ class GarbageLedgerFinder:
             for ledger_id, found in verified.items():
                 if await self._is_unchanged(ledger_id, found):
                     yield ledger_id
+
+    def _has_move_expired(self, ledger_id: LedgerId, version: int, grace_s: float | None) -> bool:
+        fingerprint = self._fingerprint(ledger_id, version)
+        return grace_s is None or self._departures.moved.has_expired(ledger_id, fingerprint, grace_s, now_s())
 
     async def _cut_off_entries(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> str:
         """Return why entries after the ledger's end must be kept, or "".
@@ -281,9 +361,10 @@ class GarbageLedgerFinder:
         return f"it was restored, and this bookie has entries after its end, up to {held[-1]}"
 
     async def _is_unchanged(self, ledger_id: LedgerId, before: Versioned[LedgerMetadata]) -> bool:
-        """Return whether this is still the same node at the same version, and this session has its lock."""
+        """Return whether the node is unchanged, this session has its lock, and no pause has started."""
         tree, root = self._store.tree, self._store.root
-        await tree.sync(root)
+        if await self.read_pause():
+            return False
         now = await self._elsewhere(ledger_id)
         lock = await tree.exists(lock_path(root, ledger_id))
         await self._guard.verify()

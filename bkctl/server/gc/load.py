@@ -7,6 +7,7 @@ from bkctl.server.statistics import BookieStatistics
 
 _ACTIVE_S = 1.0  # clients count as active for this long after a request
 _RATE_WINDOW_S = 60.0
+_RECENT_WINDOW_S = 3.0
 
 
 class ClientLoad:
@@ -20,6 +21,12 @@ class ClientLoad:
         self._traffic_bytes, self._active_s = 0, -math.inf
         self._sampled_bytes, self._sampled_s = 0, now_s()
         self.added_bytes_per_s = 0.0
+        self._recent_bytes_per_s = 0.0
+
+    @property
+    def sustained_bytes_per_s(self) -> float:
+        """The rate of adds that can be expected to continue. It rises slowly, and falls quickly."""
+        return min(self.added_bytes_per_s, self._recent_bytes_per_s)
 
     @property
     def added_bytes(self) -> int:
@@ -38,4 +45,6 @@ class ClientLoad:
             bytes_per_s = (self.added_bytes - self._sampled_bytes) / elapsed_s
             weight = 1 - math.exp(-elapsed_s / _RATE_WINDOW_S)
             self.added_bytes_per_s += weight * (bytes_per_s - self.added_bytes_per_s)
+            weight = 1 - math.exp(-elapsed_s / _RECENT_WINDOW_S)
+            self._recent_bytes_per_s += weight * (bytes_per_s - self._recent_bytes_per_s)
             self._sampled_bytes, self._sampled_s = self.added_bytes, now_s()

@@ -26,6 +26,9 @@ _COMPACTION_S_MAX = 60  # a rate at which one compaction takes longer is an obst
 _MOVED_INTERVAL_S = 600
 _DISABLES = "disables major compactions"
 _ENTRY_BYTES = 1024  # until a compaction has measured it
+_PAUSED_DELETIONS = Obstacle(
+    ObstacleKind.PAUSED_DELETIONS, "deletions are paused; run 'bkctl gc resume --deletions'"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +40,7 @@ class Circumstances:
         kept_logs: Why logs are kept that the index does not account for, or "".
         moved_obstacle: Why moved replicas are kept, or "".
         has_deletions: Whether the last search found deleted ledgers, so that the next one probably will.
+        has_paused_deletions: Whether `gc pause --deletions` keeps deleted ledgers or moved replicas.
         added_bytes_per_s: The recent rate of adds to this directory.
         entry_bytes: The mean size of the entries that compactions have copied, or 0.
         next_collection_s: The seconds until deleted ledgers are searched again.
@@ -51,6 +55,7 @@ class Circumstances:
     added_bytes_per_s: float = 0.0
     entry_bytes: float = 0.0
     next_collection_s: float = 0.0
+    has_paused_deletions: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +89,7 @@ def _obstacles(
     """Yield the obstacles, beginning with the most important one."""
     found = (
         Obstacle(ObstacleKind.ERROR, f"garbage collection fails: {known.error}") if known.error else None,
+        _PAUSED_DELETIONS if known.has_paused_deletions else None,
         _compaction_obstacle(policy, state, known),
         _moved_obstacle(policy, state, known),
         _collection_obstacle(policy, state, known),

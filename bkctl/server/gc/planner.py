@@ -13,6 +13,8 @@ A compaction takes the logs with the lowest live share, because they free the mo
 waits as long as the pressure allows, because entries that are deleted meanwhile need no copy. If adds still
 outrun it, they are slowed down before the disk is full.
 
+Deleted ledgers and moved replicas first stay for their grace period; `shortage` decides when it ends early.
+
 A fixed setting always takes precedence; see `policy`. `outlook` explains the resulting delays.
 
 Source: none. Upstream has only the schedules, and suspends compactions on a disk that is almost full.

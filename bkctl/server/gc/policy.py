@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from bkctl.config.bookie import MIB, BookieSettings, is_set
+from bkctl.formats.grace_periods import GRACE_PERIOD_S
 
 _MARGIN_BYTES = 64 * MIB
 
@@ -79,6 +80,16 @@ class GcPolicy:
     unflushed_bytes: int
     margin_bytes: int
     usable_bytes_min_when_full: int
+
+    @property
+    def grace_s(self) -> float:
+        """The grace period of a deleted ledger."""
+        return min(GRACE_PERIOD_S, self.interval_s) if self.is_interval_fixed else GRACE_PERIOD_S
+
+    @property
+    def moved_grace_s(self) -> float:
+        """The grace period of a moved replica."""
+        return min(self.grace_s, self.moved_interval_s)
 
     @classmethod
     def of(cls, settings: BookieSettings) -> "GcPolicy":

@@ -82,6 +82,8 @@ class GcStatus:
         skipped: Why the last requested compaction was skipped in whole or in part, or None.
         is_requested: Whether a requested collection is in progress.
         next_run_s: The seconds until deleted ledgers are searched again, unless the pressure changes.
+        grace_ledgers: The number of deleted ledgers that are kept for their grace period, or by a pause.
+        grace_s: The length of that period.
     """
 
     phase: GcPhase
@@ -100,4 +102,6 @@ class GcStatus:
     kept_logs: tuple[str, ...] = ()  # a warning for each directory; see storage.gc.unindexed
     is_requested: bool = False
     next_run_s: float = 0.0
+    grace_ledgers: int = 0
+    grace_s: float = 0.0
     disks: tuple[DiskUse, ...] = ()

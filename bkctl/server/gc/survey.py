@@ -1,6 +1,7 @@
 """Summarizes the entry logs of one directory on its GC thread, so that the event loop can plan with them."""
 
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 
 from bkctl.server.gc.status import ClosedLogs
@@ -34,6 +35,36 @@ class Survey:
     def garbage_bytes(self) -> int:
         in_open_logs = sum(usage.garbage_bytes for usage in self.open_logs)
         return self.closed.total_bytes - self.closed.live_bytes + in_open_logs
+
+
+@dataclass(frozen=True, slots=True)
+class Reserves:
+    """What one directory can contribute against a shortage of space; see `shortage`.
+
+    Attributes:
+        usable_bytes: The free space of its disk.
+        garbage_bytes: All its garbage.
+        returning_bytes: The garbage that is freed in time.
+        freeable_bytes: What each ledger in its grace period can free.
+    """
+
+    usable_bytes: int
+    garbage_bytes: int
+    returning_bytes: int
+    freeable_bytes: Counter[int]
+
+
+def logs_with(
+    collector: DirectoryCollector, open_logs: Sequence[LedgerBytes], ledger_ids: Set[int]
+) -> Iterator[tuple[LogUsage, Mapping[int, int]]]:
+    """Yield the usage of the logs of a refreshed directory, with the bytes of these ledgers in each."""
+    assert collector.usage is not None
+    for log_id, sizes in collector.usage.bytes_by_log(ledger_ids, reads_maps=True):
+        yield collector.usage.logs[log_id], sizes
+    for usage, each in zip(
+        usage_of_open_logs(open_logs, collector.storage.is_stored), open_logs, strict=True
+    ):
+        yield usage, {ledger_id: size for ledger_id, size in each.items() if ledger_id in ledger_ids}
 
 
 def take_survey(

@@ -138,6 +138,10 @@ class Sweeper:
             if self._cleared_count == before:
                 return
 
+    async def run_once(self) -> None:
+        """Sweep without starting a clearance."""
+        await self._sweeps.run()
+
     async def _attempt(self, step: str, work: Callable[[], Awaitable[None]]) -> None:
         self.failure = await self._shared.attempts.run(self._subject, step, work)
 

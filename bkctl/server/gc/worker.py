@@ -6,22 +6,29 @@ during these waits, so that dead logs are deleted however slow the compaction is
 
 import asyncio
 import logging
+import math
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+import numpy as np
+from numpy.typing import NDArray
+
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of, format_bytes
-from bkctl.server.gc import planner, space
+from bkctl.server.gc import planner, shortage, space
 from bkctl.server.gc.clearance import ClearedLedgers
+from bkctl.server.gc.departures import LedgerIds
+from bkctl.server.gc.grace_file import GraceFile
 from bkctl.server.gc.job import Job
 from bkctl.server.gc.planner import DirectoryState, Goal
 from bkctl.server.gc.policy import CompactionType
 from bkctl.server.gc.pressure import Disk
 from bkctl.server.gc.schedule import Schedule, load_times, now_s, store_times
 from bkctl.server.gc.status import GcPhase
+from bkctl.server.gc.survey import Reserves, logs_with
 from bkctl.server.gc.sweeper import Shared, Sweeper
 from bkctl.server.gc.thread import GcThread
 from bkctl.storage.fs import Fs
@@ -43,6 +50,7 @@ class DirectoryWorker:
     Attributes:
         goal: That of the running compaction, or None.
         entry_bytes: The mean size of the entries that were copied last, or 0.
+        checked_disks: The disks of its entry logs and of its index at the last disk check, or None.
     """
 
     def __init__(
@@ -53,6 +61,8 @@ class DirectoryWorker:
         schedule: Schedule,
         fs: Fs,
         index_current: Path,
+        *,
+        number: int,
     ) -> None:
         self.collector = collector
         self.cleared = cleared
@@ -60,6 +70,7 @@ class DirectoryWorker:
         self.files = space.FileBytes()
         self.goal: Goal | None = None
         self.entry_bytes = 0.0
+        self.checked_disks: tuple[Disk, Disk] | None = None
         pool = shared.bookie.storage.new_pool(1, "gc")
         self.thread = GcThread(collector, pool, shared.labels)
         self.sweeper = Sweeper(
@@ -76,6 +87,9 @@ class DirectoryWorker:
         self._disks: tuple[Disk, Disk] | None = None  # of the entry logs and of the index
         self._compactions = Job(shared.spawn, self._attempt_compactions)
         self._measurements = Job(shared.spawn, self._measure)
+        self._number = number
+        self._grace_file = GraceFile(fs, collector.directory, shared.checkpointer.check_directories)
+        self._grace_stores = Job(shared.spawn, self._store_grace_periods)
         self._measure_again_s = now_s()
         self._requested: Collection[CompactionType] = ()
         self._is_forced = False
@@ -131,6 +145,7 @@ class DirectoryWorker:
     def update_disks(self, disk: Disk | None, index_disk: Disk | None) -> None:
         """React to a disk check. None stands for a disk that could not be measured."""
         self._disks = None if disk is None or index_disk is None else (disk, index_disk)
+        self.checked_disks = self._disks
         if disk is None or self.thread.is_stopped:
             return
         self.collector.storage.limit_logs(disk.log_bytes)
@@ -220,6 +235,61 @@ class DirectoryWorker:
             self.files = await self.thread.call(measure)
         idle_s = max(_MEASURE_INTERVAL_S_MIN, _MEASURE_IDLE_FACTOR * (now_s() - began_s))
         self._measure_again_s = now_s() + min(idle_s, self._shared.policy.interval_s)
+
+    # -- grace periods -----------------------------------------------------------------------------
+
+    def own(self, ledger_ids: LedgerIds) -> LedgerIds:
+        """Return those of the ledgers that belong in this directory."""
+        return ledger_ids[self._is_own(ledger_ids)]
+
+    def _is_own(self, ledger_ids: LedgerIds) -> NDArray[np.bool_]:
+        return np.equal(ledger_ids % len(self._shared.bookie.storage.directories), self._number)
+
+    async def resume_grace_periods(self) -> None:
+        """Continue the periods that an earlier start has stored."""
+        departures = self._shared.bookie.departures
+        with suppress(CompactionStoppedError):
+            deleted, moved = await self.thread.call(self._grace_file.load)
+            departures.deleted.resume(deleted, now_s())
+            departures.moved.resume(moved, now_s())
+
+    def store_grace_periods(self) -> None:
+        """Store the periods in the background, because the disk may hang."""
+        self._grace_stores.start()
+
+    async def _store_grace_periods(self) -> None:
+        departures = self._shared.bookie.departures
+        both = departures.deleted.records(now_s()), departures.moved.records(now_s())
+
+        def store() -> None:
+            self._grace_file.store(*(records[self._is_own(records["ledger_id"])] for records in both))
+
+        with suppress(CompactionStoppedError):
+            await self.thread.call(store)
+
+    async def measure_reserves(self, ledger_ids: LedgerIds, *, for_index: bool) -> Reserves:
+        """Sweep, and measure the garbage and these deleted ledgers. Raises OSError, CompactionStoppedError.
+
+        `for_index` is for a separate index disk, on which every deletion frees space, and no compaction does.
+        """
+        self._shared.attempts.has_garbage = True  # on a full disk, the sweep may need the reserve files
+        await self.sweeper.run_once()
+        collector, storage, survey = self.collector, self.collector.storage, self.sweeper.survey
+        if survey is None:
+            raise CompactionStoppedError
+        goal = self._choose_goal()
+        ratio = 0.0 if goal is None else goal.ratio
+        logs = [] if for_index else [*(each.usage for each in self._candidates()), *survey.open_logs]
+        returning_bytes = shortage.returning_bytes(self._shared.policy, filter(self._fits, logs), ratio)
+        open_logs = await self.thread.call(storage.open_ledger_bytes, storage.thread)
+
+        def measure() -> Reserves:
+            found = logs_with(collector, open_logs, set(self.own(ledger_ids).tolist()))
+            freeable_bytes = shortage.freeable_bytes(found, math.inf if for_index else ratio)
+            usable_bytes = self._fs.usable_bytes(collector.directory)
+            return Reserves(usable_bytes, survey.garbage_bytes, returning_bytes, freeable_bytes)
+
+        return await self.thread.call(measure)
 
     # -- compactions -------------------------------------------------------------------------------
 

@@ -132,11 +132,21 @@ class EntryLogUsage:
 
     def bytes_of(self, ledger_ids: Set[int]) -> int:
         """Return the bytes of these stored ledgers in the logs that have a record. Raises OSError."""
-        total = 0
+        return sum(sum(sizes.values()) for _, sizes in self.bytes_by_log(ledger_ids))
+
+    def bytes_by_log(
+        self, ledger_ids: Set[int], *, reads_maps: bool = False
+    ) -> Iterator[tuple[int, dict[int, int]]]:
+        """Yield the id of each log with some of these stored ledgers, and their bytes in it.
+
+        A log that is too large for a record is included only with `reads_maps`. Raises OSError.
+        """
         for log_id in self._ledgers.logs_with(np.array(sorted(ledger_ids), np.int64)) if ledger_ids else ():
-            if (found := self._recorded_metadata(log_id)) is not None:
-                total += sum(size for ledger, size in found.ledger_bytes.items() if ledger in ledger_ids)
-        return total
+            found = self._recorded_metadata(log_id)
+            if found is None and reads_maps:
+                found = self._read(log_id)
+            if found is not None:
+                yield log_id, {i: size for i, size in found.ledger_bytes.items() if i in ledger_ids}
 
     def _recorded_metadata(self, log_id: int) -> EntryLogMetadata | None:
         return decode(self._large[log_id]) if log_id in self._large else self._store.get(log_id)

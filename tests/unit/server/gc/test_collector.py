@@ -417,19 +417,20 @@ async def test_collections_run_periodically_without_a_request(tmp_path: Path) ->
     async with world(tmp_path) as w:
         await w.write(1, listed=False)
         await asyncio.sleep(w.server.settings.gc_wait_ms / 1000 + 1)
-        assert (w.held(), w.collector.status().counters.runs) == (set(), 1)
+        assert (w.held(), w.collector.status().counters.runs) == ({1}, 1)
+        await asyncio.sleep(w.collector.policy.grace_s)
+        assert not w.held()
 
 
 async def test_a_run_that_the_metadata_store_failed_is_repeated_soon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def paused(_self: GarbageLedgerFinder, _local: object) -> AsyncIterator[list[LedgerId]]:
+    async def paused(_self: GarbageLedgerFinder, _local: object) -> None:
         raise MetadataUnreachableError("no answer")
-        yield []
 
     async with world(tmp_path, gcWaitTime="600000") as w:
         with monkeypatch.context() as patch:
-            patch.setattr(GarbageLedgerFinder, "deleted", paused)
+            patch.setattr(GarbageLedgerFinder, "find_missing", paused)
             await w.collector.run_now()
             assert w.collector.status().error == "ledgers: no answer"
         await asyncio.sleep(6)

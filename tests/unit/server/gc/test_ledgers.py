@@ -323,8 +323,8 @@ async def test_a_large_ledger_is_not_verified_under_the_locks_of_others(
         for length in (40, 40, 1000, 40):
             await w.written(described("a").with_closed(2, length))  # type: ignore[arg-type]
         garbage = w.server.collector._shared.garbage
-        moved = await garbage.find_moved(w.server.storage.ledger_ids())
-        async with aclosing(garbage.over_replicated(moved)) as found:
+        moved = await garbage.find_moved(w.server.storage.ledger_ids(), starts_periods=False)
+        async with aclosing(garbage.over_replicated(moved, None)) as found:
             locked = [await w.store.underreplication.locked() async for _ in found]
         assert locked == [{0, 1}, {0, 1}, {2}, {3}]
 

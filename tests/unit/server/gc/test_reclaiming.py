@@ -12,58 +12,16 @@ from bkctl.formats import gc_schedule
 from bkctl.formats import request_v2 as v2
 from bkctl.server.gc.policy import CompactionType
 from bkctl.server.gc.status import GcPhase
-from tests.support.embedded_bookie import KEY, OWN_DISK, read
+from tests.support.embedded_bookie import KEY, read
 from tests.support.polling import eventually_async
-from tests.support.small_disks import MIB, SMALL_RESERVES, small_disks
-from tests.unit.server.gc_world import DIGESTER, ME, described, world
+from tests.support.small_disks import MIB
+from tests.unit.server.gc.filling_world import ENTRY_BYTES, bookie_on_small_disks, delete, entry_of, write
+from tests.unit.server.gc_world import described
 
 pytestmark = pytest.mark.simulated
 
-ENTRY_BYTES = 64 << 10
 SLOW = {"compactionRate": "1"}
 LIVE, DEAD, OTHER = 2, 4, 6  # all in the first of two directories
-
-
-def entry_of(ledger_id, entry_id):
-    (packed,), _ = DIGESTER.pack_entries(ledger_id, entry_id, entry_id - 1, 0, [bytes(ENTRY_BYTES)])
-    return packed
-
-
-@asynccontextmanager
-async def bookie_on_small_disks(tmp_path, *, journal_mib=64, directories=1, **settings):
-    """Yield a world with a volume for its journal, and one of 64 MiB for each ledger directory."""
-    with small_disks() as fs:
-        volumes = [fs.mount(tmp_path / f"ledgers-{number}", 64 * MIB) for number in range(directories)]
-        journal_volume = fs.mount(tmp_path / "journal", journal_mib * MIB)
-        settings = {
-            **SMALL_RESERVES,
-            **OWN_DISK,
-            "fs": fs,
-            "ledgerDirectories": ",".join(str(each.root) for each in volumes),
-            "gcOverreplicatedLedgerWaitTime": None,
-            **settings,
-        }
-        async with world(tmp_path, **settings) as w:
-            w.volumes, w.journal_volume, w.settings, w.counts = volumes, journal_volume, settings, {}
-            yield w
-
-
-async def write(w, rounds, *ledger_ids):
-    """Add one entry to each of these ledgers per round, and flush so often that they share their logs."""
-    for ledger_id in set(ledger_ids) - w.counts.keys():
-        await w.create(described([ME]), ledger_id)
-        w.counts[ledger_id] = 0
-    for _ in range(rounds):
-        for ledger_id in ledger_ids:
-            response = await w.wire.ask(v2.AddRequest(0, KEY, entry_of(ledger_id, w.counts[ledger_id])))
-            assert response.rc == 0, w.server.view.read_only_reasons
-            w.counts[ledger_id] += 1
-        await w.server.flush()
-
-
-async def delete(w, ledger_id):
-    await w.store.ledgers.delete(ledger_id)
-    del w.counts[ledger_id]
 
 
 async def assert_all_readable(w):
@@ -92,7 +50,7 @@ async def test_dead_logs_are_deleted_while_a_throttled_compaction_runs(tmp_path)
         await write(w, 100, OTHER)
         request = await start_compaction(w)
         await delete(w, OTHER)
-        await asyncio.sleep(2)
+        await asyncio.sleep(2 + w.server.collector.policy.grace_s)
         assert stored_entries(w) < 100
         assert (w.server.collector.phase, request.done()) == (GcPhase.COMPACTING, False)
         await request
@@ -329,15 +287,16 @@ async def test_throttled_adds_that_wait_for_the_store_do_not_block_their_connect
         assert check.add_bytes // ENTRY_BYTES == 6
 
 
-async def test_a_bookie_that_starts_under_pressure_collects_at_once(tmp_path):
+@pytest.mark.parametrize(("usage", "kept_entries"), [(0.85, 100), (0.96, 0)])
+async def test_a_starting_bookie_deletes_at_once_only_if_it_is_full(tmp_path, usage, kept_entries):
     async with bookie_on_small_disks(tmp_path) as w:
         await write(w, 100, DEAD)
         await w.stop()
         await delete(w, DEAD)
-        w.volumes[0].fill_to(0.85)
+        w.volumes[0].fill_to(usage)
         await w.start(**w.settings)
         await asyncio.sleep(1)
-        assert stored_entries(w) == 0
+        assert stored_entries(w) == kept_entries
 
 
 # -- schedules ---------------------------------------------------------------------------------------

@@ -1,0 +1,154 @@
+"""A whole bookie keeps deleted ledgers and moved replicas for their grace period, and during a pause."""
+
+import asyncio
+
+import pytest
+
+from bkctl.formats import grace_periods
+from bkctl.metadata.deletion_pause import set_deletions_paused
+from tests.unit.server.gc.filling_world import bookie_on_small_disks, delete, write
+from tests.unit.server.gc_world import ME, described, world
+
+pytestmark = pytest.mark.simulated
+
+DEFAULTS = {"gcOverreplicatedLedgerWaitTime": None}
+SHORT = {"gcWaitTime": "30000", "gcOverreplicatedLedgerWaitTime": "30000"}
+HERE, ELSEWHERE = described([ME], last=2), described(["a"], last=2)
+both_kinds = pytest.mark.parametrize("kind", ["deleted", "moved"])
+
+
+async def remove(w, kind, ledger_id):
+    await (w.store.ledgers.delete(ledger_id) if kind == "deleted" else w.rewrite(ledger_id, ELSEWHERE))
+
+
+async def restore(w, kind, ledger_id):
+    with w.store.ledgers.recreating(ledger_id):
+        await (w.create(HERE, ledger_id) if kind == "deleted" else w.rewrite(ledger_id, HERE))
+
+
+async def pause(w, paused=True):
+    await set_deletions_paused(w.store.tree, w.store.root, paused)
+
+
+async def test_ten_minutes_of_running_time_add_up_across_restarts(tmp_path):
+    async with world(tmp_path, **DEFAULTS) as w:
+        ledger_id = await w.written(HERE)
+        await w.store.ledgers.delete(ledger_id)
+        for _ in range(4):
+            await w.stop()
+            await asyncio.sleep(601)  # so that a collection is overdue
+            await w.start(**DEFAULTS)
+            await asyncio.sleep(149)
+            assert (w.held(), w.server.collector.status().grace_ledgers) == ({ledger_id}, 1)
+        await asyncio.sleep(30)
+        assert (w.held(), w.server.collector.status().grace_ledgers) == (set(), 0)
+
+
+@both_kinds
+@pytest.mark.parametrize("event", ["restart", "corrupt file", "repeated", "repeated while down"])
+async def test_a_period_continues_only_for_the_same_deletion_or_move(tmp_path, kind, event):
+    async with world(tmp_path, **SHORT) as w:
+        ledger_id = await w.written(HERE)
+        await remove(w, kind, ledger_id)
+        await asyncio.sleep(55)
+        if event != "repeated":
+            await w.stop()
+        if event == "corrupt file":
+            next(tmp_path.rglob(grace_periods.NAME)).write_bytes(b"\xff" * 36)
+        elif event != "restart":
+            await restore(w, kind, ledger_id)
+            await remove(w, kind, ledger_id)
+        if event != "repeated":
+            await w.start(**SHORT)
+        await asyncio.sleep(29)
+        assert w.held() == (set() if event == "restart" else {ledger_id})
+        await asyncio.sleep(10)
+        assert (w.held(), w.server.collector.status().error) == (set(), None)
+
+
+@both_kinds
+async def test_a_restored_ledger_is_neither_deleted_nor_recorded_as_deleted(tmp_path, kind):
+    async with world(tmp_path, **SHORT) as w:
+        ledger_id = await w.written(HERE)
+        await remove(w, kind, ledger_id)
+        await asyncio.sleep(55)
+        await restore(w, kind, ledger_id)
+        await asyncio.sleep(10)
+        assert (w.held(), w.server.collector.status().error) == ({ledger_id}, None)
+        assert w.server.bookie.departures.stage_of(ledger_id) is None
+        assert not w.server.guard.history.deleted(ledger_id)
+
+
+@both_kinds
+async def test_a_pause_outlasts_periods_requests_and_restarts(tmp_path, kind):
+    async with world(tmp_path, **SHORT) as w:
+        ledger_id = await w.written(HERE)
+        await remove(w, kind, ledger_id)
+        await w.stop()
+        await pause(w)
+        for _ in range(2):
+            await w.stop()
+            await w.start(**SHORT)
+            assert await w.collect() is None
+            await asyncio.sleep(35)
+        assert w.held() == {ledger_id}
+        await pause(w, False)
+        await asyncio.sleep(11)
+        assert not w.held()
+
+
+async def test_a_pause_stops_a_hand_off_that_is_being_verified(tmp_path):
+    async with world(tmp_path, **DEFAULTS) as w:
+        ledger_id = await w.written(ELSEWHERE)
+        w.others.during_read = lambda: pause(w)
+        assert (await w.collect(), w.held()) == (None, {ledger_id})
+
+
+async def test_the_collection_after_a_move_keeps_deleted_ledgers(tmp_path):
+    async with world(tmp_path, **DEFAULTS) as w:
+        deleted = await w.written(HERE)
+        await w.written(ELSEWHERE)
+        await w.store.ledgers.delete(deleted)
+        await w.server.collector.run_now(major=True, keeps_deleted=True)
+        assert w.held() == {deleted}
+        assert (await w.collect(), w.held()) == (None, set())
+
+
+async def delete_one_by_one(w):
+    """Leave an idle bookie that has found the tiny ledger 9 deleted, and then 3, 1 and 2 of 3 MiB each."""
+    await w.written(HERE, ledger_id=9)
+    for ledger_id in (1, 2, 3):
+        await write(w, 48, ledger_id)
+    await w.store.ledgers.delete(9)
+    for ledger_id in (3, 1, 2):
+        await w.server.collector.collect()
+        await asyncio.sleep(7)
+        await delete(w, ledger_id)
+    await w.server.collector.collect()
+
+
+async def test_an_idle_disk_ends_only_the_oldest_useful_period_once_it_is_full(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        await delete_one_by_one(w)
+        w.volumes[0].fill_to(0.93)
+        await asyncio.sleep(12)
+        assert w.held() == {1, 2, 3, 9}
+        await pause(w)
+        w.volumes[0].fill_to(0.955)
+        await asyncio.sleep(12)
+        assert (w.held(), w.server.bookie.read_only) == ({1, 2, 3, 9}, True)
+        await pause(w, False)
+        await asyncio.sleep(12)
+        assert (w.held(), w.server.bookie.read_only) == ({1, 2, 9}, False)
+
+
+async def test_periods_end_before_an_add_is_rejected(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        await delete_one_by_one(w)
+        w.volumes[0].fill_to(0.87)
+        order = []
+        for _ in range(128):  # 8 MiB, of which 5 fit
+            await write(w, 1, 4)
+            await asyncio.sleep(0.1)
+            order += sorted({1, 2, 3, 9} - w.held() - set(order))
+        assert order == [3, 1, 2]
