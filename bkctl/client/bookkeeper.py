@@ -29,6 +29,7 @@ from bkctl.client.repair.backfill import Backfill
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.handshake import credentials_of
 from bkctl.client.transport.pool import BookiePool
+from bkctl.client.unfinished_import import reject_unfinished_import
 from bkctl.client.write.batcher import AddBatcher
 from bkctl.client.write.timeouts import CHECKS_PER_TIMEOUT, SharedTimer
 from bkctl.client.writer import LedgerWriter
@@ -357,11 +358,13 @@ class BookKeeper:
         Raises:
             NoSuchLedgerOnMetadataServerError: The ledger does not exist.
             UnauthorizedAccessError: The password is wrong, or the client lacks a permission.
+            ReadError: The import of the ledger has not finished.
             LedgerRecoveryError: The recovery failed. Retrying is safe.
             RequestTimeoutError: The recovery timed out. Retrying is safe.
         """
         ledger_id = checked_ledger_id(ledger_id)
         metadata, digester = await self._read_metadata(ledger_id, password)
+        reject_unfinished_import(ledger_id, metadata.value)
         if not metadata.value.closed:
             try:
                 metadata = (await self._recover(ledger_id, metadata, digester)).metadata
@@ -399,11 +402,14 @@ class BookKeeper:
         Raises:
             NoSuchLedgerOnMetadataServerError: The ledger does not exist.
             UnauthorizedAccessError: The password is wrong, or the client lacks a permission.
-            ReadError: Too few bookies reported their last add confirmed, and `follows` is not set.
+            ReadError: Too few bookies reported their last add confirmed, and `follows` is not set; or the
+                ledger is closed, but its import has not finished.
             RequestTimeoutError: Too few bookies responded in time, and `follows` is not set.
         """
         ledger_id = checked_ledger_id(ledger_id)
         metadata, digester = await self._read_metadata(ledger_id, password)
+        if metadata.value.closed:  # an unclosed ledger does not claim to be complete
+            reject_unfinished_import(ledger_id, metadata.value)
         reader = self._reader(ledger_id, metadata, digester)
         await reader.follow()
         try:

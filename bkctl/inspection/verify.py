@@ -17,6 +17,7 @@ from itertools import chain
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.read.read_ahead import ReadAhead
+from bkctl.client.unfinished_import import reject_unfinished_import
 from bkctl.errors import (
     BkctlError,
     MetadataStoreError,
@@ -177,6 +178,7 @@ async def verify_ledger(
             stored = await read_valid_metadata(client, scope.ledger_id)
         run = _Verifier(client, reader, scope, stored, check)
         await run.run(on_bad, on_checked)
+        reject_unfinished_import(scope.ledger_id, stored.value)
     except NoSuchLedgerOnMetadataServerError as error:
         check.gone, check.error = True, error
     except MetadataStoreError:

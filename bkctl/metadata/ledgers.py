@@ -201,12 +201,17 @@ class LedgerManager:
             raise _no_such_ledger(ledger_id) from None
         return Versioned(metadata, stat.version)
 
-    async def delete(self, ledger_id: LedgerId, *, timeout_ms: float | None = 0) -> None:
-        """Delete a ledger's metadata, regardless of its version. A missing ledger is not an error."""
+    async def delete(
+        self, ledger_id: LedgerId, *, timeout_ms: float | None = 0, version: int = ANY_VERSION
+    ) -> None:
+        """Delete a ledger's metadata. A missing ledger is not an error.
+
+        Raises BadVersionError if a `version` is given, and the metadata has another one.
+        """
         path = self._path(ledger_id)
         retry = RetryPolicy(self._tree, timeout_ms, retries=_RETRIES)
         try:  # deletion is idempotent, so it can be retried after a lost response
-            await retry.call(partial(self._tree.delete, path, ANY_VERSION))
+            await retry.call(partial(self._tree.delete, path, version))
         except NoNodeError:
             pass
         # In a flat store a parent could be deleted while it gets a child, which Java bookies would then miss.

@@ -292,13 +292,14 @@ def test_timeout_ends_a_command_with_124(bkctl: CommandLine) -> None:
     assert b"--timeout" in result.stderr
 
 
-def test_corrupt_input_closes_the_ledger_and_says_so(bkctl: CommandLine) -> None:
+def test_input_that_is_corrupt_in_its_first_batch_leaves_no_ledger(bkctl: CommandLine) -> None:
     result = bkctl.run(
         "ledger", "write", "--id", "9100", "--entry-per", "len", stdin=b"\0\0\0\x01a\xff\xff\xff\xff"
     )
     assert result.returncode == 2
     assert b"announces 4294967295 bytes" in result.stderr
-    assert bkctl.items("ledger", "show", "9100")[0]["state"] == "CLOSED"
+    assert b"the empty ledger 9100 was deleted" in result.stderr
+    assert bkctl.run("ledger", "show", "9100").returncode == 3
 
 
 def test_bench_measures_and_deletes_its_ledger(bkctl: CommandLine) -> None:

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.long
 
 def rows(*words: str, stdin: bytes = b"", code: int = 0) -> list[dict[str, Any]]:
     done = bkctl(*words, "-o", "json", stdin=stdin)
-    assert done.returncode == code, done.stderr
+    assert done.returncode == code, done.stderr or done.stdout
     items: list[dict[str, Any]] = json.loads(done.stdout or b'{"items": []}')["items"]
     return items
 
@@ -46,9 +46,7 @@ def test_ledgers_are_deleted_and_come_back_whole_though_the_import_was_interrupt
             second = tar.getmember(f"{ids[0]}/entries/10000-19999")
         cut = io.BytesIO(file.read_bytes()[: second.offset_data + 512]).getvalue()
         assert b"cut off" in bkctl("ledger", "import", "-", "-u", uri, stdin=cut).stderr
-        [half] = rows("ledger", "show", ids[0], "-u", uri)
-        assert half["state"] == "OPEN"
-        assert half["custom_metadata"].keys() == {"owner", "bkctl.importing"}
+        assert bkctl("ledger", "show", ids[0], "-u", uri).returncode == 3
 
         assert [row["state"] for row in rows("ledger", "import", str(file), "-u", uri)] == ["imported"] * 2
         assert bkctl("ledger", "read", ids[0], "--raw", "-u", uri).stdout == lines

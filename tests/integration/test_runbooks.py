@@ -300,7 +300,7 @@ def exported_ledger(cluster, operator):
     operator.run("ledger verify")
     cluster.acknowledged[1] = cluster.acknowledged.pop(0)
     cluster.run("ledger delete 0 --confirm 1")
-    assert b"EFENCED" in cluster.bkctl.run("ledger", "import", f"{cluster.directory}/ledgers.tar").stderr
+    assert b"--new-ids" in cluster.bkctl.run("ledger", "import", f"{cluster.directory}/ledgers.tar").stderr
 
 
 @follows("troubleshooting.md#after-a-power-failure-with-unsynced-journals")

@@ -17,9 +17,9 @@ from bkctl.metadata.recording_tree import NodeChange, RecordingTree
 from bkctl.operations.metadata.backup_file import BackupWriter
 
 # Counters are exempt, because restoring an older value would harm a stream's writer or the protection against
-# outdated metadata.
+# outdated metadata. The progress of an import ends with that import.
 _COUNTERS = re.compile(
-    r".*/<default>/(allocation|maxtxid|ledgers(/inprogress_\d+)?)|.*/bkctl/(versions|timeline)/.*"
+    r".*/<default>/(allocation|maxtxid|ledgers(/inprogress_\d+)?)|.*/bkctl/(versions|timeline|imports)/.*"
 )
 
 

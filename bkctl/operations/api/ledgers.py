@@ -228,8 +228,8 @@ class LedgerOperations(AdminBase):
     ) -> "LedgerImportResult":
         """Create the ledgers of an archive, with their entries, passwords and custom metadata.
 
-        An existing ledger is never overwritten. Without `new_ids`, the same call resumes an interrupted
-        import.
+        An existing ledger is never overwritten. The same call resumes an import that has failed or was
+        interrupted, also with `new_ids`. It waits while another import of the archive is running.
 
         Args:
             source: A file or a binary stream that `export_ledgers` wrote.

@@ -6,11 +6,13 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
 from bkctl.client.replication import RequestedReplication
+from bkctl.client.unfinished_import import reject_unfinished_import
 from bkctl.errors import (
     ConflictError,
     LedgerClosedError,
     LedgerExistsError,
     MetadataVersionError,
+    ReadError,
     UnauthorizedAccessError,
 )
 from bkctl.operations.progress import ProgressCallback, notify, warn
@@ -196,7 +198,13 @@ async def open_reader(
         ledgers = client.metadata.ledgers
         retry = ledgers.retry_policy(client.settings.store_patience_ms if follows else 0)
         password = (await retry.call(lambda: ledgers.read(ledger_id))).value.password or b""
-    return await client.open_ledger_no_recovery(ledger_id, password, follows=follows)
+    reader = await client.open_ledger_no_recovery(ledger_id, password, follows=follows)
+    try:
+        reject_unfinished_import(ledger_id, reader.metadata)
+    except ReadError:
+        await reader.close()
+        raise
+    return reader
 
 
 async def create_or_undo(create: Awaitable[T], delete: Callable[[T], Awaitable[object]]) -> T:

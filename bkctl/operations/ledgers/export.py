@@ -8,6 +8,7 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, BinaryIO
 
 from bkctl.client.reader import FIRST_ENTRY_ID
+from bkctl.client.unfinished_import import reject_unfinished_import
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError
 from bkctl.formats.loss_record import LossRecord
 from bkctl.operations.files import FilePath
@@ -115,6 +116,7 @@ async def _read_batches(
 ) -> AsyncGenerator[tuple[ArchivedLedger, list[bytes]]]:
     """Yield the ledger with no payloads, and then with each batch that follows the `existing` entries."""
     metadata = (await client.metadata.ledgers.read(ledger_id)).value
+    reject_unfinished_import(ledger_id, metadata)
     async with await client.open_ledger_no_recovery(ledger_id, metadata.password or b"") as reader:
         if existing is not None:
             metadata = existing.metadata

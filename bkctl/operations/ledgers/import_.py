@@ -1,12 +1,21 @@
 """Imports the ledgers of an archive into a cluster.
 
-While a ledger is being imported, its custom metadata holds a digest of the archived metadata. The next import
-recognizes an interrupted ledger by this marker and writes it again from its first entry. Readers see no
-difference, because the entries are the same.
+While a ledger is being imported, its custom metadata holds a *marker*, which is a digest of the archived
+metadata. It proves that the ledger has no entries other than those of the archive.
+
+Invariants:
+
+1. The marker is removed only from a ledger that is closed at the archived end. Until then, readers reject the
+   ledger (`client.unfinished_import`), even if a recovery has closed it.
+2. An import that fails deletes the incomplete ledger that it has created. That of a killed import is written
+   again from its first entry, or is replaced by a ledger with a new id if it has been fenced.
+3. A ledger without the marker is never changed.
 """
 
+import asyncio
 import hashlib
-from contextlib import nullcontext
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
@@ -17,17 +26,23 @@ from bkctl.errors import (
     BkctlError,
     ConflictError,
     CorruptDataError,
+    LedgerFencedError,
+    MetadataStoreError,
     MetadataVersionError,
     NoSuchLedgerOnMetadataServerError,
+    NotEnoughBookiesError,
 )
 from bkctl.formats import ledger_metadata
 from bkctl.formats.ledger_identity import IMPORTING_KEY
+from bkctl.metadata.import_progress import ImportProgress
 from bkctl.operations.files import FilePath
 from bkctl.operations.ledgers.appender import EntryAppender
 from bkctl.operations.ledgers.archive import ArchivedLedger, read_archive
 from bkctl.operations.ledgers.create import attach_writer, check_placement
+from bkctl.operations.ledgers.discard import discard_ledger
 from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step, warn
+from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
 from bkctl.runtime.threads import in_thread
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
@@ -38,6 +53,9 @@ if TYPE_CHECKING:
 
 ImportState = Literal["imported", "there already", "failed", "can be imported"]
 QuorumSizes = tuple[int | None, int | None, int | None]  # E, Qw and Qa; None keeps the archived value
+
+_REWRITES_AT_ONCE = 2_000  # bookies compare each with the stored entry, so a full pipeline could time out
+_SHORT_DIGITS = 16  # of a marker that names a node, because the size of a listing is limited
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,19 +121,48 @@ async def import_ledgers(
     """Import each ledger of the archive, and continue after a ledger that fails."""
     outcomes: list[ImportedLedger] = []
     target: _LedgerImport | None = None
-    with without_undo(client.metadata), report_step(progress, "ledgers", None) as update:
+    records: ImportProgress | None = None
+    async with AsyncExitStack() as stack:
+        stack.enter_context(without_undo(client.metadata))
+        update = stack.enter_context(report_step(progress, "ledgers", None))
         archive = read_archive(source)
-        # A pipe may block, and the event loop must keep handling the bookies' responses.
-        while (step := await in_thread(next, archive, None)) is not None:
-            found, payloads = step
-            if not payloads:
-                target = _LedgerImport(client, found, sizes, progress, new_ids=new_ids)
-            assert target is not None, "an archive begins a ledger with its metadata"
-            await target.take(payloads, is_last=found.complete)
-            update(len(outcomes), f"ledger {found.ledger_id}: {count_of(found.next_entry_id, 'entry')}")
-            if found.complete:
-                outcomes.append(target.outcome())
-    return LedgerImportResult(tuple(outcomes))
+        try:
+            # A pipe may block, and the event loop must keep handling the bookies' responses.
+            while (step := await in_thread(next, archive, None)) is not None:
+                found, payloads = step
+                if records is None:
+                    records = _progress_of(client, found)
+                    stack.push_async_callback(_unlock, client, records)
+                    await records.lock(lambda: notify(progress, "waiting for another import of this archive"))
+                if not payloads:
+                    target = _LedgerImport(client, found, sizes, progress, records if new_ids else None)
+                assert target is not None, "an archive begins a ledger with its metadata"
+                await target.take(payloads, is_last=found.complete)
+                update(len(outcomes), f"ledger {found.ledger_id}: {count_of(found.next_entry_id, 'entry')}")
+                if found.complete:
+                    outcomes.append(target.outcome())
+        except BaseException:
+            if target is not None:
+                await target.abandon()
+            raise
+        result = LedgerImportResult(tuple(outcomes))
+        if new_ids and records is not None and not result.errors:
+            try:
+                await records.finish()
+            except MetadataStoreError as error:  # the caller must still learn the new ids
+                warn(progress, f"all ledgers are imported, but the record of the progress remains: {error}")
+    return result
+
+
+def _progress_of(client: "BookKeeper", first: ArchivedLedger) -> ImportProgress:
+    """Return the progress of an archive. Its first ledger names it, because a pipe cannot be read ahead."""
+    store, name = client.metadata, f"{first.ledger_id}-{first.metadata.ctime_ms or 0}"
+    return ImportProgress(store.tree, store.root, name, client.settings.store_patience_ms)
+
+
+async def _unlock(client: "BookKeeper", records: ImportProgress) -> None:
+    with suppress(MetadataStoreError, TimeoutError):  # the lock also ends with the session
+        await asyncio.wait_for(records.unlock(), client.settings.add_timeout_ms / 1000)
 
 
 async def check_import(
@@ -128,10 +175,13 @@ async def check_import(
 ) -> LedgerImportResult:
     """Verify the archive, and report which of its ledgers could not be imported now."""
     outcomes = []
+    records: ImportProgress | None = None
     complete = (found for found, _ in read_archive(source) if found.complete)
     while (found := await in_thread(next, complete, None)) is not None:
+        if new_ids and records is None:
+            records = _progress_of(client, found)
         try:
-            await _LedgerImport(client, found, sizes, progress, new_ids=new_ids).check()
+            await _LedgerImport(client, found, sizes, progress, records).check()
         except BkctlError as error:
             outcomes.append(_outcome(found, None, "failed", error))
         else:
@@ -140,7 +190,10 @@ async def check_import(
 
 
 class _LedgerImport:
-    """Imports one ledger. After an `error`, its remaining entries are skipped."""
+    """Imports one ledger. After an `error`, its remaining entries are skipped.
+
+    With `records`, the ledger gets a new id, and otherwise it keeps the archived one.
+    """
 
     def __init__(
         self,
@@ -148,15 +201,21 @@ class _LedgerImport:
         source: ArchivedLedger,
         sizes: QuorumSizes,
         progress: ProgressCallback | None,
-        *,
-        new_ids: bool,
+        records: ImportProgress | None,
     ) -> None:
         self._client = client
         self._source = source
         self._sizes = sizes
         self._progress = progress
-        self._new_ids = new_ids
-        self._mark = hashlib.sha256(ledger_metadata.encode(source.metadata)).hexdigest().encode()
+        self._records = records
+        self._digest = self._marker = (
+            hashlib.sha256(ledger_metadata.encode(source.metadata)).hexdigest().encode()
+        )
+        if records is not None:  # another archive may contain the same ledger
+            scope = f"{records.archive} {source.ledger_id} ".encode()
+            self._marker = hashlib.sha256(scope + self._digest).hexdigest()[:_SHORT_DIGITS].encode()
+        self._is_creator = False
+        self._fenced_id: LedgerId | None = None  # of an earlier attempt that this import replaces
         self._appender: EntryAppender | None = None
         self._writer: LedgerWriter | None = None
         self._ledger_id: LedgerId | None = None
@@ -168,13 +227,9 @@ class _LedgerImport:
 
     async def check(self) -> None:
         """Raise the error with which the import would begin."""
-        ledger_id, ledgers = self._source.ledger_id, self._client.metadata.ledgers
-        if not self._new_ids and await ledgers.exists(ledger_id):
-            self._check_existing(ledger_id, (await ledgers.read(ledger_id)).value)
-        else:
-            await check_placement(
-                self._client, self._replication(), self._source.metadata.custom_metadata, self._progress
-            )
+        if await self._find_existing() is None:
+            custom = {**self._source.metadata.custom_metadata, IMPORTING_KEY: self._marker}
+            await check_placement(self._client, self._replication(), custom, self._progress)
 
     def _replication(self) -> RequestedReplication:
         metadata = self._source.metadata
@@ -185,31 +240,131 @@ class _LedgerImport:
         if self.error or self._state:
             return
         try:
-            if not payloads:
-                await self._begin()
-            elif self._appender is not None:
-                await self._appender.append(payloads)
-            if is_last and not self._state:
-                await self._finish()
+            with self._suggesting_new_ids(LedgerFencedError):
+                if not payloads:
+                    await self._begin()
+                elif self._appender is not None:
+                    await self._append(self._appender, payloads)
+                if is_last and not self._state:
+                    await self._finish()
         except BkctlError as error:
             self.error = error
+            await self.abandon()
+
+    @contextmanager
+    def _suggesting_new_ids(self, kind: type[BkctlError]) -> Iterator[None]:
+        try:
+            yield
+        except kind as error:
+            if self._records is not None:
+                raise
+            raise kind(f"{error}; to import the ledger with another id, use --new-ids") from error
+
+    async def abandon(self) -> None:
+        """Stop writing, and delete the ledger if this import has created it and it is incomplete."""
+        writer, self._writer = self._writer, None
+        if writer is None or self._state:
+            return
+        await writer.abort()
+        if self._is_creator and await discard_ledger(self._client, writer.ledger_id, self._is_partial):
+            self._ledger_id = None
+        else:
+            warn(self._progress, f"ledger {writer.ledger_id} cannot be read until its import is repeated")
+
+    # -- existing ledgers --------------------------------------------------------------------------
+
+    def _is_marked(self, there: LedgerMetadata) -> bool:
+        return there.custom_metadata.get(IMPORTING_KEY) in (self._marker, self._digest)
+
+    def _is_complete(self, there: LedgerMetadata) -> bool:
+        """Return whether this is the archived ledger or an import of it, with all its entries."""
+        wanted = self._source.metadata
+        has_end = there.closed and (there.last_entry_id, there.length) == (
+            wanted.last_entry_id,
+            wanted.length,
+        )
+        is_same = (there.password or b"", there.ctime_ms) == (wanted.password or b"", wanted.ctime_ms)
+        return has_end and (is_same or self._is_marked(there))
+
+    def _is_partial(self, there: LedgerMetadata) -> bool:
+        return self._is_marked(there) and not self._is_complete(there)
+
+    def _is_fenced_attempt(self, there: LedgerMetadata) -> bool:
+        return self._is_partial(there) and there.state is not MetadataState.OPEN
+
+    async def _find_existing(self) -> tuple[LedgerId, Versioned[LedgerMetadata]] | None:
+        """Return the ledger that is complete or can be resumed, or None if one must be created.
+
+        Raises ConflictError if the archived id is wanted, and a ledger that is neither has it.
+        """
+        ledger_id = (
+            self._source.ledger_id if self._records is None else await self._recorded_id(self._records)
+        )
+        if ledger_id is None:
+            return None
+        try:
+            found = await self._client.metadata.ledgers.read(ledger_id)
+        except NoSuchLedgerOnMetadataServerError:
+            return None
+        if self._is_fenced_attempt(found.value):
+            self._fenced_id = ledger_id
+            obstacle = f"ledger {ledger_id} was fenced before its import finished"
+        elif self._is_complete(found.value) or self._is_marked(found.value):
+            return ledger_id, found
+        else:
+            obstacle = f"another ledger has the id {ledger_id}"
+        if self._records is None:
+            self._ledger_id = ledger_id
+            raise ConflictError(f"{obstacle}; use --new-ids")
+        return None
+
+    async def _recorded_id(self, records: ImportProgress) -> LedgerId | None:
+        """Return the new id that an earlier attempt has given to the ledger, if any."""
+        if (record := await records.find(self._marker)) is None:
+            return None
+        if record.ledger_id is not None:
+            return record.ledger_id
+        newest = None  # the attempt has ended during the creation, so only the marker identifies its ledger
+        async for group in self._client.metadata.ledgers.scan(lambda _stray: None):
+            for ledger_id, there in group:
+                if (
+                    isinstance(there, LedgerMetadata)
+                    and there.custom_metadata.get(IMPORTING_KEY) == self._marker
+                ):
+                    newest = ledger_id
+        return newest
+
+    # -- writing -----------------------------------------------------------------------------------
 
     async def _begin(self) -> None:
-        ledger_id = None if self._new_ids else self._source.ledger_id
-        try:
-            found = None if ledger_id is None else await self._client.metadata.ledgers.read(ledger_id)
-        except NoSuchLedgerOnMetadataServerError:
-            found = None
-        self._ledger_id = ledger_id
-        if found is None:
-            with nullcontext() if ledger_id is None else self._client.metadata.ledgers.recreating(ledger_id):
-                self._writer = await self._create(ledger_id)
-            self._ledger_id = self._writer.ledger_id
+        if (existing := await self._find_existing()) is not None:
+            self._ledger_id = existing[0]
+            await self._record_id()
+            await self._resume(*existing)
         else:
-            assert ledger_id is not None, "a new id has no ledger"
-            self._writer = await self._resume(ledger_id, found)
+            await self._record_id()
+            try:
+                await self._create_writer()
+            except NotEnoughBookiesError:  # nothing was created, so the next import need not search for it
+                if self._records is not None:
+                    await self._records.forget(self._marker)
+                raise
+            await self._record_id()
         if self._writer is not None:
             self._appender = EntryAppender(self._writer, None)
+
+    async def _record_id(self) -> None:
+        if self._records is not None:
+            await self._records.record(self._marker, self._ledger_id)
+
+    async def _create_writer(self) -> None:
+        ledger_id = self._source.ledger_id if self._records is None else None
+        recreating = (
+            nullcontext() if ledger_id is None else self._client.metadata.ledgers.recreating(ledger_id)
+        )
+        with recreating, self._suggesting_new_ids(ConflictError):
+            self._writer = await self._create(ledger_id)
+        self._ledger_id, self._is_creator = self._writer.ledger_id, True
 
     async def _create(self, ledger_id: LedgerId | None) -> LedgerWriter:
         metadata = self._source.metadata
@@ -230,41 +385,28 @@ class _LedgerImport:
             ack_quorum_size=sizes.ack_quorum_size,
             digest_type=metadata.digest_type or DigestType.CRC32C,
             password=metadata.password or b"",
-            custom_metadata={**metadata.custom_metadata, IMPORTING_KEY: self._mark},
+            custom_metadata={**metadata.custom_metadata, IMPORTING_KEY: self._marker},
             ledger_id=ledger_id,
         )
 
-    def _check_existing(self, ledger_id: LedgerId, there: LedgerMetadata) -> bool:
-        """Return whether an existing ledger has all archived entries.
-
-        Raises ConflictError if it is another ledger, or if it was closed before the import finished.
-        """
-        wanted = self._source.metadata
-        ours = there.custom_metadata.get(IMPORTING_KEY) == self._mark
-        if there.closed and (there.last_entry_id, there.length) == (wanted.last_entry_id, wanted.length):
-            if not ours and (there.password, there.ctime_ms) != (wanted.password, wanted.ctime_ms):
-                raise ConflictError(f"another ledger has the id {ledger_id}; use --new-ids")
-            return True
-        if not ours:
-            raise ConflictError(f"another ledger has the id {ledger_id}; use --new-ids")
-        if there.state is not MetadataState.OPEN:
-            raise ConflictError(
-                f"ledger {ledger_id} was closed before its import finished; delete it, and import it again"
-            )
-        return False
-
-    async def _resume(self, ledger_id: LedgerId, found: Versioned[LedgerMetadata]) -> LedgerWriter | None:
-        """Return a writer for an existing ledger, or None if it is complete. Raises ConflictError."""
+    async def _resume(self, ledger_id: LedgerId, found: Versioned[LedgerMetadata]) -> None:
         there = found.value
-        if self._check_existing(ledger_id, there):
-            is_marked = there.custom_metadata.get(IMPORTING_KEY) == self._mark
-            if is_marked:
-                await self._unmark(ledger_id)
-            self._state = "imported" if is_marked else "there already"
-            return None
-        begun = replace(there, segments=(Segment(FIRST_ENTRY_ID, there.last_segment.ensemble),))
-        ledgers = self._client.metadata.ledgers
-        return attach_writer(self._client, ledger_id, await ledgers.write(ledger_id, begun, found.version))
+        if not self._is_marked(there):
+            self._state = "there already"
+        elif self._is_complete(there):
+            await self._unmark(ledger_id)
+        else:
+            begun = replace(there, segments=(Segment(FIRST_ENTRY_ID, there.last_segment.ensemble),))
+            stored = await self._client.metadata.ledgers.write(ledger_id, begun, found.version)
+            self._writer = attach_writer(self._client, ledger_id, stored)
+
+    async def _append(self, appender: EntryAppender, payloads: list[bytes]) -> None:
+        if self._is_creator:
+            await appender.append(payloads)
+            return
+        for batch in batched(payloads, _REWRITES_AT_ONCE):
+            await appender.append(list(batch))
+            await appender.finish()
 
     async def _finish(self) -> None:
         assert self._appender is not None
@@ -276,14 +418,19 @@ class _LedgerImport:
                 f"ledger {self._writer.ledger_id} has {self._writer.length} bytes, but the archived one had"
                 f" {self._source.metadata.length}"
             )
+        if self._records is not None:
+            for ledger_id in self._fenced_id, self._source.ledger_id:
+                if ledger_id is not None:
+                    await discard_ledger(self._client, ledger_id, self._is_fenced_attempt)
         await self._unmark(self._writer.ledger_id)
-        self._state = "imported"
 
     async def _unmark(self, ledger_id: LedgerId) -> None:
         """Remove the import marker, and restore the archived creation time."""
         ledgers = self._client.metadata.ledgers
         while True:
             found = await ledgers.read(ledger_id)
+            if not self._is_complete(found.value):
+                raise ConflictError(f"ledger {ledger_id} was replaced during its import; use --new-ids")
             custom = {
                 key: value for key, value in found.value.custom_metadata.items() if key != IMPORTING_KEY
             }
@@ -292,4 +439,5 @@ class _LedgerImport:
                 await ledgers.write(ledger_id, whole, found.version)
             except MetadataVersionError:  # re-replication changed an ensemble in the meantime
                 continue
+            self._state = "imported"
             return

@@ -3,6 +3,7 @@
 import asyncio
 import io
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 
@@ -11,18 +12,20 @@ from bkctl.cli import confirm
 from bkctl.cli.commands.ledger.write import _write
 from bkctl.cli.shared.entry_source import EntrySource
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.errors import BadInputError
 from bkctl.formats.cookie import make_cookie
 from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.ledgers.create import NewLedger
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.operations.ledgers.unterminated_lines import UNTERMINATED_LINES_KEY, UnterminatedLines
-from bkctl.types import BookieId, DigestType
+from bkctl.types import BookieId, DigestType, LedgerId
 from tests.support.polling import eventually_async
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 from tests.unit.cli.terminal_output import four_bookies
 from tests.unit.client.fake_cluster import FakeCluster
+from tests.unit.operations.sqlite_cluster import bookie, stored_ids
 
 __all__ = ["four_bookies"]  # fixtures
 
@@ -58,6 +61,24 @@ async def test_an_interrupted_writer_ends_as_interrupted_whatever_the_store_says
         with pytest.raises(asyncio.CancelledError):
             await writing
         assert notes == ["ledger 0: stored up to entry 0 before it stopped"]
+
+
+class _Unreadable(EntrySource):
+    async def batches(self) -> AsyncIterator[list[bytes]]:
+        raise BadInputError("the input is cut off")
+        yield []
+
+
+@pytest.mark.parametrize("keep_open", [False, True])
+async def test_a_write_that_fails_before_its_first_entry_leaves_no_closed_ledger(
+    uri: str, tmp_path: Path, keep_open: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(confirm, "note", lambda _text: None)
+    wanted = NewLedger(1, 1, 1, DigestType.CRC32C, {}, LedgerId(7), None)
+    async with bookie(uri, tmp_path):
+        with pytest.raises(BadInputError):
+            await _write(uri, wanted, None, _Unreadable(Framing.LINE, ()), keep_open, None)
+    assert await stored_ids(uri) == ([7] if keep_open else [])
 
 
 @pytest.mark.instant

@@ -56,8 +56,11 @@ def import_(
     `bkctl ledger import ledgers.tar`
     `bkctl -C prod ledger export 42 | bkctl -C test ledger import - --new-ids`
 
-    Existing ledgers are not changed. If the command is interrupted, run it again to resume. Without -E, -w
-    and -a, a ledger keeps its ensemble and quorum sizes, which are reduced if too few bookies are writable.
+    Existing ledgers are not changed. If the command fails or is interrupted, run it again to resume. A ledger
+    that was recovered before its deletion needs --new-ids, because its bookies keep its id fenced.
+
+    Without -E, -w and -a, a ledger keeps its ensemble and quorum sizes, which are reduced if too few bookies
+    are writable.
 
     Exit code 9: some ledgers could not be imported.
     """

@@ -34,7 +34,7 @@ from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.entry_source import EntrySource, how_to_write
 from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError, BkctlError
+from bkctl.errors import BadInputError, BkctlError, LedgerFencedError
 from bkctl.formats.frame import FRAME_BYTES_MAX, RESPONSE_BYTES_MAX
 from bkctl.operations.ledgers.create import NewLedger, attach_writer, claim_ledger
 from bkctl.operations.ledgers.framing import Framing
@@ -224,6 +224,7 @@ async def _write(
 ) -> Row:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.operations.ledgers.appender import EntryAppender
+    from bkctl.operations.ledgers.discard import discard_if_empty
     from bkctl.runtime.tasks import supervised
 
     async with await BookKeeper.connect(
@@ -255,6 +256,11 @@ async def _write(
             end = writer.last_add_confirmed
             stored = f"stored up to entry {end}" if end >= 0 else "nothing was stored"
             confirm.note(f"ledger {writer.ledger_id}: {stored} before it stopped")
+            # A client that has fenced a ledger with a generated id may already refer to it.
+            is_taken_over = isinstance(error, LedgerFencedError) and wanted.ledger_id is None
+            is_wanted = existing is not None or is_taken_over or (keep_open and is_writer_usable)
+            if end < 0 and not is_wanted and await discard_if_empty(client, writer):
+                confirm.note(f"the empty ledger {writer.ledger_id} was deleted")
             raise
         if keep_open:
             await _publish_entries(writer)
