@@ -90,6 +90,11 @@ def is_for_people(stream: TextIO | None = None) -> bool:
     return global_options().output is None and (stream or sys.stdout).isatty()
 
 
+def screen_limit(count: int) -> int:
+    """Return how many items of a long list a table shows: `count` on a terminal, and all in a pipe."""
+    return count if sys.stdout.isatty() else sys.maxsize
+
+
 def sort_for_output(names: Iterable[Name]) -> list[Name]:
     """Sort names naturally on a terminal, and lexicographically for scripts, which rely on that order."""
     return sorted(names, key=natural_sort_key) if sys.stdout.isatty() else sorted(names)

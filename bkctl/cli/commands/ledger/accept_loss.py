@@ -1,23 +1,19 @@
 """`bkctl ledger accept-loss`: gives up the lost entries or the unknown ends of ledgers."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
-from bkctl.cli.commands.ledger.targets import describe_list
+from bkctl.cli.commands.ledger.targets import describe_list, raise_failures, run_on_client
 from bkctl.cli.confirm import check_confirmation, confirm_destruction, confirm_option, note
-from bkctl.cli.context import client_to_change
 from bkctl.cli.description import emit_descriptions
 from bkctl.cli.dry_run import metadata_uri_to_plan, precondition
 from bkctl.cli.event_loop import run
-from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.operation_events import show_events
 from bkctl.cli.option_checks import check_columns
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.run_admin import run_admin
+from bkctl.cli.render import Column, Row, emit, screen_limit
 from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.standard_input import STDIN
@@ -28,19 +24,21 @@ from bkctl.runtime.text import count_of
 from bkctl.types import BookieId, LedgerId
 
 if TYPE_CHECKING:
-    from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.operations import ProgressCallback
     from bkctl.operations.bookies.accept_loss import LedgerLoss
 
-T = TypeVar("T")
+_RANGES_SHOWN = 5  # on a terminal
 
-_RANGES_MAX = 1_000
+
+def _ranges_text(ranges: Sequence[str]) -> str:
+    limit = screen_limit(_RANGES_SHOWN)
+    return " ".join(ranges[:limit]) + (" …" if len(ranges) > limit else "") or "-"
+
 
 _COLUMNS = [
     Column("ledger_id"),
     Column("state", words=("intact", "lost", "given_up", "error")),
     Column("lost_entries"),
-    Column("lost", text=lambda ranges: " ".join(ranges[:5]) + (" …" if len(ranges) > 5 else "") or "-"),
+    Column("lost", text=_ranges_text),
     Column("end_unknown"),
     Column("last_entry_id"),
     Column("discarded_entries", wide=True),
@@ -91,74 +89,50 @@ def accept_loss(
     ledger_ids, lost_bookies = parse_ledger_ids(ledgers), parse_bookie_ids(lost_bookie or ())
     if not ledger_ids:
         report_empty_list("LedgerLoss")
-    elif len(ledger_ids) > 1 or STDIN in ledgers:  # a script need not treat a list of one differently
-        _accept_several(ledger_ids, lost_bookies, confirm)
-    else:
-        _accept_one(ledger_ids[0], lost_bookies, confirm)
+        return
+    is_list = len(ledger_ids) > 1 or STDIN in ledgers  # a script need not treat a list of one differently
+    check_columns(_LIST_COLUMNS if is_list else _COLUMNS)
+    outcomes = _accept(ledger_ids, lost_bookies, confirm, is_list=is_list)
+    if is_list:
+        emit("LedgerLoss", [_list_row(*each) for each in outcomes.items()], _LIST_COLUMNS)
+    elif not isinstance(loss := outcomes[ledger_ids[0]], BkctlError):
+        if not loss:
+            note(f"ledger {ledger_ids[0]} has lost nothing that is not given up already")
+        emit_descriptions("LedgerLoss", [_row(ledger_ids[0], loss, dry_run=is_dry_run())], _COLUMNS)
+    raise_failures(outcomes)
 
 
-def _accept_one(ledger_id: LedgerId, lost_bookies: frozenset[BookieId], confirm: str | None) -> None:
-    check_columns(_COLUMNS)
-    uri = metadata_uri_to_plan()
-    planned = run_admin(
-        uri,
-        lambda admin, progress: admin.plan_loss_acceptance(
-            ledger_id, lost_bookies=lost_bookies, progress=progress
-        ),
-        busy=True,
-    )
-    loss = planned.loss
-    users = run(assess_impact(uri, [ledger_id])).users if loss else ""
-    if not loss:
-        note(f"ledger {ledger_id} has lost nothing that is not given up already")
-    elif is_dry_run():
-        with precondition():
-            check_confirmation(what="the ledger id", expected=str(ledger_id), given=confirm)
-        note(f"without --dry-run, this {_described(ledger_id, loss)}{users}")
-    else:
-        plan = _described(ledger_id, loss) + users
-        confirm_destruction(plan, what="the ledger id", expected=str(ledger_id), given=confirm)
-        loss = run_admin(
-            uri, lambda admin, progress: admin.accept_loss(planned, progress=progress), busy=True
-        )
-    emit_descriptions("LedgerLoss", [_row(ledger_id, loss, dry_run=is_dry_run())], _COLUMNS)
-
-
-def _accept_several(
-    ledger_ids: Sequence[LedgerId], lost_bookies: frozenset[BookieId], confirm: str | None
-) -> None:
+def _accept(
+    ledger_ids: Sequence[LedgerId], lost_bookies: frozenset[BookieId], confirm: str | None, *, is_list: bool
+) -> "dict[LedgerId, LedgerLoss | BkctlError]":
+    """Find, confirm and record the losses, and return the outcome of each ledger."""
     from bkctl.operations.bookies.loss_lists import accept_losses, plan_losses
 
-    uri, what, count = metadata_uri_to_plan(), "the number of listed ledgers", str(len(ledger_ids))
+    uri = metadata_uri_to_plan()
+    what = "the number of listed ledgers" if is_list else "the ledger id"
+    expected = str(len(ledger_ids) if is_list else ledger_ids[0])
     with precondition():
-        check_confirmation(what=what, expected=count, given=confirm)
-    plans = _run(uri, lambda client, progress: plan_losses(client, ledger_ids, lost_bookies, progress))
+        check_confirmation(what=what, expected=expected, given=confirm)
+    plans = run_on_client(
+        uri, lambda client, progress: plan_losses(client, ledger_ids, lost_bookies, progress), busy=True
+    )
     outcomes = {each: plan if isinstance(plan, BkctlError) else plan.loss for each, plan in plans.items()}
     lost = {each: plan for each, plan in plans.items() if not isinstance(plan, BkctlError) and plan.loss}
-    if lost:
+    if not lost:
+        return outcomes
+    if is_list:
         summary = _summary({each: plan.loss for each, plan in lost.items()})
-        text = f"affects {len(lost)} of the {count} listed ledgers: it {summary}"
-        text += run(assess_impact(uri, list(lost))).users
-        if is_dry_run():
-            note(f"without --dry-run, this {text}")
-        else:
-            confirm_destruction(text, what=what, expected=count, given=confirm)
-            outcomes |= _run(uri, lambda client, progress: accept_losses(client, lost, progress))
-    emit("LedgerLoss", [_list_row(*each) for each in outcomes.items()], _LIST_COLUMNS)
-    if failed := [each for each, outcome in outcomes.items() if isinstance(outcome, BkctlError)]:
-        note(f"failed for {describe_list(failed)}; the first error: {outcomes[failed[0]]}")
-        raise typer.Exit(ExitCode.PARTIAL)
-
-
-def _run(uri: str, operation: "Callable[[BookKeeper, ProgressCallback], Awaitable[T]]") -> T:
-    """Run an operation on one client, so that all its changes share an undo record."""
-
-    async def in_session() -> T:
-        async with client_to_change(uri) as client:
-            with show_events() as progress:
-                return await operation(client, progress)
-
-    return run(in_session(), busy=True)
+        text = f"affects {len(lost)} of the {len(ledger_ids)} listed ledgers: it {summary}"
+    else:
+        text = _described(ledger_ids[0], lost[ledger_ids[0]].loss)
+    text += run(assess_impact(uri, list(lost))).users
+    if is_dry_run():
+        note(f"without --dry-run, this {text}")
+        return outcomes
+    confirm_destruction(text, what=what, expected=expected, given=confirm)
+    return outcomes | run_on_client(
+        uri, lambda client, progress: accept_losses(client, lost, progress), busy=True
+    )
 
 
 def _summary(losses: "dict[LedgerId, LedgerLoss]") -> str:
@@ -194,7 +168,7 @@ def _described(ledger_id: LedgerId, loss: "LedgerLoss") -> str:
 
 
 def _row(ledger_id: LedgerId, loss: "LedgerLoss", *, dry_run: bool) -> Row:
-    lost = [f"{ledger_id}:{first}-{last}" for first, last in loss.entries.spans(_RANGES_MAX)]
+    lost = [f"{ledger_id}:{first}-{last}" for first, last in loss.entries.spans()]
     last_entry_id = loss.metadata.last_entry_id
     return {
         "ledger_id": ledger_id,

@@ -1,22 +1,25 @@
 """`bkctl ledger fence` and `recover`: stop the writers of ledgers."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
-
-import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.arguments import LedgerArguments, PasswordFile, parse_ledger_ids, read_password
-from bkctl.cli.commands.ledger.targets import NAMED_STREAM, describe_list, describe_target, require_any
-from bkctl.cli.context import client_to_change, metadata_store, metadata_uri_to_change
+from bkctl.cli.commands.ledger.targets import (
+    NAMED_STREAM,
+    describe_list,
+    describe_target,
+    raise_failures,
+    require_any,
+    run_on_client,
+)
+from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import predict_failures
-from bkctl.cli.event_loop import run
-from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.next_steps import suggest_diagnosis
 from bkctl.cli.option_checks import check_columns
-from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared import ledger_sentences
@@ -24,6 +27,7 @@ from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import with_stream
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, ConflictError, NotEnoughBookiesError, UnauthorizedAccessError
+from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime.text import count_of
 from bkctl.types import LedgerId, LedgerMetadata
 
@@ -57,30 +61,7 @@ def fence(ledgers: LedgerArguments, password_file: PasswordFile = None) -> None:
 
     Exit code 9: some ledgers could not be fenced.
     """
-    ledger_ids = parse_ledger_ids(ledgers)
-    if not ledger_ids:
-        report_empty_list("LedgerFence")
-        return
-    if len(ledger_ids) == 1:
-        check_columns(_RECOVERY_COLUMNS)
-    password, uri = read_password(password_file), metadata_uri_to_change()
-    impact, unclosed = _impact(uri, ledger_ids, password)
-    if len(ledger_ids) > 1:
-        plan = f"fences {describe_list(ledger_ids)}, so their writers can add no more entries{impact.users}"
-        confirm.confirm_change(plan, (describe_target(each, impact) for each in ledger_ids))
-        outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=True))
-        _report_recoveries("LedgerFence", outcomes, impact, ledger_sentences.fenced)
-        return
-    (ledger_id,) = ledger_ids
-    confirm.confirm_change(f"fences ledger {ledger_id}, so its writer can add no more entries{impact.users}")
-    with suggest_diagnosis(ledger_id):
-        row = run(_recover(uri, ledger_id, password, fence_only=True))
-    emit_sentences(
-        "LedgerFence",
-        [with_stream(row, impact.streams.get(ledger_id))],
-        _RECOVERY_COLUMNS,
-        ledger_sentences.fenced,
-    )
+    _stop_writers("LedgerFence", ledgers, password_file, fence_only=True)
 
 
 @Traits(changes=True, prompts=True, columns=lambda: _RECOVERY_LIST_COLUMNS)
@@ -94,48 +75,52 @@ def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> Non
 
     Exit code 9: some ledgers could not be recovered.
     """
+    _stop_writers("LedgerRecovery", ledgers, password_file, fence_only=False)
+
+
+def _stop_writers(kind: str, ledgers: list[str], password_file: Path | None, *, fence_only: bool) -> None:
     ledger_ids = parse_ledger_ids(ledgers)
     if not ledger_ids:
-        report_empty_list("LedgerRecovery")
+        report_empty_list(kind)
         return
-    if len(ledger_ids) == 1:
-        check_columns(_RECOVERY_COLUMNS)
+    is_list = len(ledger_ids) > 1
+    columns = _RECOVERY_LIST_COLUMNS if is_list else _RECOVERY_COLUMNS
+    check_columns(columns)
     password, uri = read_password(password_file), metadata_uri_to_change()
     impact, unclosed = _impact(uri, ledger_ids, password)
-    if len(ledger_ids) > 1:
-        if unclosed:
-            plan = f"stops the writers of {describe_list(unclosed)}, and recovers and closes them"
-            confirm.confirm_change(plan + impact.users, (describe_target(each, impact) for each in unclosed))
-        outcomes = run(_recover_all(uri, ledger_ids, unclosed, password, fence_only=False))
-        _report_recoveries("LedgerRecovery", outcomes, impact, ledger_sentences.recovered)
-        return
-    (ledger_id,) = ledger_ids
-    if impact.unclosed:
-        confirm.confirm_change(
-            f"stops the writer of ledger {ledger_id}, recovers the ledger and closes it{impact.users}"
-        )
-    with suggest_diagnosis(ledger_id):
-        if impact.unclosed:
-            row = run(_recover(uri, ledger_id, password, fence_only=False))
-        else:
-            row = run(_closed_row(uri, ledger_id, password))
-            confirm.note(f"ledger {ledger_id} is already closed; nothing was changed")
-    emit_sentences(
-        "LedgerRecovery",
-        [with_stream(row, impact.streams.get(ledger_id))],
-        _RECOVERY_COLUMNS,
-        ledger_sentences.recovered,
+    if changed := ledger_ids if fence_only else unclosed:
+        plan = _describe_plan(changed, is_list=is_list, fence_only=fence_only) + impact.users
+        confirm.confirm_change(plan, (describe_target(each, impact) for each in changed if is_list))
+    outcomes = run_on_client(
+        uri, partial(_recover_all, ledger_ids, set(unclosed), password, fence_only=fence_only)
     )
+    if not is_list:
+        raise_failures(outcomes)
+        if not changed:
+            confirm.note(f"ledger {ledger_ids[0]} is already closed; nothing was changed")
+    rows = [
+        with_stream(_outcome_row(ledger_id, outcome, is_list=is_list), impact.streams.get(ledger_id))
+        for ledger_id, outcome in outcomes.items()
+    ]
+    emit_sentences(kind, rows, columns, ledger_sentences.fenced if fence_only else ledger_sentences.recovered)
+    raise_failures(outcomes)
 
 
-def _report_recoveries(
-    kind: str, outcomes: Sequence[Row], impact: "LedgerImpact", sentence: Callable[[Row], str]
-) -> None:
-    rows = [with_stream(row, impact.streams.get(row["ledger_id"])) for row in outcomes]
-    emit_sentences(kind, rows, _RECOVERY_LIST_COLUMNS, sentence)
-    if failed := [row["ledger_id"] for row in rows if row["error"] is not None]:
-        confirm.note(f"failed for {describe_list(failed)}; why: bkctl ledger diagnose {failed[0]}")
-        raise typer.Exit(ExitCode.PARTIAL)
+def _describe_plan(ledger_ids: Sequence[LedgerId], *, is_list: bool, fence_only: bool) -> str:
+    if is_list and fence_only:
+        return f"fences {describe_list(ledger_ids)}, so their writers can add no more entries"
+    if is_list:
+        return f"stops the writers of {describe_list(ledger_ids)}, and recovers and closes them"
+    if fence_only:
+        return f"fences ledger {ledger_ids[0]}, so its writer can add no more entries"
+    return f"stops the writer of ledger {ledger_ids[0]}, recovers the ledger and closes it"
+
+
+def _outcome_row(ledger_id: LedgerId, outcome: Row | BkctlError, *, is_list: bool) -> Row:
+    if isinstance(outcome, BkctlError):
+        row = {"ledger_id": ledger_id, "state": "error", "last_entry_id": None, "entries_rewritten": None}
+        return {**row, "lac_by_bookie": {}, "errors": {}, "error": str(outcome)}
+    return {**outcome, "error": None} if is_list else outcome
 
 
 def _impact(
@@ -170,20 +155,6 @@ def _password_error(
     return UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
 
 
-async def _recover(uri: str, ledger_id: LedgerId, password: bytes | None, *, fence_only: bool) -> Row:
-    async with client_to_change(uri) as client, _explain_shortage(client, ledger_id, password):
-        recover = client.fence_ledger if fence_only else client.recover_ledger
-        with progress(f"ledger {ledger_id}", None) as update:
-            report = await recover(
-                ledger_id,
-                password,
-                on_progress=lambda at: update(
-                    at.entries_rewritten, f"{at.phase}: {count_of(at.entries_rewritten, 'entry')}"
-                ),
-            )
-    return _recovery_row(ledger_id, report)
-
-
 @asynccontextmanager
 async def _explain_shortage(
     client: "BookKeeper", ledger_id: LedgerId, password: bytes | None
@@ -202,47 +173,35 @@ async def _explain_shortage(
 
 
 async def _recover_all(
-    uri: str,
     ledger_ids: Sequence[LedgerId],
-    unclosed: Sequence[LedgerId],
+    confirmed: set[LedgerId],
     password: bytes | None,
+    client: "BookKeeper",
+    progress: ProgressCallback,
     *,
     fence_only: bool,
-) -> list[Row]:
-    """Return a row for each ledger. Only the `unclosed` ones, which the user has confirmed, are changed."""
-    import asyncio
+) -> dict[LedgerId, Row | BkctlError]:
+    """Return the outcome of each ledger. Only the unclosed ones that the user has `confirmed` are changed."""
+    from bkctl.operations.ledgers.each import for_each_ledger
 
-    rows: dict[LedgerId, Row] = {}
-    remaining, confirmed = iter(ledger_ids), set(unclosed)
-    async with client_to_change(uri) as client:
-        recover = client.fence_ledger if fence_only else client.recover_ledger
+    recover = client.fence_ledger if fence_only else client.recover_ledger
 
-        async def row_of(ledger_id: LedgerId) -> Row:
-            try:
-                if ledger_id in confirmed:
-                    row = _recovery_row(ledger_id, await recover(ledger_id, password))
-                else:
-                    row = await _describe_closed(client.metadata, ledger_id, password)
-            except BkctlError as error:
-                row = {"ledger_id": ledger_id, "state": "error", "last_entry_id": None}
-                return {
-                    **row,
-                    "entries_rewritten": None,
-                    "lac_by_bookie": {},
-                    "errors": {},
-                    "error": str(error),
-                }
-            return {**row, "error": None}
+    async def row_of(ledger_id: LedgerId, events: ProgressCallback) -> Row:
+        if ledger_id not in confirmed:
+            return await _describe_closed(client.metadata, ledger_id, password)
+        # The rows of a list have no place for the explanation, which costs further requests.
+        async with _explain_shortage(client, ledger_id, password) if len(ledger_ids) == 1 else nullcontext():
+            with report_step(events, f"ledger {ledger_id}", None) as update:
+                report = await recover(
+                    ledger_id,
+                    password,
+                    on_progress=lambda at: update(
+                        at.entries_rewritten, f"{at.phase}: {count_of(at.entries_rewritten, 'entry')}"
+                    ),
+                )
+        return _recovery_row(ledger_id, report)
 
-        with progress("ledgers", len(ledger_ids)) as update:
-
-            async def work() -> None:
-                for ledger_id in remaining:
-                    rows[ledger_id] = await row_of(ledger_id)
-                    update(len(rows), f"{len(rows):,} done")
-
-            await asyncio.gather(*(work() for _ in range(_RECOVERIES_AT_ONCE)))
-    return [rows[ledger_id] for ledger_id in ledger_ids]
+    return await for_each_ledger(ledger_ids, row_of, "ledgers", progress, at_once=_RECOVERIES_AT_ONCE)
 
 
 def _recovery_row(ledger_id: LedgerId, report: "RecoveryReport") -> Row:
@@ -255,11 +214,6 @@ def _recovery_row(ledger_id: LedgerId, report: "RecoveryReport") -> Row:
         "lac_by_bookie": {bookie_id: lac for bookie_id, lac in lacs if not isinstance(lac, BkctlError)},
         "errors": {bookie_id: str(lac) for bookie_id, lac in lacs if isinstance(lac, BkctlError)},
     }
-
-
-async def _closed_row(uri: str, ledger_id: LedgerId, password: bytes | None) -> Row:
-    async with metadata_store(uri) as store:
-        return await _describe_closed(store, ledger_id, password)
 
 
 async def _describe_closed(store: "MetadataStore", ledger_id: LedgerId, password: bytes | None) -> Row:

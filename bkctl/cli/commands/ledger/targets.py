@@ -1,16 +1,29 @@
-"""Describes and checks the ledgers that a command is about to change."""
+"""Describes and checks the ledgers that a command changes, runs the change, and reports its failures."""
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, TypeVar
 
+import typer
+
+from bkctl.cli.confirm import note
+from bkctl.cli.context import client_to_change
+from bkctl.cli.event_loop import run
+from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.next_steps import suggest_diagnosis
+from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column
 from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS
+from bkctl.errors import BkctlError
+from bkctl.operations.progress import ProgressCallback
 from bkctl.runtime.text import count_of
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
+    from bkctl.client.bookkeeper import BookKeeper
     from bkctl.operations.ledgers.impact import LedgerImpact
+
+T = TypeVar("T")
 
 NAMED_STREAM = [Column("stream"), *STREAM_COLUMNS[1:]]
 
@@ -31,3 +44,32 @@ def require_any(impact: "LedgerImpact", count: int) -> None:
     """Fail instead of prompting if none of the `count` ledgers exists."""
     if not global_options().yes and len(impact.missing) == count:
         raise impact.missing[0]
+
+
+def run_on_client(
+    uri: str, operation: "Callable[[BookKeeper, ProgressCallback], Awaitable[T]]", *, busy: bool = False
+) -> T:
+    """Run an operation on one client, so that all its changes share an undo record."""
+
+    async def in_session() -> T:
+        async with client_to_change(uri) as client:
+            with show_events() as progress:
+                return await operation(client, progress)
+
+    return run(in_session(), busy=busy)
+
+
+def raise_failures(outcomes: Mapping[LedgerId, object]) -> None:
+    """Raise the error of the only ledger, or exit with code 9 if some of several ledgers have failed."""
+    errors = {ledger_id: each for ledger_id, each in outcomes.items() if isinstance(each, BkctlError)}
+    if not errors:
+        return
+    first = next(iter(errors))
+    if len(outcomes) == 1:
+        with suggest_diagnosis(first):
+            raise errors[first]
+    note(
+        f"failed for {describe_list(list(errors))}; the first error: {errors[first]};"
+        f" why: bkctl ledger diagnose {first}"
+    )
+    raise typer.Exit(ExitCode.PARTIAL)
