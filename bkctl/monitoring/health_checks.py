@@ -514,6 +514,9 @@ def _check_ledgers(snapshot: Snapshot) -> Iterator[Problem]:
     for missing in () if counts is None else counts.missing_stream_ledgers:
         text = f"ledger {missing.ledger_id} does not exist ({missing.owner}), so its records cannot be read"
         yield Problem("STREAM_LEDGER_MISSING", Severity.ERROR, missing.stream, text)
+    if counts is not None and counts.single_replica and len(snapshot.bookies) > 1:
+        ledgers_have = count_of(counts.single_replica, "closed ledger has", "closed ledgers have")
+        yield Problem("LEDGERS_SINGLE_REPLICA", Severity.INFO, "", f"{ledgers_have} a write quorum of 1")
     if counts is not None and counts.one_rack:
         ledgers_have = count_of(counts.one_rack, "ledger has", "ledgers have")
         text = f"{ledgers_have} all replicas of some entries in one rack"

@@ -469,6 +469,14 @@ _ALL = (
         "bkctl bookie maintenance list",
     ),
     Explanation(
+        "LEDGERS_SINGLE_REPLICA",
+        Severity.INFO,
+        "Some closed ledgers have only one replica of each entry, although the cluster has several bookies. "
+        "Their writers asked for that, or created them while only one bookie was writable. Re-replication "
+        "never raises a write quorum, so export these ledgers and import them with a larger one.",
+        "bkctl ledger list --filter write_quorum_size=1",
+    ),
+    Explanation(
         "COPIES_IN_ONE_RACK",
         Severity.INFO,
         "Some ledgers have all replicas of an entry in one rack, although the cluster has several racks. "

@@ -89,6 +89,7 @@ class LedgerScan:
         self._one_rack = 0
         self._hosts = NO_HOSTS
         self._shared_host = 0
+        self._single_replica = 0
         self._registered: frozenset[BookieId] | None = None
         self._writable: frozenset[BookieId] = frozenset()
         self._in_maintenance: frozenset[BookieId] = frozenset()
@@ -131,6 +132,8 @@ class LedgerScan:
         if metadata.state is MetadataState.OPEN:
             self._open_ensemble_max = max(self._open_ensemble_max, metadata.ensemble_size)
             self._open_write_quorum_max = max(self._open_write_quorum_max, metadata.write_quorum_size)
+        if metadata.write_quorum_size == 1 and metadata.closed and metadata.last_entry_id >= 0:
+            self._single_replica += 1
         if self._rack_check is not None:
             self._one_rack += self._rack_check.fails(metadata)
         if self._hosts:
@@ -204,6 +207,7 @@ class LedgerScan:
             unreadable=tuple(self._unreadable),
             missing_stream_ledgers=self.missing_stream_ledgers,
             streams_error=self.streams_error,
+            single_replica=self._single_replica,
             shared_host=self._shared_host,
             bookies_in_maintenance=tuple(sorted(self._in_maintenance)),
             only_in_maintenance=self._only_in_maintenance,

@@ -406,6 +406,7 @@ class LedgerCounts:
         obstacle: the reason for one of them.
         exposed: the first ledgers that lack replicas on other bookies than those in maintenance.
         blocked_by_cause: the number of `blocked` ledgers for each cause.
+        single_replica: the closed ledgers that have entries and a write quorum of 1.
     """
 
     ledgers: int = 0
@@ -430,6 +431,7 @@ class LedgerCounts:
     obstacle: str = ""
     exposed: "tuple[ReplicationMarker, ...]" = ()
     blocked_by_cause: Mapping[str, int] = field(default_factory=dict)
+    single_replica: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,6 +67,7 @@ SECTIONS = {
         "[Lost entries](troubleshooting.md#lost-entries)": ["REPLICATION_BLOCKED"],
         "[Run autorecovery](autorecovery.md#run-autorecovery)": ["AUDITOR_MISSING"],
         "[Hosts](placement.md#hosts)": ["REPLICAS_SHARE_HOST"],
+        "[Confirm full replication](autorecovery.md#confirm-full-replication)": ["LEDGERS_SINGLE_REPLICA"],
         "[Racks](placement.md#racks)": ["COPIES_IN_ONE_RACK"],
     },
     "Metadata": {

@@ -50,6 +50,7 @@ COUNTS = {
     "missing_stream_ledgers": [],
     "streams_error": "",
     "shared_host": 0,
+    "single_replica": 0,
     "bookies_in_maintenance": [],
     "only_in_maintenance": 0,
     "blocked": 0,

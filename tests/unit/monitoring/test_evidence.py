@@ -75,6 +75,7 @@ def sick(*, journal_is_stuck):
         damaged=1,
         one_rack=1,
         shared_host=1,
+        single_replica=1,
         open_write_quorum_max=9,
         missing_stream_ledgers=(MissingLedger(1, "s", "x"),),
     )

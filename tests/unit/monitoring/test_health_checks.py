@@ -180,6 +180,7 @@ CROWDED = replace(WAITING, obstacle="no writable bookie is left")
             INFO,
             "",
         ),
+        (lambda: snapshot(counts=counts(single_replica=1)), "LEDGERS_SINGLE_REPLICA", INFO, ""),
         (lambda: snapshot(counts=counts(one_rack=1)), "COPIES_IN_ONE_RACK", INFO, ""),
         (lambda: snapshot(counts=counts(shared_host=1)), "REPLICAS_SHARE_HOST", INFO, ""),
         (
