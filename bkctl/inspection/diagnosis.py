@@ -20,7 +20,6 @@ from bkctl.runtime.connection_errors import describe_unresponsive, names
 from bkctl.runtime.text import count_of
 from bkctl.types import BookieId, BookieIndex, EntryId, MetadataState
 
-RANGES_MAX = 1_000  # ranges of unreadable entries that are listed; all entries are counted
 _RANGES_WALKED_MAX = 200_000
 _COMBINED_BOOKIES_MAX = 12  # every combination is tried for up to this many bookies
 
@@ -70,8 +69,7 @@ class DiagnosisFinding:
     """One problem or observation about a ledger.
 
     `bookies` are the bookies concerned, sorted by id, such as those that must be restarted. `entries` is the
-    number of affected entries, and `ranges` lists the first and last entry of at most RANGES_MAX runs of
-    them.
+    number of affected entries, and `ranges` lists the first and last entry of each run of them.
     """
 
     code: DiagnosisCode
@@ -215,7 +213,7 @@ def _entries(case: _Case) -> Iterator[DiagnosisFinding]:
                 bookies |= {at[i].bookie_id for i in run.indexes if lost or case.lacks(at[i])}
         if not entries:
             continue
-        named, shown = tuple(sorted(bookies)), tuple(ranges[:RANGES_MAX])
+        named, shown = tuple(sorted(bookies)), tuple(ranges)
         if lost:
             text = f"{_entries_text(entries, shown)} on no bookie that should have {_them(entries)}"
             yield DiagnosisFinding(DiagnosisCode.ENTRIES_LOST, text, named, entries, shown)
@@ -238,11 +236,11 @@ def _corruption(case: _Case) -> Iterator[DiagnosisFinding]:
     down = tuple(sorted(filter(case.is_down, bookies_holding(metadata, corrupt))))
     doubtful = entries_placed_on(metadata, corrupt, down)
     if lost := corrupt - doubtful:
-        shown, named = tuple(lost.spans()[:RANGES_MAX]), tuple(sorted(bookies_holding(metadata, lost)))
+        shown, named = tuple(lost.spans()), tuple(sorted(bookies_holding(metadata, lost)))
         text = f"{_entries_text(lost.count, shown)} corrupt on every bookie that has {_them(lost.count)}"
         yield DiagnosisFinding(DiagnosisCode.ENTRIES_LOST, text, named, lost.count, shown)
     if doubtful:
-        shown = tuple(doubtful.spans()[:RANGES_MAX])
+        shown = tuple(doubtful.spans())
         text = f"{_entries_text(doubtful.count, shown)} corrupt on the bookies that respond: "
         yield DiagnosisFinding(
             DiagnosisCode.ENTRIES_UNREACHABLE, text + _must_return_text(1, down), down, doubtful.count, shown
@@ -252,7 +250,7 @@ def _corruption(case: _Case) -> Iterator[DiagnosisFinding]:
 def _given_up(case: _Case) -> Iterator[DiagnosisFinding]:
     record = LossRecord.of(case.survey.metadata)
     if texts := record.explain_all(case.survey.last_entry_id):
-        ranges = tuple(record.entries.spans()[:RANGES_MAX])
+        ranges = tuple(record.entries.spans())
         yield DiagnosisFinding(DiagnosisCode.GIVEN_UP, "; ".join(texts), (), record.entries.count, ranges)
 
 
@@ -418,9 +416,7 @@ def _replicas(case: _Case) -> Iterator[DiagnosisFinding]:
     if lacking:
         count = sum(r.missing or 0 for r in lacking)
         named = tuple(sorted({r.bookie_id for r in lacking}))
-        ranges = tuple(
-            (gap.first, gap.last) for gap in islice((g for r in lacking for g in r.gaps), RANGES_MAX)
-        )
+        ranges = tuple((gap.first, gap.last) for replica in lacking for gap in replica.gaps)
         text = f"{count_of(count, 'replica is', 'replicas are')} missing on {names(named)}"
         yield DiagnosisFinding(DiagnosisCode.REPLICAS_MISSING, text, named, count, ranges)
 

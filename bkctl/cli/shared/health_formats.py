@@ -24,8 +24,6 @@ _STATES = {"ok": 0, "degraded": 1, "unhealthy": 2}
 _NAGIOS_WORDS = ("OK", "WARNING", "CRITICAL")
 _NAGIOS_PROBLEMS_MAX = 5  # in one line
 _NAGIOS_TEXT_MAX = 120  # characters per problem
-_PROM_PROBLEMS_MAX = 1_000
-_PROM_BOOKIES_MAX = 1_000
 
 
 def nagios_line(report: "HealthReport") -> tuple[str, int]:
@@ -75,7 +73,7 @@ def prometheus_text(report: "HealthReport") -> str:
         out.gauge("bkctl_health_problems", by_severity[severity], {"severity": severity})
     for problems, muted in ((report.problems, "false"), (report.muted, "true")):
         labels_seen = {(p.code, p.severity.value, p.subject): p for p in problems}
-        for (code, severity, subject), problem in list(labels_seen.items())[:_PROM_PROBLEMS_MAX]:
+        for (code, severity, subject), problem in labels_seen.items():
             labels = {"code": code, "severity": severity, "subject": subject, "muted": muted}
             if report.snapshot is not None and is_planned(problem, report.snapshot):
                 labels["planned"] = "true"
@@ -90,7 +88,7 @@ def _write_snapshot(out: MetricsText, snapshot: Snapshot) -> None:
     if snapshot.membership.value is not None:
         for word in _CONDITIONS:
             out.gauge("bkctl_health_bookies", snapshot.count(word), {"condition": word})
-    for bookie in snapshot.bookies[:_PROM_BOOKIES_MAX]:
+    for bookie in snapshot.bookies:
         labels = {"bookie_id": bookie.bookie_id}
         is_up = bookie.condition in ("rw", "ro")
         out.gauge("bkctl_health_bookie_up", int(is_up), labels)

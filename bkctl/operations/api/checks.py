@@ -107,6 +107,7 @@ class CheckOperations(AdminBase):
 
         Raises:
             BadInputError: The limit is not positive.
+            NotFoundError: A scope selects a bookie that has no cookie, and that no ledger names.
         """
         from bkctl.inspection.verify import VerificationScope
         from bkctl.operations.bookies.verify import verify_ledgers

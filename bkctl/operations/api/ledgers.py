@@ -8,6 +8,7 @@ from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.arguments import ledger_id_list
+from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
 from bkctl.types import MetadataState
@@ -53,6 +54,7 @@ class LedgerOperations(AdminBase):
 
         skipped = SkipReport(progress)
         wanted = await LedgerFilter.of(state, bookie, custom_metadata).older_than(older_than_ms, self._store)
+        await warn_if_unknown(self._store, bookie, progress)
         groups = select_ledgers(self._store.ledgers, wanted, skipped, progress)
         ledgers = {ledger_id: metadata async for group in groups for ledger_id, metadata in group}
         skipped.finish()
@@ -86,6 +88,7 @@ class LedgerOperations(AdminBase):
         from bkctl.operations.ledgers.scan import LedgerFilter, count_ledgers
 
         wanted = await LedgerFilter.of(state, bookie, custom_metadata).older_than(older_than_ms, self._store)
+        await warn_if_unknown(self._store, bookie, progress)
         return await count_ledgers(self._store.ledgers, wanted, progress)
 
     async def plan_ledger_deletion(

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING
 
 from bkctl.errors import BadInputError, NotFoundError
-from bkctl.operations.progress import Progress, ProgressCallback, notify
+from bkctl.operations.progress import Progress, ProgressCallback, notify, warn
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
@@ -57,6 +57,23 @@ async def require_registered_bookies(store: "MetadataStore") -> set[BookieId]:
     if not (found := await registered_bookies(store)):
         raise NotFoundError("no bookie is registered; see 'bkctl bookie list'")
     return found
+
+
+async def find_unknown_bookies(store: "MetadataStore", bookie_ids: Iterable[BookieId]) -> list[BookieId]:
+    """Return those of the bookies that are not registered and have no cookie."""
+    unregistered = sorted(set(bookie_ids) - await registered_bookies(store))
+    return [bookie_id for bookie_id in unregistered if await store.cookies.read_bytes(bookie_id) is None]
+
+
+async def warn_if_unknown(
+    store: "MetadataStore", name: str | None, progress: ProgressCallback | None
+) -> None:
+    """Warn if a list is filtered by an unknown bookie, because an empty result would suggest it is unused.
+
+    It is no error, because scripts confirm a decommission by listing the ledgers of the removed bookie.
+    """
+    if name and name not in await registered_bookies(store) and name not in await store.registration.all():
+        warn(progress, f"no bookie {name}: it was removed, or its id is mistyped; see 'bkctl bookie list'")
 
 
 def notify_stray(progress: ProgressCallback | None, path: str) -> None:

@@ -30,7 +30,11 @@ from bkctl.errors import (
     NotFoundError,
 )
 from bkctl.metadata.store import MetadataStore
-from bkctl.operations.bookies.common import notify_stray, registered_bookies, require_non_negative
+from bkctl.operations.bookies.common import (
+    find_unknown_bookies,
+    notify_stray,
+    require_non_negative,
+)
 from bkctl.operations.bookies.evacuation import (
     AcceptedLoss,
     Evacuation,
@@ -253,9 +257,8 @@ def _add_affected(
 
 async def require_known(store: MetadataStore, bookies: frozenset[BookieId]) -> None:
     """Raise NotFoundError if one of the bookies is not registered and has no cookie."""
-    for bookie_id in sorted(bookies - await registered_bookies(store)):
-        if await store.cookies.read_bytes(bookie_id) is None:
-            raise NotFoundError(f"no bookie {bookie_id}, and no ledger names it; see 'bkctl bookie list'")
+    if unknown := await find_unknown_bookies(store, bookies):
+        raise NotFoundError(f"no bookie {unknown[0]}, and no ledger names it; see 'bkctl bookie list'")
 
 
 async def plan_recovery(

@@ -16,6 +16,9 @@ from bkctl.errors import BkctlError, MetadataStoreError, NoSuchLedgerOnMetadataS
 from bkctl.inspection.replica_faults import BadRange
 from bkctl.inspection.verify import EntrySample as EntrySample  # exported with the other verification types
 from bkctl.inspection.verify import LedgerVerification, VerificationScope, VerificationState, verify_ledger
+from bkctl.metadata.store import MetadataStore
+from bkctl.operations.bookies.common import find_unknown_bookies
+from bkctl.operations.bookies.recover import find_affected_ledgers, require_known
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.replicas.reader import ReplicaReader
@@ -117,8 +120,12 @@ async def verify_ledgers(
             on_bad(ledger_id, found)
 
     async def start_all() -> None:
+        known: set[BookieId] = set()
         try:
             async for scope in scopes:
+                if not known.issuperset(scope.bookies):
+                    await _require_bookies(client.metadata, frozenset(scope.bookies) - known)
+                    known.update(scope.bookies)
                 await slots.acquire()
                 started.put_nowait(_Verification(client, reader, scope))
         finally:
@@ -142,6 +149,13 @@ async def verify_ledgers(
             left = [started.get_nowait() for _ in range(started.qsize())]
             await cancel([starting, *(each.task for each in left if each is not None)])
     return result
+
+
+async def _require_bookies(store: MetadataStore, bookie_ids: frozenset[BookieId]) -> None:
+    """Raise NotFoundError for a mistyped id, whose check would read nothing and pass."""
+    for bookie_id in await find_unknown_bookies(store, bookie_ids):
+        if not (await find_affected_ledgers(store, frozenset([bookie_id]))).count:
+            await require_known(store, frozenset([bookie_id]))
 
 
 class _Verification:

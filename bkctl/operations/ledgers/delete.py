@@ -34,12 +34,14 @@ class LedgerDeletionPlan:
     Attributes:
         targets: The ledger ids and the paths of stray nodes, without duplicates.
         impact: What the ledgers contain, and what depends on them.
+        corrupt: The ledgers whose metadata cannot be read, so that `impact` omits their entries and owners.
     """
 
     targets: tuple[LedgerId | str, ...]
     impact: LedgerImpact
     _created_ms: Mapping[LedgerId, int | None] = field(repr=False)
     _instance_id: str | None = field(repr=False)
+    corrupt: tuple[LedgerId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,9 +65,12 @@ async def plan_deletion(
     """Read the ledgers, and warn if any of them is a segment of a stream."""
     unique = tuple(dict.fromkeys(map(_valid_target, targets)))
     created_ms: dict[LedgerId, int | None] = {}
+    corrupt: list[LedgerId] = []
 
     def remember(ledger_id: LedgerId, found: LedgerMetadata | MetadataSerializationError) -> None:
         created_ms[ledger_id] = found.created_ms if isinstance(found, LedgerMetadata) else None
+        if isinstance(found, MetadataSerializationError):
+            corrupt.append(ledger_id)
 
     instance_id = await current_instance_id(store)
     impact = await measure_impact(store, [each for each in unique if not isinstance(each, str)], remember)
@@ -75,7 +80,11 @@ async def plan_deletion(
             f"warning: this deletes records of {describe_streams(segments)}, and readers will fail at "
             "the missing segment; to remove old records, use 'bkctl log truncate'",
         )
-    return LedgerDeletionPlan(unique, impact, created_ms, instance_id)
+    for ledger_id in corrupt:
+        notify(
+            progress, f"warning: the metadata of ledger {ledger_id} is corrupt, so its contents are unknown"
+        )
+    return LedgerDeletionPlan(unique, impact, created_ms, instance_id, tuple(corrupt))
 
 
 def _valid_target(target: int | str) -> LedgerId | str:

@@ -216,7 +216,7 @@ def test_limit_bounds_what_is_shown_and_not_what_is_counted(ask: Ask, uri: str) 
     register(uri, *BOOKIES)
     add_ledger(uri, (B1,), 1, 1, count=30)
     row = verdict(ask(B1), 10)
-    assert (row["blocking"], len(row["blocking_ledgers"])) == (30, 20)
+    assert (row["blocking"], len(row["blocking_ledgers"])) == (30, 30)
     row = verdict(ask(B1, "--limit", "3"), 10)
     assert (row["blocking"], [r["ledger_id"] for r in row["blocking_ledgers"]]) == (30, [0, 1, 2])
 

@@ -5,6 +5,7 @@ import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -108,7 +109,9 @@ def test_status_shows_some_problems_and_counts_the_others(
     cluster.source.add_bookies(20)
     for number in range(15):
         cluster.source.set_state(number, BookieState.LOST)
-    result = bkctl("cluster", "status")
+    assert bkctl("cluster", "status").out.count("BOOKIE_LOST") == 15
+    with patch("sys.stdout.isatty", return_value=True):
+        result = bkctl("cluster", "status")
     assert result.code == 10
     assert result.out.count("BOOKIE_LOST") == 10
     assert "and 5 more: bkctl health --detail" in result.out

@@ -5,6 +5,7 @@ import json
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -92,7 +93,9 @@ def test_subjects_of_a_code_are_one_row_and_with_detail_one_each(
     (row,) = rows(bkctl, 10)
     assert (row["count"], row["subjects"]) == (5, [bookie_id(n) for n in range(5)])
     assert [r["subjects"] for r in rows(bkctl, 10, "--detail")] == [[bookie_id(n)] for n in range(5)]
-    assert f"{bookie_id(2)} and 2 more" in bkctl("health").out
+    assert bookie_id(4) in bkctl("health").out
+    with patch("sys.stdout.isatty", return_value=True):
+        assert f"{bookie_id(2)} and 2 more" in bkctl("health", "--columns", "subjects").out
 
 
 @pytest.fixture

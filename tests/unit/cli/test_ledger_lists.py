@@ -15,6 +15,7 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers
 from tests.unit.cli.threaded_bookie import ThreadedBookie
+from tests.unit.inspection.scripted_cluster import scripted_cluster
 
 
 @pytest.fixture(autouse=True)
@@ -119,3 +120,30 @@ def test_the_prompt_for_one_ledger_accepts_its_id_or_the_count(
     monkeypatch.setattr("bkctl.cli.confirm._can_prompt", lambda options: True)
     assert bkctl("ledger", "delete", ledgers).code == code
     assert len(states(bkctl)) == (4 if code else 3)
+
+
+@pytest.mark.parametrize("verb", ["fence", "recover", "accept-loss", "delete"])
+def test_the_exit_code_is_that_of_the_only_ledger_or_nine(bkctl, uri, monkeypatch, verb):
+    create_ledgers(uri, [MetadataState.CLOSED])
+    for text, count, code in ("99\n", "1", 3), ("98\n99\n", "2", 9):
+        give(monkeypatch, text)
+        consent = ["--yes"] if verb in ("fence", "recover") else ["--confirm", count]
+        assert bkctl("ledger", verb, "-", *consent).code == code
+
+
+def test_one_row_of_csv_is_deleted_only_with_the_count_of_its_fields(bkctl, uri, monkeypatch):
+    create_ledgers(uri, [MetadataState.CLOSED] * 3)
+    for words, code, left in (["--dry-run"], 4, 3), (["--confirm", "1"], 4, 3), (["--confirm", "2"], 0, 1):
+        give(monkeypatch, "1,2\n")
+        result = bkctl("ledger", "delete", "-", *words)
+        assert (result.code, "one row of CSV" in result.err, len(states(bkctl))) == (code, True, left)
+
+
+def test_corrupt_metadata_is_deleted_only_as_an_argument(bkctl, uri, monkeypatch):
+    create_ledgers(uri, [MetadataState.CLOSED])
+    with scripted_cluster(uri, 0) as cluster:
+        cluster.store("00/0000/L0005", b"corrupt")
+    give(monkeypatch, bkctl("ledger", "list", "-o", "name").out)
+    assert bkctl("ledger", "delete", "-", "--confirm", "2").code == 4
+    named = bkctl("ledger", "delete", "5", "--confirm", "1")
+    assert (named.code, "is corrupt" in named.err, states(bkctl)) == (0, True, ["CLOSED"])

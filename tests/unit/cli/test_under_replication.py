@@ -162,3 +162,28 @@ async def test_a_poller_with_rare_scans_follows_a_loss_and_its_repair(cluster):
     assert await count_after(6) == 0
     await snapshots.aclose()
     await poller.close()
+
+
+def test_a_mute_satisfies_no_wait_for_replicas_or_for_a_named_code(bkctl, cluster):
+    lose(cluster, 0)
+    bkctl(
+        "health",
+        "--mute",
+        "LEDGERS_UNDERREPLICATED",
+        "--mute",
+        "BOOKIE_LOST",
+        "--mute",
+        "REPLICATION_BLOCKED",
+    )
+    wait = ("cluster", "wait-healthy", "--timeout", "20")
+    for code in "LEDGERS_UNDERREPLICATED", "BOOKIE_LOST":
+        assert bkctl(*wait, "--code", code).code == 124
+        assert bkctl(*wait, "--fail-on", code).code == 10
+    assert "unresolved: LEDGERS_UNDERREPLICATED" in bkctl(*wait).err
+
+
+def test_health_reports_a_single_replica_without_changing_its_exit_code(bkctl, cluster):
+    assert "LEDGERS_SINGLE_REPLICA" not in bkctl("health").out
+    cluster.source.ledgers[0] = replace(cluster.source.ledgers[0], write_quorum_size=1, ack_quorum_size=1)
+    health = bkctl("health")
+    assert (health.code, "1 closed ledger has a write quorum of 1" in health.out) == (0, True)

@@ -9,12 +9,14 @@ import typer
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
+from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit_count, row_filters
 from bkctl.cli.shared.ledger_rows import owner_fields
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
 from bkctl.formats.bookie_id import parse
+from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -73,6 +75,7 @@ def list_marked(
 async def _count(uri: str, bookie: BookieId | None) -> int:
     count = 0
     async with metadata_store(uri) as store:
+        await warn_if_unknown(store, bookie, show_notice)
         if bookie is None:
             return sum([len(ledger_ids) async for ledger_ids in store.underreplication.list_marked()])
         async for _, marker in store.underreplication.scan_markers(missing=bookie):
@@ -101,6 +104,7 @@ async def _list(uri: str, bookie: BookieId | None, *, count: bool) -> None:
         )
     )
     async with metadata_store(uri) as store:
+        await warn_if_unknown(store, bookie, show_notice)
         marks, there = store.underreplication, (await store.registration.sets()).registered
         locks = await marks.locks()
         processes = await marks.processes() if locks else []

@@ -17,7 +17,7 @@ from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, Output, global_options, is_dry_run
-from bkctl.cli.render import Column, RowWriter, emit
+from bkctl.cli.render import Column, RowWriter, emit, screen_limit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.shared.replica_moves import Grace, Rate, describe_fencing
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     _EntryRanges = dict[int, list[tuple[int, int | None]]]
 
-_SHOWN = 20  # ledgers that still need the bookie, by default
+_SHOWN = 20  # ledgers that still need the bookie, on a terminal
 
 _COLUMNS = [
     Column("bookie_id"),
@@ -231,10 +231,9 @@ def _read_entry_ranges(path: Path) -> "_EntryRanges":
 
 
 def result_row(bookie_id: BookieId, result: "DecommissionResult") -> dict[str, Any]:
-    """Return the output of the command. It lists only the first of the remaining ledgers."""
+    """Return the output of the command."""
     from bkctl.operations.bookies.recover import format_lost_ranges
 
-    shown = list(result.remaining)[: global_options().limit or _SHOWN]
     given_up = [each for ranges in result.given_up.values() for each in ranges]
     return {
         "bookie_id": bookie_id,
@@ -256,7 +255,7 @@ def result_row(bookie_id: BookieId, result: "DecommissionResult") -> dict[str, A
                 "lost": format_lost_ranges(ledger_id, result.lost.get(ledger_id, ())),
                 "lost_with": sorted({b for each in result.lost.get(ledger_id, ()) for b in each.holders}),
             }
-            for ledger_id in shown
+            for ledger_id in result.remaining
         ],
     }
 
@@ -274,7 +273,8 @@ def _show_ledgers(row: dict[str, Any]) -> None:
     print()
     plain = GlobalOptions(color=options.color)
     ledgers = RowWriter("LedgerList", _LEDGER_COLUMNS, plain, stream=sys.stdout)
-    ledgers.write(row["ledgers"])
+    shown = row["ledgers"][: options.limit or screen_limit(_SHOWN)]
+    ledgers.write(shown)
     ledgers.end()
-    if row["left"] > len(row["ledgers"]):
-        print(f"… and {row['left'] - len(row['ledgers']):,} more; --limit shows them")
+    if row["left"] > len(shown):
+        print(f"… and {row['left'] - len(shown):,} more; --limit shows them")

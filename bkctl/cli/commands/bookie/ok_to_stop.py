@@ -10,7 +10,7 @@ import typer
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
-from bkctl.cli.render import Column, RowWriter, emit
+from bkctl.cli.render import Column, RowWriter, emit, screen_limit
 from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.symbols import status_symbol
@@ -21,7 +21,7 @@ from bkctl.runtime.text import count_of
 if TYPE_CHECKING:
     from bkctl.operations.bookies.stop_check import StopCheck
 
-_SHOWN = 20  # blocking ledgers, by default
+_SHOWN = 20  # blocking ledgers, on a terminal
 
 # What each reason means, and what to do about it.
 _ADVICE = {
@@ -117,14 +117,14 @@ def ok_to_stop(
     (0) only after everything was checked. Exit code 6: the metadata store cannot be reached.
 
     With --for-restart, the verdict is no only if an entry has no other replica, a writer loses its ack
-    quorum, or no bookie is writable. --limit sets how many of the blocking ledgers are shown (default: 20).
+    quorum, or no bookie is writable. A terminal shows 20 of the blocking ledgers, unless --limit is given.
 
     Other bookies in maintenance count as stopping too, and --for-restart then has no effect. The verdict
     reserves nothing; `bookie maintenance start` checks and reserves in one step.
     """
     uri, stopping = metadata_uri(), parse_bookie_ids(bookies)
     options = global_options()
-    max_listed = options.limit or _SHOWN
+    max_listed = options.limit or (screen_limit(_SHOWN) if _is_report() else sys.maxsize)
     if _is_report() and (options.filters or options.sort):
         max_listed = sys.maxsize  # the selection must see all blocking ledgers before it is limited
     check = run_admin(

@@ -11,7 +11,7 @@ import typer
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
-from bkctl.cli.render import Column, Row, RowWriter, colored, emit, is_for_people, use_color
+from bkctl.cli.render import Column, Row, RowWriter, colored, emit, is_for_people, screen_limit, use_color
 from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots, take_snapshot
 from bkctl.errors import MetadataUnreachableError
@@ -211,11 +211,12 @@ def screen(snapshot: "Snapshot", *, color: bool) -> str:
 
 
 def _problem_lines(snapshot: "Snapshot", painted: Callable[[str], str]) -> Iterator[str]:
-    for problem in snapshot.problems[:_PROBLEMS_SHOWN]:
+    shown = snapshot.problems[: screen_limit(_PROBLEMS_SHOWN)]
+    for problem in shown:
         padding = " " * (8 - len(problem.severity.value))
         text = "  ".join(filter(None, (problem.code, problem.subject, problem.text)))
         yield f"{'':<12}{painted(problem.severity.value)}{padding}{one_line(text)}\n"
-    more = len(snapshot.problems) - _PROBLEMS_SHOWN
+    more = len(snapshot.problems) - len(shown)
     if more > 0:
         yield f"{'':<12}and {more} more: bkctl health --detail\n"
 

@@ -34,6 +34,8 @@ _NOT_AWAITED = (
     "DISK_UNRELIABLE",
     "ENTRY_LOGS_KEPT",
 )
+# While one of these lasts, the next step of a restart could take the last replica, so no mute hides it.
+_NEVER_MUTED = (_UNREACHABLE, _UNDER_REPLICATED, "DATA_INCOMPLETE", "DIRECTORY_RESTORING")
 _FRESH_MS = 4_000  # a response may take 3 s, and its snapshot a little longer
 _COLUMNS = [
     Column("time"),
@@ -70,14 +72,16 @@ def wait_healthy(
     `bkctl cluster wait-healthy --code BOOKIE_LOST --code LEDGERS_UNDERREPLICATED`
     `bkctl cluster wait-healthy --fail-on DISK_NEARLY_FULL --timeout 1800`
 
-    Use this in rolling restarts. The command prints each problem that appears or is resolved, and ignores
-    muted ones. 'bkctl health --codes' lists the codes. The cluster counts as healthy only after every bookie
+    Use this in rolling restarts. The command prints each problem that appears or is resolved.
+    'bkctl health --codes' lists the codes. The cluster counts as healthy only after every bookie
     has responded again and all ledgers have been checked. BOOKIE_LOST lasts until the bookie returns or is
     decommissioned, so use --code LEDGERS_UNDERREPLICATED to wait only for re-replication. That includes the
     lost-bookie delay, but not the ledgers of a bookie that is down for maintenance.
 
     With --code, the wait continues while the problem cannot be ruled out, for example because a bookie is
     down or its admin service is unreachable. Use --bookie if only some bookies matter.
+
+    Muted problems are ignored, unless --code or --fail-on names them, or replicas are still to be restored.
 
     Exit code 0: healthy; 10: a problem listed in --fail-on appeared; 124: --timeout expired.
     """
@@ -164,6 +168,8 @@ class _Wait:
             note_unchecked_bookies(self._snapshot)
         if _UNDER_REPLICATED in codes and (excused := describe_maintenance(self._snapshot)):
             note(excused)
+        if not codes and (muted := {each.code for each in self._snapshot.problems if self._is_muted(each)}):
+            note(f"ignored, because they are muted: {', '.join(sorted(muted))}")
         if codes:
             note(f"not present: {', '.join(codes)}")
         elif unchecked := sum(code == "BOOKIE_UNCHECKED" for code, _ in self._known):
@@ -194,8 +200,8 @@ class _Wait:
         raise AssertionError("polling ends only with an error")
 
     def _is_muted(self, problem: "Problem") -> bool:
-        """Return whether to ignore a problem. A code that is awaited is not muted together with its cause."""
-        if problem.code in self._codes and problem.code not in self._muted:
+        """Return whether to ignore a problem. A code that the command line names is never ignored."""
+        if problem.code in (*self._codes, *self._fail_on, *_NEVER_MUTED):
             return False
         return problem.is_muted(self._muted)
 

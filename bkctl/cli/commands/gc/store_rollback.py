@@ -9,7 +9,7 @@ from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import metadata_uri_to_plan, precondition
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row, emit, screen_limit
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.admin_calls import AllBookies, Bookies, collect_rows
 from bkctl.cli.shared.bookie_options import ConfFile
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.rpc.client import AdminClient
 
-_RANGES_MAX = 20  # in a table or a prompt; JSON has every id
+_RANGES_MAX = 20  # on a terminal or in a prompt
 
 
-def _ranges(ledger_ids: Iterable[int]) -> str:
+def _ranges(ledger_ids: Iterable[int], limit: int = _RANGES_MAX) -> str:
     """Format ascending ids as `1-3, 7`."""
     ranges: list[list[int]] = []
     for ledger_id in ledger_ids:
@@ -32,15 +32,15 @@ def _ranges(ledger_ids: Iterable[int]) -> str:
             ranges[-1][1] = ledger_id
         else:
             ranges.append([ledger_id, ledger_id])
-    shown = [str(first) if first == last else f"{first}-{last}" for first, last in ranges[:_RANGES_MAX]]
-    return ", ".join(shown + ["..."] * (len(ranges) > _RANGES_MAX))
+    shown = [str(first) if first == last else f"{first}-{last}" for first, last in ranges[:limit]]
+    return ", ".join(shown + ["..."] * (len(ranges) > limit))
 
 
 _ACCEPT_COLUMNS = [Column("refusing_bookies"), Column("accepted"), Column("next_ledger_id")]
 _RELEASE_COLUMNS = [
     Column("bookie_id"),
     Column("retained"),
-    Column("ledger_ids", text=_ranges),
+    Column("ledger_ids", text=lambda ledger_ids: _ranges(ledger_ids, screen_limit(_RANGES_MAX))),
     Column("released"),
     Column("error"),
 ]

@@ -13,7 +13,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
-from bkctl.cli.render import Column, Row, emit, is_for_people
+from bkctl.cli.render import Column, Row, emit, is_for_people, screen_limit
 from bkctl.cli.rows.options import has_row_options, warn_unused
 from bkctl.cli.shared.health_report import (
     HealthReport,
@@ -51,8 +51,9 @@ class Format(enum.StrEnum):
 
 
 def _subjects_text(subjects: list[str]) -> str:
-    shown = ", ".join(subjects[:_SUBJECTS_SHOWN])
-    more = len(subjects) - _SUBJECTS_SHOWN
+    limit = screen_limit(_SUBJECTS_SHOWN)
+    shown = ", ".join(subjects[:limit])
+    more = len(subjects) - limit
     return f"{shown} and {more} more" if more > 0 else shown or "-"
 
 

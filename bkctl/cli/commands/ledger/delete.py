@@ -19,8 +19,9 @@ from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared import ledger_sentences
 from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import with_stream
+from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
-from bkctl.errors import BkctlError
+from bkctl.errors import BkctlError, RefusedError
 from bkctl.operations.files import require_new_file
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import LedgerId
@@ -76,6 +77,11 @@ def delete(
         return
     uri = metadata_uri_to_change()
     plan = run_admin(uri, lambda admin, progress: admin.plan_ledger_deletion(ledger_ids, progress=progress))
+    if plan.corrupt and STDIN in ledgers:  # `ledger list -o name` prints ids that its table does not show
+        raise RefusedError(
+            f"nothing was deleted, because the metadata of {describe_list(plan.corrupt)} is corrupt; remove"
+            " such ledgers from the list on stdin, or delete them by giving their ids as arguments"
+        )
     impact = plan.impact
     if confirmed is None:
         require_any(impact, len(ledger_ids))

@@ -11,7 +11,7 @@ from bkctl.cli.arguments import parse_custom_metadata
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.operation_events import listing_events
+from bkctl.cli.operation_events import listing_events, show_notice
 from bkctl.cli.options import global_options
 from bkctl.cli.render import RowCounter, RowWriter, emit_count, row_filters
 from bkctl.cli.run_admin import run_admin
@@ -26,6 +26,7 @@ from bkctl.cli.shared.ledger_rows import (
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.filters.quantities import parse_duration_ms
+from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.ledgers.scan import LedgerFilter, select_ledgers
 from bkctl.operations.progress import report_step
 from bkctl.types import LedgerId, LedgerMetadata
@@ -134,6 +135,7 @@ async def _list(
     )
     skipped = SkippedLedgers()
     async with metadata_store(uri) as store:
+        await warn_if_unknown(store, wanted.bookie_id, show_notice)
         wanted = await wanted.older_than(age_ms, store)
         with listing_events(waits=writer.waits) as events:
             if wanted.selects_all and test is None and writer.needs_only("ledger_id"):

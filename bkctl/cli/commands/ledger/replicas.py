@@ -13,7 +13,7 @@ from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
-from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.render import Column, Row, emit, screen_limit
 from bkctl.cli.rows.options import has_row_options
 from bkctl.errors import BadInputError, NoSuchEntryError, ReadError
 from bkctl.formats.loss_record import LossRecord
@@ -22,13 +22,13 @@ from bkctl.runtime.connection_errors import describe_unresponsive, strip_bookie_
 if TYPE_CHECKING:
     from bkctl.inspection.facts import Replica, ReplicaSurvey
 
-_RANGES_MAX = 1_000  # in a row; --missing prints all of them
 _RANGES_SHOWN = 4
 
 
 def _ranges_text(ranges: list[list[int]]) -> str:
-    texts = [str(first) if first == last else f"{first}-{last}" for first, last in ranges[:_RANGES_SHOWN]]
-    return ",".join(texts) + (f",… ({len(ranges)})" if len(ranges) > _RANGES_SHOWN else "") or "-"
+    limit = screen_limit(_RANGES_SHOWN)
+    texts = [str(first) if first == last else f"{first}-{last}" for first, last in ranges[:limit]]
+    return ",".join(texts) + (f",… ({len(ranges)})" if len(ranges) > limit else "") or "-"
 
 
 _COLUMNS = [
@@ -142,7 +142,7 @@ def _row(survey: "ReplicaSurvey", replica: "Replica") -> Row:
         else None,
         "missing": replica.missing,
         "given_up": replica.given_up if reported else None,
-        "missing_ranges": [[gap.first, gap.last] for gap in replica.gaps[:_RANGES_MAX]] if reported else None,
+        "missing_ranges": [[gap.first, gap.last] for gap in replica.gaps] if reported else None,
         "lac": status.lac,
         "fenced": status.fenced,
         "beyond": replica.beyond if reported else None,

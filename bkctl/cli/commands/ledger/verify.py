@@ -118,7 +118,7 @@ def verify(
     not count as bad.
 
     Exit code 7: there are bad replicas; else 9: replicas or ledgers could not be checked; 3: the only ledger
-    named does not exist.
+    named, or a bookie of --bookie, does not exist.
     """
     from bkctl.inspection.verify import VerificationScope, VerificationState
 

@@ -25,10 +25,12 @@ from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
+from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError, NoSuchLedgerOnMetadataServerError, NotFoundError, RefusedError
+from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.metadata import autorecovery as control
 from bkctl.types import LedgerId
 
@@ -227,6 +229,8 @@ async def _list(
 
     count = 0
     async with metadata_store(uri) as store:
+        await warn_if_unknown(store, missing, show_notice)
+        await warn_if_unknown(store, not_missing, show_notice)
         marks = store.underreplication
         async for ledger_id, found in marks.scan_markers(missing=missing or None):
             if isinstance(found, CorruptDataError):

@@ -24,12 +24,13 @@ from bkctl.cli.commands.shell.settings import (
 from bkctl.cli.commands.shell.text import metadata_text, payload_lines, print_lines, print_log_line
 from bkctl.cli.context import client_to_change, metadata_store
 from bkctl.cli.event_loop import run
-from bkctl.cli.operation_events import listing_events
+from bkctl.cli.operation_events import listing_events, show_notice
 from bkctl.cli.run_admin import run_admin, run_on_store
 from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.shared.restore_backup import exit_if_blocked, note_under_replicated
 from bkctl.cli.traits import Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
+from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.ledgers.create import open_reader
 from bkctl.operations.ledgers.scan import all_metadata
 from bkctl.operations.progress import report_step
@@ -82,6 +83,7 @@ async def _list(uri: str, meta: bool, bookie_id: BookieId | None) -> None:
     left_out = SkippedLedgers()
     listed = 0
     async with metadata_store(uri) as store:
+        await warn_if_unknown(store, bookie_id, show_notice)
         with listing_events() as events, report_step(events, "ledgers", None) as update:
             async for found in _ledgers(store, left_out, ids_only=not meta and bookie_id is None):
                 lines: list[str] = []
