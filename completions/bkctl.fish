@@ -1765,7 +1765,7 @@ complete -c bkctl -n '__bkctl_at shell regenerate-interleaved-storage-index-file
 complete -c bkctl -n '__bkctl_at shell regenerate-interleaved-storage-index-file' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at shell initbookie' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at shell bookieformat' -s n -l nonInteractive -d 'Do not ask.'
-complete -c bkctl -n '__bkctl_at shell bookieformat' -s f -l force -d 'With -n: delete existing data.'
+complete -c bkctl -n '__bkctl_at shell bookieformat' -s f -l force -d 'With -n: delete existing data, even last replicas.'
 complete -c bkctl -n '__bkctl_at shell bookieformat' -s d -l deleteCookie -d 'Also delete the cookie in the metadata store.'
 complete -c bkctl -n '__bkctl_at shell bookieformat' -s h -l help -d 'Show this message and exit.'
 complete -c bkctl -n '__bkctl_at shell simpletest' -s e -l ensemble -x -d 'Ensemble size.'

@@ -222,7 +222,8 @@ SECTIONS = {
         ),
         "F26": (
             "Syncs take seconds",
-            "Writers are slowed down, so that the waiting adds stay bounded. No add is rejected.",
+            "Writers are slowed down, so that the waiting adds stay bounded. Adds are rejected only if a"
+            " ledger directory [hangs](admin/disks.md#hung-directories).",
         ),
         "F23": (
             "A sync fails once",

@@ -6,8 +6,11 @@ import pytest
 
 from bkctl.__main__ import main
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.client.transport.handshake import NO_CREDENTIALS
 from bkctl.formats import cookie
 from bkctl.formats.result_code import ResultCode
+from bkctl.metadata.store import MetadataStore
+from bkctl.operations.bookies.stop_check import check_stop
 from bkctl.operations.metadata.undo_log import undo_files
 from bkctl.types import MetadataState
 from tests.unit.cli.results import items
@@ -167,3 +170,17 @@ def test_an_unreadable_cookie_neither_skips_the_check_nor_prevents_the_format(bk
     with patch("bkctl.offline.cookies.read_version_bytes", side_effect=OSError("bad sector")):
         assert bkctl(*words).code == ExitCode.REFUSED
         assert bkctl(*words, "--accept-loss").code == 0
+
+
+async def test_giving_up_a_directory_needs_a_listed_replica_although_all_bookies_acknowledged(cluster, uri):
+    cluster.ledger(1, sizes=(2, 2, 2))
+    cluster["b"].entries.clear()
+    options = {"for_restart": False, "ensemble_size": 1, "trust_registration": False, "listed_max": 1}
+    store = await MetadataStore.open(uri)
+    try:
+        check = await check_stop(
+            store, NO_CREDENTIALS, frozenset("a"), progress=None, permanent=True, **options
+        )
+    finally:
+        await store.close()
+    assert [each.reason for each in check.blocking_ledgers] == ["last_copy"]
