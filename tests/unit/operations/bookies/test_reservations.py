@@ -38,6 +38,8 @@ async def two_replicas(patch, driver=None, errors=()):
 
         patch.setattr(DirectoryOperations, "_take_offline", take_offline)
         await cluster.ledger(["b0", "b1"], (2, 2), at=0)
+        for name in "b0", "b1":
+            cluster.store_entries(name, 0, range(10))
         yield cluster, await cluster.admin()
 
 
