@@ -95,6 +95,7 @@ nav:
       - internals/storage.md
       - internals/disks.md
       - internals/safety-records.md
+      - internals/life-cycle.md
       - internals/metadata.md
       - internals/autorecovery.md
       - internals/operations.md

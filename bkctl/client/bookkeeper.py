@@ -13,7 +13,8 @@ Source: upstream BookKeeper, LedgerCreateOp, LedgerOpenOp.
 import asyncio
 import random
 import secrets
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from types import TracebackType
 from typing import Self, TypedDict, TypeVar, Unpack
@@ -26,6 +27,7 @@ from bkctl.client.options import ClientOptions
 from bkctl.client.reader import LedgerReader
 from bkctl.client.recovery import OnProgress, RecoveryReport, RecoveryRun
 from bkctl.client.repair.backfill import Backfill
+from bkctl.client.reused_id import ReusedIds
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.handshake import credentials_of
 from bkctl.client.transport.pool import BookiePool
@@ -127,6 +129,7 @@ class BookKeeper:
             "settings": settings,
         }
         self.copies = Backfill(pool, metadata.ledgers, self.chooser, settings)
+        self.reused_ids = ReusedIds(metadata, pool, self._choose_ensemble, settings.store_patience_ms)
         self.turn = AddBatcher(settings.lagging_bytes_max)
         self.rounds = SharedTimer(settings.add_timeout_ms / 1000 / CHECKS_PER_TIMEOUT)
         self._writers: WeakSet[LedgerWriter] = WeakSet()
@@ -216,7 +219,8 @@ class BookKeeper:
             digest_type: The digest that protects each entry.
             password: The password that is required to open the ledger. It is stored in the metadata.
             custom_metadata: Application-defined key-value pairs to store in the metadata.
-            ledger_id: The id of the new ledger. By default, the metadata store generates one.
+            ledger_id: The id of the new ledger. By default, the metadata store generates one. If a deleted
+                ledger had this id, the bookies first delete its entries, so it can no longer be restored.
             deferred_sync: If true, adds succeed before they are durable, and are confirmed only by
                 `LedgerWriter.force`.
 
@@ -228,7 +232,9 @@ class BookKeeper:
                 quorum sizes.
             NotEnoughBookiesError: Too few writable bookies satisfy the placement policy.
             LedgerExistsError: A ledger with the given `ledger_id` already exists.
-            LedgerFencedError: Another client fenced the ledger while it was being created.
+            LedgerFencedError: Another client fenced the ledger while it was being created, or too many
+                bookies keep the fence of a deleted ledger with this id.
+            ConflictError: Too many bookies cannot delete the entries of such a ledger.
         """
         return await self._new_writer(
             LedgerWriter,
@@ -286,7 +292,14 @@ class BookKeeper:
         wanted_id = None if ledger_id is None else checked_ledger_id(ledger_id)
         if wanted_id is not None and wanted_id < 0:
             raise IncorrectParameterError(f"ledger id {ledger_id}: must be 0 or more")
-        ensemble = await self._choose_ensemble(schedule, custom_metadata or {})
+        versioning: AbstractContextManager[None] = nullcontext()
+        if wanted_id is None:
+            ensemble = await self._choose_ensemble(schedule, custom_metadata or {})
+        else:
+            plan = await self.reused_ids.prepare(wanted_id, schedule, custom_metadata or {})
+            ensemble = plan.ensemble
+            if plan.states:  # a client of the earlier ledger must not win a compare-and-set
+                versioning = self.metadata.ledgers.recreating(wanted_id)
         await self._retry_store(partial(self.metadata.addresses.prefetch, ensemble))
         metadata = LedgerMetadata(
             ensemble_size=schedule.ensemble_size,
@@ -299,9 +312,10 @@ class BookKeeper:
             custom_metadata=dict(custom_metadata or {}),
         )
         token = secrets.randbelow(_CREATOR_TOKENS) + 1
-        created, stored = await self.metadata.ledgers.create(
-            metadata, wanted_id, creator_token=token, timeout_ms=self.settings.store_patience_ms
-        )
+        with versioning:
+            created, stored = await self.metadata.ledgers.create(
+                metadata, wanted_id, creator_token=token, timeout_ms=self.settings.store_patience_ms
+            )
         if stored.value.state is not MetadataState.OPEN:  # a retry found the ledger after a recovery
             raise LedgerFencedError(f"ledger {created} was fenced while it was being created")
         writer = kind(
@@ -318,15 +332,20 @@ class BookKeeper:
         return writer
 
     async def _choose_ensemble(
-        self, quorums: RoundRobinSchedule, custom_metadata: Mapping[str, bytes]
+        self,
+        quorums: RoundRobinSchedule,
+        custom_metadata: Mapping[str, bytes],
+        excluded: Collection[BookieId] = (),
     ) -> tuple[BookieId, ...]:
         """Choose an ensemble, waiting for bookies that re-register after a metadata store outage."""
         may_register_soon = partial(
-            self.chooser.may_register_soon, quorums.ensemble_size, (), self.settings.store_patience_ms
+            self.chooser.may_register_soon, quorums.ensemble_size, excluded, self.settings.store_patience_ms
         )
         while True:
             try:
-                return await self._retry_store(partial(self.chooser.ensemble, quorums, custom_metadata))
+                return await self._retry_store(
+                    partial(self.chooser.ensemble, quorums, custom_metadata, excluded)
+                )
             except NotEnoughBookiesError:
                 if not await self._retry_store(may_register_soon):
                     raise

@@ -83,6 +83,15 @@ def is_from_metadata(recorded: bytes | None) -> bool:
     return recorded is not None and (len(recorded) != _IDENTITY.size or _IDENTITY.unpack(recorded)[1] >= 0)
 
 
+def is_well_formed(identity: bytes) -> bool:
+    return len(identity) == _IDENTITY.size
+
+
+def node_time_ms(identity: bytes) -> int:
+    """Return when the store created the ledger's node, or 0 if the identity does not show that."""
+    return max(0, int(_IDENTITY.unpack(identity)[1])) if is_well_formed(identity) else 0
+
+
 def _checksum_of_constants(metadata: LedgerMetadata) -> int:
     sizes = f"{metadata.ensemble_size} {metadata.write_quorum_size} {metadata.ack_quorum_size}"
     parts = [f"{sizes} {int(metadata.digest_type or 0)}".encode(), metadata.password or b""]

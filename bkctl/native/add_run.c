@@ -330,6 +330,7 @@ static Py_ssize_t process_frames(const Run *run, const unsigned char *in, Py_ssi
             ledger->state->highest_entry_id = entry_id;
         else if (!is_recovery)
             break; /* it may replace an entry */
+        ledger->state->added_ns = run->first_ledger->added_ns;
         copy_entry(&deferred, (unsigned char *)arena->buf + *used, &add);
         if ((is_new ? index_new_record : index_record)(index, add.entry, *used) < 0)
             break;

@@ -61,6 +61,7 @@ static PyMemberDef members[] = {
     MEMBER(writer_checked, T_BOOL),  MEMBER(key_journaled, T_BOOL),   MEMBER(fenced, T_BOOL),
     MEMBER(limbo, T_OBJECT_EX),      MEMBER(master_key, T_OBJECT_EX), MEMBER(max_lac, T_OBJECT_EX),
     MEMBER(watched, T_BOOL),         MEMBER(highest_entry_id, T_LONGLONG), MEMBER(flushed_entry_id, T_LONGLONG),
+    MEMBER(added_ns, T_LONGLONG),
     {NULL, 0, 0, 0, NULL},
 };
 

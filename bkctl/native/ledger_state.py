@@ -17,6 +17,7 @@ class LedgerState:
     """
 
     __slots__ = (
+        "added_ns",
         "fenced",
         "flushed_entry_id",
         "highest_entry_id",
@@ -28,6 +29,7 @@ class LedgerState:
         "writer_checked",
     )
 
+    added_ns: int
     fenced: bool
     flushed_entry_id: int
     highest_entry_id: int

@@ -81,7 +81,7 @@ typedef struct {
 typedef struct {
     PyObject ob_base;
     PyObject *limbo, *master_key, *max_lac;
-    long long flushed_entry_id, highest_entry_id;
+    long long added_ns, flushed_entry_id, highest_entry_id;
     char fenced, key_journaled, watched, writer_checked;
 } LedgerState;
 

@@ -26,6 +26,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry_set import EntrySet
+from bkctl.formats.ledger_identity import identity_of
 from bkctl.formats.loss_record import LossRecord
 from bkctl.quorum.gaps import Gap, GapFinder, Stripe, entries_beyond, gaps_of
 from bkctl.quorum.lac import NEGATIVE
@@ -180,7 +181,7 @@ class ReplicaLister:
         bookie_id: BookieId,
     ) -> Availability | None:
         try:
-            listed = await self._list(ledger_id, confirmed, bookie_id)
+            listed = await self._list(ledger_id, metadata, confirmed, bookie_id)
         except NEGATIVE:
             return Availability()
         read = await self._reads.stored(
@@ -188,7 +189,9 @@ class ReplicaLister:
         )
         return listed if read is None and not isinstance(listed, _NoList) else read
 
-    async def _list(self, ledger_id: LedgerId, confirmed: int, bookie_id: BookieId) -> Availability | _NoList:
+    async def _list(
+        self, ledger_id: LedgerId, metadata: LedgerMetadata, confirmed: int, bookie_id: BookieId
+    ) -> Availability | _NoList:
         """Request a bookie's list of entries. Raises BookKeeperError."""
         now_s, deadline_s = asyncio.get_running_loop().time(), None
         if (known := self._no_lists.get(bookie_id)) is not None and now_s < known[0]:
@@ -197,7 +200,7 @@ class ReplicaLister:
             deadline_s = list_timeout_ms(self._read_timeout_ms, confirmed + 1) / 1000
         try:
             async with running_time.timeout(deadline_s):
-                listed = await self._lists.channel(bookie_id).list_entries(ledger_id)
+                listed = await self._lists.channel(bookie_id).list_entries(ledger_id, identity_of(metadata))
         except (*NEGATIVE, DataUnknownError, WriteOnReadOnlyBookieError):  # it lists other ledgers, or will
             raise
         except (TimeoutError, BookKeeperError) as error:
@@ -305,7 +308,7 @@ class LedgerChecker(ReplicaLister):
             return ()
         async with self._turns[bookie_id]:
             try:
-                stored = await self._list(ledger_id, EntryId(stripe.last), bookie_id)
+                stored = await self._list(ledger_id, metadata, EntryId(stripe.last), bookie_id)
             except (*NEGATIVE, WriteOnReadOnlyBookieError):
                 stored = Availability()
             except DataUnknownError as error:  # in limbo it lists nothing, but serves what it has
@@ -325,7 +328,7 @@ class LedgerChecker(ReplicaLister):
     ) -> list[StripeReport]:
         """Report what one bookie has of each stripe. A failure of the bookie is part of the report."""
         try:
-            listed = await self._list(ledger_id, last_entry_id, bookie_id)
+            listed = await self._list(ledger_id, metadata, last_entry_id, bookie_id)
             if not isinstance(listed, _NoList):
                 return _compare(listed, stripes, last_entry_id)
             reason = listed.reason

@@ -23,6 +23,8 @@ from bkctl.server.gc.ledgers import GarbageLedgerFinder, GcRateLimits
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.ledger_identifier import LedgerIdentifier
+from bkctl.server.life_cycle.recovery_check import RecoveryCheck
+from bkctl.server.life_cycle.succession import Successions
 from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.server.phases import BookieContext, OpenDisks
 from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
@@ -101,7 +103,7 @@ def new_bookie(
         journals,
         queued_bytes_max=settings.queued_add_bytes_max,
         request_checkpoint=checkpoint_wanted.set,
-        was_handed_off=guard.history.was_handed_off,
+        history=guard.history,
         on_new_ledger=note_new_ledger,
         on_offline_ledger=markers.watch,
         journal_version=settings.journal_format,
@@ -110,22 +112,24 @@ def new_bookie(
     )
 
 
-def new_read_processor(context: BookieContext, bookie: Bookie) -> ReadProcessor:
-    settings, denials = context.settings, None
+def new_read_processor(context: BookieContext, bookie: Bookie, successions: Successions) -> ReadProcessor:
+    settings, denials, recoveries = context.settings, None, None
     if settings.check_first_adds:
         denials = DenialCheck(context.store, context.bookie_id, context.tasks.spawn)
-    return ReadProcessor(bookie, settings.read_share_min, denials, settings.directory_timeout_s)
+        recoveries = RecoveryCheck(context.store, successions, context.tasks.spawn)
+    return ReadProcessor(bookie, settings.read_share_min, denials, settings.directory_timeout_s, recoveries)
 
 
 def new_listener(
-    view: BookieView, bookie: Bookie, reads: ReadProcessor, credentials: Credentials
+    view: BookieView, bookie: Bookie, reads: ReadProcessor, successions: Successions, credentials: Credentials
 ) -> Listener:
     def disk_space() -> tuple[int, int]:
         space = view.disk_space()
         return space.total_bytes, space.free_bytes
 
     settings = view.settings
-    v3 = RequestProcessorV3(bookie, reads, disk_space, BookieIdentity(view.bookie_id, view.instance_id or ""))
+    identity = BookieIdentity(view.bookie_id, view.instance_id or "")
+    v3 = RequestProcessorV3(bookie, reads, disk_space, identity, successions)
     requests = RequestProcessor(bookie, reads, v3, batch_read_bytes_max=settings.batch_read_bytes_max)
     interval_s = coalescing_interval_s(settings)
     coalescer = AddCoalescer(bookie, interval_s) if interval_s else None

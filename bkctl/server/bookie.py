@@ -13,6 +13,7 @@ Invariants:
   because a client uses one connection for the ledgers of all directories.
 - A ledger's first normal add after startup waits for the metadata store (see `fence_check`). So does every
   add to a fenced ledger, because some of its entries must still be stored.
+- `life_cycle` decides what a request may do with an id that is retained, deleted or reused.
 - A normal add never replaces an entry of its ledger with another payload (see `overwrite_check`).
 - Without space, a recovery add still succeeds if its entry is already stored (see `redundant_adds`).
 """
@@ -22,10 +23,10 @@ from copy import copy
 from functools import partial
 from hmac import compare_digest
 from typing import Protocol
+from weakref import ref
 
 from bkctl.errors import (
     BookKeeperError,
-    DataUnknownError,
     IncorrectParameterError,
     LedgerFencedError,
     NoSuchLedgerError,
@@ -43,8 +44,9 @@ from bkctl.server.backpressure import Backpressure, Pausable
 from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
 from bkctl.server.gc.departures import Departures
 from bkctl.server.lac_waiters import LacWaiters
+from bkctl.server.life_cycle.table import Request
+from bkctl.server.life_cycle.tracker import LifeCycles, RemovalHistory
 from bkctl.server.overwrite_check import HeldAdd, Lookup, OverwriteCheck
-from bkctl.server.recent_deletions import RecentDeletions
 from bkctl.server.redundant_adds import RedundantAdds
 from bkctl.server.statistics import BookieStatistics
 from bkctl.server.unknown_ledgers import UnknownLedgerLimiter
@@ -56,9 +58,9 @@ from bkctl.wire.add_run import end_of_same, first_add, rejected_responses, split
 
 _DIRECT_PEERS_MAX = 4  # sending to this many directly is cheaper than waking the event loop
 _READ_ONLY = "this bookie is read-only"
-_RETAINED = "this bookie retains entries of a ledger {} that the metadata store does not know"
 _OFFLINE = "the directory of ledger {} is offline on this bookie"
 _UNRESPONSIVE = "the directory of ledger {} does not respond on this bookie"
+_FIRST_ENTRY_IDS = 32  # a writer's first add to a bookie has a lower id, unless the ensemble is larger
 _SIZE_BYTES = 4  # the size field that precedes an entry in the write cache
 
 
@@ -95,7 +97,7 @@ class Bookie:
 
     Args:
         request_checkpoint: Is called when a write cache should be flushed.
-        was_handed_off: Returns whether a ledger's replica was deleted here because other bookies hold it.
+        history: The record of the ledgers that this bookie has removed.
         on_new_ledger: Is called before a request creates a ledger, and returns its provisional identity.
         on_offline_ledger: Is called when an add or a fence is rejected because its directory is offline.
         overwrite_lookup: Reads the disks and the store for the adds that may replace an entry.
@@ -111,7 +113,7 @@ class Bookie:
         *,
         queued_bytes_max: int,
         request_checkpoint: Callable[[], None],
-        was_handed_off: Callable[[int], bool],
+        history: RemovalHistory,
         on_new_ledger: Callable[[int], bytes | None],
         on_offline_ledger: Callable[[int], None],
         overwrite_lookup: Lookup,
@@ -139,16 +141,15 @@ class Bookie:
             on_released=self.backpressure.resume_if_drained,
         )
         self.departures = Departures()
-        self._redundant_adds = RedundantAdds(overwrite_lookup, self.departures.is_pending)
+        self.life_cycles = LifeCycles(storage, history, self.departures, self._now_ns)
+        self._redundant_adds = RedundantAdds(overwrite_lookup, self.life_cycles)
         self.lac_waiters = LacWaiters()
-        self.recent_deletions = RecentDeletions(self._now_ns)
         self.received_adds = 0  # by `process_adds`
         self._single_adds = 0  # by `add_entry`
         self._stalled_adds = 0  # of both, by `reject_stalled`
         self.holds_appends = False
         self.read_only = False
         self.high_priority_writes = True  # accept recovery adds while read-only
-        self._was_handed_off = was_handed_off
         self._on_new_ledger = on_new_ledger
         self._on_offline_ledger = on_offline_ledger
         self._journals = journals
@@ -163,17 +164,9 @@ class Bookie:
         """Return a ledger's state. Raises NoSuchLedgerError, or DataUnknownError if it is inaccessible."""
         descriptor = self.storage.ledger(ledger_id)
         if descriptor is None:
-            if reason := self._why_unknown(ledger_id):
-                raise DataUnknownError(reason)
-            raise NoSuchLedgerError(f"no ledger {ledger_id} here")
+            self.life_cycles.require(Request.READ, ledger_id)
+        assert descriptor is not None, "only a stored ledger may be read"
         return descriptor
-
-    def _why_unknown(self, ledger_id: int) -> str | None:
-        """Return why the ledger can be neither served nor denied, or None."""
-        directory = self.storage.directory_for(ledger_id)
-        if directory.offline:
-            return _OFFLINE.format(ledger_id)
-        return _RETAINED.format(ledger_id) if ledger_id in directory.retained else None
 
     def require_online(self, ledger_id: int) -> None:
         """Raise WriteOnReadOnlyBookieError if the ledger's directory is offline.
@@ -192,8 +185,7 @@ class Bookie:
         _check_ledger_id(ledger_id)
         descriptor = self.storage.ledger(ledger_id)
         if descriptor is None:
-            if reason := self._why_unknown(ledger_id):
-                raise WriteError(reason)
+            self.life_cycles.require(Request.REPAIR, ledger_id)
             identity = self._on_new_ledger(ledger_id)
             descriptor = self.storage.directory_for(ledger_id).create_ledger(ledger_id, master_key, identity)
             descriptor.directory.set_initial_entry_id(descriptor, -1)
@@ -206,7 +198,14 @@ class Bookie:
         return descriptor
 
     def _ledger_for_add(
-        self, ledger_id: int, master_key: bytes, entry_id: int, *, recovery: bool, high_priority: bool
+        self,
+        peer: Peer | None,
+        ledger_id: int,
+        master_key: bytes,
+        entry_id: int,
+        *,
+        recovery: bool,
+        high_priority: bool,
     ) -> LedgerDescriptor:
         """Return the ledger if it accepts this entry.
 
@@ -217,6 +216,9 @@ class Bookie:
             FenceCheckPendingError: The ledger's metadata must be read first.
         """
         descriptor = self.storage.ledger(ledger_id)
+        if entry_id < _FIRST_ENTRY_IDS and descriptor is not None and not recovery:
+            # If the entry ids begin again, this may be the writer of a new ledger with the same id.
+            descriptor.writer_checked &= entry_id > descriptor.highest_entry_id
         if (
             descriptor is not None
             and descriptor.ready_for(master_key)
@@ -232,8 +234,7 @@ class Bookie:
             raise WriteOnReadOnlyBookieError(_READ_ONLY)
         if recovery or (descriptor is not None and descriptor.writer_checked):
             return self._open_or_create(ledger_id, master_key)
-        if descriptor is None and self.storage.fenced_and_deleted(ledger_id):
-            raise LedgerFencedError(f"ledger {ledger_id} was fenced, and is deleted")
+        self.life_cycles.require(Request.ADD, ledger_id)
         if descriptor is not None and any(descriptor.master_key):
             self._open_or_create(ledger_id, master_key)  # rejects a wrong key without a metadata read
         verdict = ACCEPT_ALL if self.fence_check is None else self.fence_check.check(LedgerId(ledger_id))
@@ -248,14 +249,27 @@ class Bookie:
             raise copy(rejection)  # a copy avoids a reference cycle through this frame
         descriptor = self._open_or_create(ledger_id, master_key)
         descriptor.writer_checked = rejection is None
-        if verdict.identity is not None:
-            identity = updated_identity(descriptor.identity, verdict.identity)
-            if descriptor.highest_entry_id >= 0 and not is_same(descriptor.identity, identity):
-                directory.in_question.add(ledger_id)  # the verdict may come from a store that has gone back
-            elif identity != descriptor.identity:
-                directory.set_identity(descriptor, identity)
-                descriptor.key_journaled = False  # so that the identity is durable with this entry
+        if verdict.identity is not None and peer is not None:
+            self._note_writer(peer, descriptor, verdict.identity, verdict.first_entry_id)
         return descriptor
+
+    def _note_writer(
+        self, peer: Peer, descriptor: LedgerDescriptor, identity: bytes, first_entry_id: int | None
+    ) -> None:
+        """Record that the store has a ledger with this identity, and that `peer` writes it."""
+        ledger_id, directory = descriptor.ledger_id, descriptor.directory
+        self.departures.cancel(ledger_id)
+        if descriptor.writer is None and first_entry_id is not None:
+            former = self.life_cycles.former_writer(ledger_id, identity)
+            if former is not None and not former.closed:
+                self.overwrites.suspect(former, descriptor, first_entry_id)
+        descriptor.writer = ref(peer)
+        identity = updated_identity(descriptor.identity, identity)
+        if descriptor.highest_entry_id >= 0 and not is_same(descriptor.identity, identity):
+            directory.in_question.add(ledger_id)  # the verdict may come from a store that has gone back
+        elif identity != descriptor.identity:
+            directory.set_identity(descriptor, identity)
+            descriptor.key_journaled = False  # so that the identity is durable with this entry
 
     def recovery_adds(self, directory: DirectoryStorage) -> RecoveryAdds:
         """Return which high-priority recovery adds succeed for the ledgers of a directory."""
@@ -276,8 +290,8 @@ class Bookie:
 
     def delete_ledger(self, ledger_id: int) -> None:
         """Delete a ledger that is no longer placed on this bookie, and wake its long polls."""
-        if (descriptor := self.storage.ledger(ledger_id)) is not None and descriptor.fenced:
-            self.recent_deletions.add(ledger_id, descriptor.master_key)
+        if (descriptor := self.storage.ledger(ledger_id)) is not None:
+            self.life_cycles.note_removal(descriptor)
         self.storage.directory_for(ledger_id).delete_ledger(ledger_id)
         if descriptor is not None:
             self.overwrites.forget_ledger(descriptor)
@@ -297,7 +311,8 @@ class Bookie:
         """
         # Every call counts here: at low add rates, its code has left the CPU cache since the last run.
         statistics = self.statistics
-        received_ns = self._now_ns() - statistics.coalescing_wait_ns
+        now_ns = self._now_ns()
+        received_ns = now_ns - statistics.coalescing_wait_ns
         first = first_add(buffer, position)
         if first is None:
             raise IncorrectParameterError("negative entry id")
@@ -306,7 +321,7 @@ class Bookie:
         if recovery and self._ledger_without_space(ledger_id) is not None:
             return self._add_first(peer, buffer, position, end, flags, master_key)
         descriptor = self._ledger_for_add(
-            ledger_id, master_key, entry_id, recovery=recovery, high_priority=flags & HIGH_PRIORITY != 0
+            peer, ledger_id, master_key, entry_id, recovery=recovery, high_priority=flags & HIGH_PRIORITY != 0
         )
         may_replace = entry_id <= descriptor.highest_entry_id and not recovery
         if may_replace or (
@@ -325,6 +340,7 @@ class Bookie:
         if record_bytes > cache.capacity:
             cache.enlarge_for(record_bytes)
         start = cache.used
+        descriptor.added_ns = now_ns
         try:
             stop, cache.used, count, responses, raised = take_add_run(
                 buffer,
@@ -398,7 +414,7 @@ class Bookie:
             )
             return True
         descriptor = self._ledger_for_add(
-            ledger_id, master_key, entry_id, recovery=recovery, high_priority=high_priority
+            peer, ledger_id, master_key, entry_id, recovery=recovery, high_priority=high_priority
         )
         # No force request follows a recovery add, or an entry that arrives after its writer has finished.
         deferred = deferred_sync and not recovery and descriptor.writer_checked
@@ -505,6 +521,7 @@ class Bookie:
         start = cache.used
         stored = cache.put(descriptor.ledger_id, entry_id, entry)
         assert stored, "the capacity was checked"
+        descriptor.added_ns = self._now_ns()
         if entry_id > descriptor.highest_entry_id:
             descriptor.highest_entry_id = entry_id
         if descriptor.watched:
@@ -521,7 +538,9 @@ class Bookie:
         entry is rejected.
         """
         _ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
-        descriptor = self._ledger_for_add(ledger_id, master_key, entry_id, recovery=True, high_priority=True)
+        descriptor = self._ledger_for_add(
+            None, ledger_id, master_key, entry_id, recovery=True, high_priority=True
+        )
         queued_bytes = self._journal_of(ledger_id).queued_bytes
         record_bytes = _SIZE_BYTES + len(entry)
         if queued_bytes > self.backpressure.queued_bytes_max or not descriptor.directory.has_capacity(
@@ -687,16 +706,13 @@ class Bookie:
                 count on this bookie.
             NoSuchLedgerError: The ledger was fenced and deleted, so its tombstone serves as the fence.
         """
-        if reason := self._why_unknown(ledger_id):
-            if self.storage.directory_for(ledger_id).offline:
-                self._on_offline_ledger(ledger_id)
-            raise DataUnknownError(reason)
-        if self._was_handed_off(ledger_id):
-            raise DataUnknownError(
-                f"this bookie has handed its replica of ledger {ledger_id} off to other bookies"
-            )
-        if self.storage.fenced_and_deleted(ledger_id) and ledger_id not in self._fencing:
-            raise NoSuchLedgerError(f"ledger {ledger_id} was fenced, and is deleted")
+        if self.storage.directory_for(ledger_id).offline:
+            self._on_offline_ledger(ledger_id)
+        try:
+            self.life_cycles.require(Request.FENCE, ledger_id)
+        except NoSuchLedgerError:
+            if ledger_id not in self._fencing:  # otherwise, the tombstone's fence is not durable yet
+                raise
         self._unknown_ledgers.admit(ledger_id)
         descriptor = self._open_or_create(ledger_id, master_key)
         waiting = self._fencing.get(ledger_id)
@@ -751,6 +767,10 @@ class Bookie:
             raise WriteError(_UNRESPONSIVE.format(ledger_id))
         if descriptor is not None and descriptor.limbo:
             raise LedgerFencedError(f"entries of ledger {ledger_id} may have been lost here")
+        self.sync_journal(ledger_id, then)
+
+    def sync_journal(self, ledger_id: int, then: Callable[[], None]) -> None:
+        """Call `then` once the ledger's journal has synced all queued records."""
         self._journal_of(ledger_id).append((), then)
         self.release_appends()
 

@@ -4,7 +4,7 @@ A recovery closes a ledger at the first entry that enough bookies deny. The Java
 bookie it has reached, so after an address has been reused, it would take this bookie's denial for that of
 another one. The bookie therefore denies an entry only if the ledger's metadata names it for that entry, and
 otherwise responds "unknown". Without metadata, it denies only a ledger that it has just deleted; see
-`recent_deletions`.
+`life_cycle.tracker`.
 
 If the store does not respond, the read waits and gets no error, because Pulsar rewinds a subscription after
 any failed recovery that has not timed out.

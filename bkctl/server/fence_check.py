@@ -3,7 +3,7 @@
 A bookie can miss a fence if it was formatted and kept its address, or was unavailable during a ledger
 recovery. It would then acknowledge adds from the old writer that no reader will ever see (upstream issue
 4812). After each startup, a ledger's first normal add therefore waits while the bookie reads the ledger's
-metadata.
+metadata. So does an add with which the entry ids begin again, because a new ledger may have the same id.
 
 An entry *belongs here* if its write set includes this bookie and its segment is closed, so that the write set
 can no longer change. The bookie always stores such an entry. This case is common: a writer closes its ledger
@@ -53,6 +53,7 @@ class AddVerdict:
         finished: The closed segments that include this bookie, as (first entry, end, ensemble position).
         master_key: The ledger's master key, or None if its metadata has no password.
         identity: The ledger's identity, or None if its metadata was not read.
+        first_entry_id: This bookie's first entry of the last segment that includes it, or None.
     """
 
     rejection: BookKeeperError | None = None
@@ -60,6 +61,7 @@ class AddVerdict:
     schedule: RoundRobinSchedule | None = None  # set if there are closed segments
     master_key: bytes | None = None
     identity: bytes | None = None
+    first_entry_id: int | None = None
 
     def belongs_here(self, entry_id: int) -> bool:
         """Return whether this bookie must store the entry, regardless of its sender."""
@@ -120,7 +122,17 @@ def decide_verdict(ledger_id: LedgerId, metadata: LedgerMetadata | None, bookie_
     )
     schedule = RoundRobinSchedule.of(metadata) if finished else None
     key = None if metadata.password is None else master_key(metadata.password)
-    return AddVerdict(rejection, finished, schedule, key, identity_of(metadata))
+    return AddVerdict(
+        rejection, finished, schedule, key, identity_of(metadata), _first_entry_id(metadata, bookie_id)
+    )
+
+
+def _first_entry_id(metadata: LedgerMetadata, bookie_id: BookieId) -> int | None:
+    for segment in reversed(metadata.segments):
+        if bookie_id in segment.ensemble:
+            distance = (segment.ensemble.index(bookie_id) - segment.first_entry_id) % metadata.ensemble_size
+            return segment.first_entry_id + max(0, distance - metadata.write_quorum_size + 1)
+    return None
 
 
 class FenceCheck:

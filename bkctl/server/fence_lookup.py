@@ -5,12 +5,15 @@ and gives the ledger's identity. If the store does not respond by then, the book
 as Apache BookKeeper does, provided that it knows them all (`known_fences`). Otherwise the add keeps waiting.
 """
 
+from collections.abc import Callable
 from functools import partial
 
 from bkctl.errors import IncorrectParameterError, NoSuchLedgerOnMetadataServerError, WriteError
 from bkctl.metadata.store import MetadataStore
 from bkctl.server.fence_check import ACCEPT_ALL, AddVerdict, VerdictCallback, decide_verdict
 from bkctl.server.known_fences import KnownFences
+from bkctl.server.life_cycle.succession import Successions
+from bkctl.server.life_cycle.table import Request
 from bkctl.server.metadata_lookup import Found, MetadataLookup
 from bkctl.server.tasks import Spawn
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
@@ -19,7 +22,15 @@ from bkctl.types import BookieId, LedgerId, LedgerMetadata
 class FenceLookup:
     """The `ask` callback of `FenceCheck`."""
 
-    def __init__(self, store: MetadataStore, bookie_id: BookieId, fences: KnownFences, spawn: Spawn) -> None:
+    def __init__(
+        self,
+        store: MetadataStore,
+        bookie_id: BookieId,
+        fences: KnownFences,
+        successions: Callable[[], Successions],
+        spawn: Spawn,
+    ) -> None:
+        self._successions = successions
         self._lookup = MetadataLookup(store, spawn)
         self._bookie_id = bookie_id
         self._fences = fences
@@ -27,13 +38,22 @@ class FenceLookup:
     def __call__(self, ledger_id: LedgerId, then: VerdictCallback) -> None:
         self._lookup.request(
             ledger_id,
-            lambda found: then(self._verdict(ledger_id, found)),
+            partial(self._on_found, ledger_id, then),
             partial(self._decide_without_store, ledger_id, then),
         )
 
     def waits_briefly(self, ledger_id: LedgerId) -> bool:
         """Return whether the ledger gets its verdict even if the store does not respond."""
         return self._fences.suffice_for(ledger_id)
+
+    def _on_found(self, ledger_id: LedgerId, then: VerdictCallback, found: Found) -> None:
+        verdict = self._verdict(ledger_id, found)
+        if verdict.rejection is not None and not verdict.finished:
+            then(verdict)
+            return
+        self._successions().admit(
+            Request.ADD, ledger_id, found, lambda error: then(AddVerdict(error) if error else verdict)
+        )
 
     def _decide_without_store(self, ledger_id: LedgerId, then: VerdictCallback, _waited_s: float) -> bool:
         if not self.waits_briefly(ledger_id):

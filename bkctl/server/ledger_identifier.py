@@ -16,9 +16,10 @@ import logging
 from collections.abc import Sequence
 
 from bkctl.errors import BkctlError
-from bkctl.formats.ledger_identity import identity_of, is_from_metadata, updated_identity
+from bkctl.formats.ledger_identity import identity_of, is_from_metadata, is_same, updated_identity
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.store_guard import StoreGuard
+from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import LedgerId, LedgerMetadata
@@ -83,6 +84,18 @@ class LedgerIdentifier:
         descriptor = self._storage.ledger(ledger_id)
         return descriptor is not None and not is_from_metadata(descriptor.identity)
 
+    def _may_adopt(self, ledger: LedgerDescriptor, metadata: LedgerMetadata) -> bool:
+        """Return whether the stored entries may get the identity of this metadata."""
+        if not is_from_metadata(ledger.identity):
+            return True
+        same = is_same(ledger.identity, identity_of(metadata))
+        if same is not False:
+            return bool(same)  # if it is undecided, a conflicting add needs the earlier identity
+        # Unless the new ledger has entries here, its first add or fence deletes the earlier one.
+        return not ledger.added_ns or self._guard.store_time_max_ms(ledger.added_ns) >= (
+            metadata.created_ms or 0
+        )
+
     async def _identify(self, ledger_ids: Sequence[int]) -> bool:
         """Record the identities of those ledgers that have metadata. Return False if the store has failed."""
         storage, store = self._storage, self._guard.store
@@ -94,7 +107,7 @@ class LedgerIdentifier:
                 [*map(LedgerId, filter(store.ledgers.can_exist, before))]
             ):
                 for ledger_id, found in group:
-                    if isinstance(found, LedgerMetadata):
+                    if isinstance(found, LedgerMetadata) and self._may_adopt(before[ledger_id][0], found):
                         recorded = before[ledger_id][1]
                         if (identity := updated_identity(recorded, identity_of(found))) != recorded:
                             changed[ledger_id] = identity

@@ -55,6 +55,7 @@ from bkctl.server.integrity.unclean_shutdown import clear_dirty
 from bkctl.server.journal_callbacks import JournalCallbacks
 from bkctl.server.known_fences import KnownFences
 from bkctl.server.ledger_identifier import LedgerIdentifier
+from bkctl.server.life_cycle.succession import Successions
 from bkctl.server.mode import BookieMode
 from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.server.phases import (
@@ -207,14 +208,15 @@ class BookieServer:
             self.journals,
             self.guard,
             self.identifier,
-            FenceLookup(store, context.bookie_id, self.known_fences, tasks.spawn),
+            FenceLookup(store, context.bookie_id, self.known_fences, lambda: self.successions, tasks.spawn),
             markers,
             checkpoint_wanted,
             OverwriteLookup(self.guard, peers, tasks.spawn),
         )
         self.statistics = self.bookie.statistics
-        self.reads = assembly.new_read_processor(context, self.bookie)
-        self.listener = assembly.new_listener(view, self.bookie, self.reads, credentials)
+        self.successions: Successions = Successions(self.bookie, self.deletions, self.flush, tasks.spawn)
+        self.reads = assembly.new_read_processor(context, self.bookie, self.successions)
+        self.listener = assembly.new_listener(view, self.bookie, self.reads, self.successions, credentials)
 
         registration = RegistrationManager(store.tree, store.root, on_failure=tasks.fail)
         self.mode = BookieMode(settings, policy, self.bookie, StatePublisher(registration))
@@ -316,6 +318,7 @@ class BookieServer:
     def _follow_directories(self) -> None:
         """Adapt the components whenever a ledger directory goes offline or comes online."""
         hooks = self.directories.hooks
+        hooks.changed.append(self.successions.note_directories_changed)
         hooks.changed.append(self.labels.request_update)
         hooks.changed.append(self.collector.directories_changed)
         hooks.changed.append(self.index_compaction.directories_changed)

@@ -123,6 +123,7 @@ class _Writer(Generic[_P]):
     has_conflicted: bool = False
     is_rejected: bool = False
     reuses_id: bool = False
+    expected_entry_id: int | None = None  # see `OverwriteCheck.suspect`
 
 
 class OverwriteCheck(Generic[_P]):
@@ -162,6 +163,8 @@ class OverwriteCheck(Generic[_P]):
             return True
         if entry_id > ledger.highest_entry_id:
             return False
+        if entry_id in ledger.leftovers:
+            return True
         stored = ledger.directory.cached_entry(ledger.ledger_id, entry_id)
         return ledger.may_be_indexed(entry_id) if stored is None else not is_version_of(stored, entry)
 
@@ -175,15 +178,26 @@ class OverwriteCheck(Generic[_P]):
 
     def hold(self, peer: _P, ledger: LedgerDescriptor, add: HeldAdd) -> None:
         """Complete the add after the peer's earlier ones, even if the peer disconnects."""
-        writers = self._writers.setdefault(ledger, {})
-        if peer not in writers:
-            writers[peer] = _Writer(peer, ledger)
-            ledger.watched = True
-        writer = writers[peer]
+        writer = self._watch(peer, ledger)
         writer.adds.append(add)
         self._charge(writer, len(add.entry) + ADD_OVERHEAD_BYTES)
         if len(writer.adds) == 1:
             self._process(writer, {})
+
+    def suspect(self, peer: _P, ledger: LedgerDescriptor, first_entry_id: int) -> None:
+        """Reject the adds with which the peer continues an earlier ledger that had this id.
+
+        The connection may carry the new writer instead. That one begins with a LAC below `first_entry_id`,
+        because it cannot have confirmed an entry before it has sent it here.
+        """
+        self._watch(peer, ledger).expected_entry_id = first_entry_id
+
+    def _watch(self, peer: _P, ledger: LedgerDescriptor) -> _Writer[_P]:
+        writers = self._writers.setdefault(ledger, {})
+        if peer not in writers:
+            writers[peer] = _Writer(peer, ledger)
+            ledger.watched = True
+        return writers[peer]
 
     def note_stored(self, ledger: LedgerDescriptor, entry_id: int) -> None:
         """Invalidate the disk reads of an entry that has just been stored in a watched ledger."""
@@ -211,6 +225,7 @@ class OverwriteCheck(Generic[_P]):
     def _remove_if_finished(self, writer: _Writer[_P]) -> None:
         ledger = writer.ledger
         has_verdict = writer.is_rejected or (writer.reuses_id and bool(ledger.leftovers))
+        has_verdict |= writer.expected_entry_id is not None
         if writer.adds or (has_verdict and not writer.peer.closed and is_in_service(ledger)):
             return
         writers = self._writers.get(ledger, {})
@@ -239,6 +254,11 @@ class OverwriteCheck(Generic[_P]):
     def _complete_first(self, writer: _Writer[_P], loaded: dict[int, bytes | None]) -> bool:
         """Store or reject the oldest add, or else start what it needs and return False."""
         ledger, add = writer.ledger, writer.adds[0]
+        if writer.expected_entry_id is not None and read_header(add.entry).lac >= writer.expected_entry_id:
+            add.reject(LedgerFencedError(f"ledger {ledger.ledger_id} was deleted, and its id was reused"))
+            self._remove_first(writer)
+            return True
+        writer.expected_entry_id = None
         replaces_leftover = writer.reuses_id and add.entry_id in ledger.leftovers
         conflicts = writer.is_rejected
         if not (conflicts or replaces_leftover) and add.entry_id <= ledger.highest_entry_id:
@@ -258,7 +278,7 @@ class OverwriteCheck(Generic[_P]):
             self._reject_conflict(writer)
         elif add.store():
             self._remove_first(writer)
-            if writer.reuses_id and ledger.leftovers:
+            if ledger.leftovers:
                 ledger.directory.shrink_leftovers(ledger, add.entry_id, read_header(add.entry).lac)
         else:
             self._when_capacity_available(partial(self._resume, writer, {}))
@@ -343,6 +363,8 @@ class OverwriteCheck(Generic[_P]):
         if current.metadata is not None and not current.restored and is_in_service(ledger):
             identity = updated_identity(ledger.identity, identity_of(current.metadata))
             if is_from_metadata(ledger.identity) and identity != ledger.identity:
+                if not is_same(ledger.identity, identity):  # if they cannot tell, the conflict proves it
+                    ledger.directory.declare_leftovers(ledger, 0)
                 ledger.directory.set_identity(ledger, identity)
                 ledger.key_journaled = False  # so that the identity is durable with the next entry
             if writer.adds[0].entry_id in ledger.leftovers:

@@ -15,6 +15,8 @@ from functools import partial
 from bkctl.errors import WriteError
 from bkctl.formats.entry import Digester
 from bkctl.formats.entry_versions import is_intact_version_of
+from bkctl.server.life_cycle.table import Outcome, Request
+from bkctl.server.life_cycle.tracker import LifeCycles
 from bkctl.server.overwrite_check import ADD_OVERHEAD_BYTES, CurrentLedger, Lookup, is_in_service
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.types import LedgerId
@@ -32,17 +34,14 @@ class _Add:
 class RedundantAdds:
     """Compares recovery adds with the stored entries, on the event loop.
 
-    Args:
-        is_leaving: Returns whether the garbage collector is about to delete a ledger.
-
     Attributes:
         held_bytes: The memory of the adds that wait for a disk or for the metadata store.
     """
 
-    def __init__(self, lookup: Lookup, is_leaving: Callable[[int], bool]) -> None:
+    def __init__(self, lookup: Lookup, life_cycles: LifeCycles) -> None:
         self.held_bytes = 0
         self._lookup = lookup
-        self._is_leaving = is_leaving
+        self._life_cycles = life_cycles
 
     def check(
         self, ledger: LedgerDescriptor, entry_id: int, entry: bytes, then: Callable[[bool], None]
@@ -65,8 +64,8 @@ class RedundantAdds:
 
     def _compare(self, add: _Add, stored: bytes | None) -> None:
         ledger = add.ledger
-        is_lasting = is_in_service(ledger) and not self._is_leaving(ledger.ledger_id)
-        if stored is None or not is_lasting or add.entry_id in ledger.leftovers:
+        outcome = self._life_cycles.outcome(Request.CONFIRM, ledger.ledger_id, add.entry_id)
+        if stored is None or not is_in_service(ledger) or outcome is not Outcome.ALLOW:
             self._finish(add, is_redundant=False)
         elif (is_same := is_intact_version_of(stored, add.entry, add.digester)) is None:
             self._lookup.read_store(LedgerId(ledger.ledger_id), partial(self._on_metadata, add))

@@ -42,7 +42,7 @@ class BookieStatistics:
     `now_ns` is the clock for latencies.
     """
 
-    now_ns: Callable[[], int] = time.monotonic_ns
+    now_ns: Callable[[], int] = field(default_factory=lambda: time.monotonic_ns)
     adds: OperationStatistics = field(default_factory=OperationStatistics)
     reads: OperationStatistics = field(default_factory=OperationStatistics)
     fences: OperationStatistics = field(default_factory=OperationStatistics)

@@ -17,6 +17,7 @@ Source: none. Upstream trusts any store that has its cookie and instance id.
 import asyncio
 import logging
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -81,6 +82,9 @@ class StoreGuard:
         self._sharding: Sharding | None = None  # at the last generation
         self._new_ledgers: set[int] = set()  # since then, in a sharded store
         self._raised_s: float | None = None  # the event loop's time after the last generation
+        # Upper bounds on the store's clock minus the monotonic one, at the last generations. The earlier one
+        # still holds for the past if the store's clock has just gone back.
+        self._offsets_ms: deque[int] = deque(maxlen=2)
         self._restore_id: int | None = None
         self._restored_ms = 0  # when that restore ended, on the store's clock
 
@@ -248,6 +252,7 @@ class StoreGuard:
                 began_ms = await self.generations.restored_ms()
                 self._restored_ms = max(began_ms, await self.generations.cookie_created_ms(self.bookie_id))
                 self._restore_id = restore_id
+            sent_ms = time.monotonic_ns() // 1_000_000
             raised_ms = await self.generations.replace(self.bookie_id, stored, generation, record.incarnation)
         except BaseException:
             self._raise_wanted = True
@@ -257,6 +262,7 @@ class StoreGuard:
             return False
         self._sharding = stored.sharding
         self._on_raised()
+        self._offsets_ms.append(raised_ms - sent_ms + 1)
         self._raised_s = asyncio.get_running_loop().time()
         self._record = replace(
             verdict.with_restore(record, restore_id),
@@ -307,6 +313,10 @@ class StoreGuard:
         """Return a lower bound on the time of the store's clock, without asking the store."""
         elapsed_s = 0 if self._raised_s is None else asyncio.get_running_loop().time() - self._raised_s
         return self._record.raised_ms + int(elapsed_s * 1000)
+
+    def store_time_max_ms(self, monotonic_ns: int) -> int:
+        """Return an upper bound on what the store's clock showed at this time of the monotonic clock."""
+        return monotonic_ns // 1_000_000 + max(self._offsets_ms) + 1
 
     def predates_a_restore(self, metadata: LedgerMetadata) -> bool:
         """Return whether the ledger may be older than a restore or an acceptance of the store."""

@@ -1,7 +1,8 @@
 """The in-memory state of one ledger on a bookie. `ledger_states` creates and owns these objects."""
 
 import gc
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from weakref import ref
 
 from bkctl.formats import index as fmt
 from bkctl.native.ledger_state import LedgerState
@@ -30,6 +31,8 @@ class Descriptor(LedgerState, Generic[Directory]):
         highest_entry_id: No entry above this is stored. Without `initial_entry_id`, it is the largest id.
         leftovers: The ids of the entries that may belong to an earlier ledger with this id.
         watched: Whether `server.overwrite_check` must see who adds to the ledger.
+        added_ns: The monotonic time of the last add, or 0 if there was none since the state was loaded.
+        writer: The connection whose add was last checked against the metadata, if any.
     """
 
     __slots__ = (
@@ -39,6 +42,7 @@ class Descriptor(LedgerState, Generic[Directory]):
         "initial_entry_id",
         "ledger_id",
         "leftovers",
+        "writer",
     )
 
     def __init__(self, directory: Directory, ledger_id: int, data: fmt.LedgerData) -> None:
@@ -57,6 +61,8 @@ class Descriptor(LedgerState, Generic[Directory]):
         self.highest_entry_id = _ENTRY_ID_MAX
         self.leftovers = data.leftovers
         self.watched = False
+        self.added_ns = 0
+        self.writer: ref[Any] | None = None
 
     def may_be_indexed(self, entry_id: int) -> bool:
         """Return whether the disk may have an entry that the write caches do not have."""

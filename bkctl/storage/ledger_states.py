@@ -89,18 +89,19 @@ class LedgerStates(Generic[Directory]):
     def set_identity(self, descriptor: Descriptor[Directory], identity: bytes) -> None:
         """Record which ledger the entries with this id belong to (event loop).
 
-        If that is another ledger than before, the stored entries become leftovers. The caller must therefore
+        If that is provably another ledger, the stored entries become leftovers. The caller must therefore
         have verified that the metadata store is current.
         """
         before = descriptor.identity
         if before != identity:
-            if is_from_metadata(before) and identity != MIXED and not is_same(before, identity):
-                descriptor.leftovers = range(descriptor.highest_entry_id + 1)
+            if identity != MIXED and is_same(before, identity) is False:
+                self.declare_leftovers(descriptor, 0)
             descriptor.identity = identity
             self._note_change(descriptor)
 
     def declare_leftovers(self, descriptor: Descriptor[Directory], first_entry_id: int) -> None:
         """Record that the entries from this id on may belong to an earlier ledger (event loop)."""
+        descriptor.max_lac, descriptor.explicit_lac = -1, None  # they may be the earlier ledger's too
         self._set_leftovers(descriptor, range(first_entry_id, descriptor.highest_entry_id + 1))
 
     def shrink_leftovers(self, descriptor: Descriptor[Directory], entry_id: int, lac: int) -> None:

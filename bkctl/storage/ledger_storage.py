@@ -228,11 +228,6 @@ class LedgerStorage:
         """Return the ids of the ledgers without an identity. Call it on another thread, as it is slow."""
         return ascending_ids(*(directory.unidentified_ledgers() for directory in self.directories))
 
-    def fenced_and_deleted(self, ledger_id: int) -> bool:
-        """Return whether the ledger was fenced when it was deleted, and has not been recreated."""
-        directory = self.directory_for(ledger_id)
-        return ledger_id in directory.tombstones and ledger_id not in directory.ledgers
-
     def needs_integrity_check(self) -> bool:
         """Return whether there may be ledgers in limbo. Blocks. Raises OSError, CorruptDataError."""
         flag = index_format.FLAG_NEEDS_INTEGRITY_CHECK

@@ -123,7 +123,7 @@ def take_add_run(
     - is a normal add, and may replace an entry because it does not raise the ledger's `highest_entry_id`.
 
     The caller handles that frame. If it is the first one, the run is empty. `last_entry` is updated with the
-    highest entry id of each ledger.
+    highest entry id of each ledger, and each ledger gets the `added_ns` of the first.
 
     Returns:
         The end of the run in `buffer` and in `arena`, the number of entries, their responses, and the ledgers
@@ -152,6 +152,7 @@ def take_add_run(
             ledger.highest_entry_id = entry_id
         elif not flags & RECOVERY_ADD:
             break
+        ledger.added_ns = first.added_ns
         _SIZE.pack_into(arena, used, entry_end - entry_start)
         arena[used + _SIZE.size : record_end] = view[entry_start:entry_end]
         index[entry_key(ledger_id, entry_id)] = used

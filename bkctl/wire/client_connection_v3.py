@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from bkctl.errors import BookKeeperError, CorruptDataError, ReadError, WriteError
 from bkctl.formats.availability import Availability
 from bkctl.formats.frame import FRAME_BYTES_MAX, FrameDecoder
+from bkctl.formats.id_state import IdState
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.request_v3 import (
     FREE_DISK_SPACE,
@@ -107,6 +108,14 @@ class ClientConnectionV3:
         request.readLacRequest.ledgerId = ledger_id
         return txn_id, encode(request)
 
+    def id_state(self, ledger_id: int, *, free: bool) -> tuple[int, bytes]:
+        """Report the IdState of a ledger id. With `free`, first delete what is left of a deleted ledger."""
+        txn_id = self._expect(pb.READ_LAC, ledger_id, -1, _read_id_state, "write")
+        request = new_request(pb.READ_LAC, txn_id)
+        request.readLacRequest.ledgerId = ledger_id
+        request.readLacRequest.reuse = pb.ReadLacRequest.FREE if free else pb.ReadLacRequest.CHECK
+        return txn_id, encode(request)
+
     def write_lac(self, ledger_id: int, lac: int, master_key: bytes, body: bytes) -> tuple[int, bytes]:
         """Write an explicit LAC, whose packet is `body`. The response is None."""
         txn_id = self._expect(pb.WRITE_LAC, ledger_id, -1, _nothing)
@@ -125,11 +134,13 @@ class ClientConnectionV3:
         request.forceLedgerRequest.ledgerId = ledger_id
         return txn_id, encode(request)
 
-    def list_entries(self, ledger_id: int) -> tuple[int, bytes]:
+    def list_entries(self, ledger_id: int, identity: bytes | None = None) -> tuple[int, bytes]:
         """List a ledger's entries as an Availability. Java bookies with DbLedgerStorage never respond."""
         txn_id = self._expect(pb.GET_LIST_OF_ENTRIES_OF_LEDGER, ledger_id, -1, _read_availability)
         request = new_request(pb.GET_LIST_OF_ENTRIES_OF_LEDGER, txn_id)
         request.getListOfEntriesOfLedgerRequest.ledgerId = ledger_id
+        if identity is not None:
+            request.getListOfEntriesOfLedgerRequest.ledgerIdentity = identity
         return txn_id, encode(request)
 
     def bookie_info(self) -> tuple[int, bytes]:
@@ -233,6 +244,13 @@ def _read_lac_bodies(response: pb.Response) -> tuple[bytes | None, bytes | None]
         message.lacBody if message.HasField("lacBody") else None,
         message.lastEntryBody if message.HasField("lastEntryBody") else None,
     )
+
+
+def _read_id_state(response: pb.Response) -> IdState:
+    message = response.readLacResponse
+    if not message.HasField("idState"):  # the bookie has returned its last entry or LAC instead
+        return IdState.STORED
+    return IdState(message.idState) if message.idState in list(IdState) else IdState.KEPT
 
 
 def _read_availability(response: pb.Response) -> Availability:

@@ -15,7 +15,7 @@ def test_a_new_ledger_does_not_inherit_the_entries_of_a_deleted_one_with_its_id(
             assert b"still has entries of a deleted ledger 7" in refused.stderr
 
         closed = bkctl.run("ledger", "write", "--id", "7", *on, stdin=b"new\n")
-        assert (closed.returncode, b"delete the new ledger" in closed.stderr) == (0, True)
+        assert (closed.returncode, b"cannot be undone" in closed.stderr) == (0, True)
         assert bkctl.run("ledger", "read", "7", "--raw", *on).stdout == b"new\n"
 
         bkctl.items("ledger", "delete", "7", "--confirm", "1", *on)

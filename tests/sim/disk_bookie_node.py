@@ -212,8 +212,8 @@ class DiskBookieNode(BookieNode):
             assert isinstance(found, bytes), f"B5: {self.bookie_id} lost the durable entry {ids}: {found}"
         for ledger_id in self.fence_acknowledged if self.incarnation > 1 else ():
             descriptor = directory.ledgers.get(ledger_id)
-            fenced = descriptor is not None and descriptor.fenced
-            assert fenced or self.storage.fenced_and_deleted(ledger_id), f"B2: {self.bookie_id} unfenced"
+            fenced = ledger_id in directory.tombstones if descriptor is None else descriptor.fenced
+            assert fenced, f"B2: {self.bookie_id} unfenced"
         for ledger_id in directory.ledgers:
             ids = [(ledger_id, entry_id) for entry_id in directory.load_entry_ids(ledger_id).tolist()]
             for key, body in zip(ids, directory.load_entries(ids), strict=True):

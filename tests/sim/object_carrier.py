@@ -204,7 +204,7 @@ class ObjectChannel:
     async def force_ledger(self, ledger_id: int) -> None:
         await self._call(lambda node, reply: node.force(ledger_id, reply))
 
-    async def list_entries(self, ledger_id: int) -> Availability:
+    async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:
         listed: Availability = await self._call(lambda node, reply: node.list_entries(ledger_id, reply))
         return listed
 

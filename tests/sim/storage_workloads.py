@@ -4,6 +4,7 @@ import random
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
+from bkctl.server.life_cycle.table import Stage
 from tests.sim.disk import Disk, Loss
 from tests.sim.storage_node import StorageNode
 
@@ -178,7 +179,7 @@ def check(before: StorageNode | Expected, after: StorageNode, where: str) -> Non
     for ledger_id in before.deleted:
         assert after.storage.ledger(ledger_id) is None, f"{where}: ledger {ledger_id} is back"
     for ledger_id in before.fenced:
-        if ledger_id in before.deleting and after.storage.fenced_and_deleted(ledger_id):
+        if ledger_id in before.deleting and Stage.TOMBSTONE in after.bookie.life_cycles.stages(ledger_id):
             continue
         descriptor = after.storage.ledger(ledger_id)
         assert descriptor is not None, f"{where}: ledger {ledger_id} and its fence are lost"

@@ -5,6 +5,7 @@ import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, ClassVar
 
 from bkctl.client.repair.peers import ClientPeers
@@ -29,7 +30,7 @@ KEY = master_key(b"")
 OTHER_KEY = master_key(b"other")
 OWN_DISK = {"bkctl.journalPieceBytesMin": "0"}  # copy entries, as with a separate journal disk
 WITHOUT_HISTORY = {
-    "was_handed_off": lambda _ledger_id: False,
+    "history": SimpleNamespace(was_handed_off=lambda _ledger_id: False, deleted=lambda _ledger_id: False),
     "on_new_ledger": lambda _ledger_id: None,
     "on_offline_ledger": lambda _ledger_id: None,
     "overwrite_lookup": InlineLookup(),

@@ -30,8 +30,8 @@ class Version:
         )
         return done.stdout
 
-    def items(self, line, exit_codes=(0,)):
-        return json.loads(self.run(f"{line} -o json", exit_codes))["items"]
+    def items(self, line):
+        return json.loads(self.run(f"{line} -o json"))["items"]
 
     def is_loaded_by(self, process):
         return f"{self.directory}/bkctl/native/" in Path(f"/proc/{process.pid}/maps").read_text()

@@ -150,8 +150,10 @@ class BookieWatcher:
         self._failed_until = {b: until for b, until in self._failed_until.items() if until > now}
         return set(self._failed_until)
 
-    async def ensemble(self, quorums: Quorums, custom_metadata: Mapping[str, bytes]) -> tuple[BookieId, ...]:
-        """Choose the ensemble of a new ledger.
+    async def ensemble(
+        self, quorums: Quorums, custom_metadata: Mapping[str, bytes], excluded: Collection[BookieId] = ()
+    ) -> tuple[BookieId, ...]:
+        """Choose the ensemble of a new ledger, without the `excluded` bookies.
 
         Raises:
             NotEnoughBookiesError: Too few bookies satisfy the policy.
@@ -162,12 +164,18 @@ class BookieWatcher:
         if watched is not None:
             self._shuffle(watched)
             with suppress(NotEnoughBookiesError):  # the watch may not have reported a new bookie yet
-                return await self._ensemble(quorums, custom_metadata, watched)
-        return await self._ensemble(quorums, custom_metadata, await self.writable())
+                return await self._ensemble(quorums, custom_metadata, watched, excluded)
+        return await self._ensemble(quorums, custom_metadata, await self.writable(), excluded)
 
     async def _ensemble(
-        self, quorums: Quorums, custom_metadata: Mapping[str, bytes], writable: list[BookieId]
+        self,
+        quorums: Quorums,
+        custom_metadata: Mapping[str, bytes],
+        writable: list[BookieId],
+        excluded: Collection[BookieId],
     ) -> tuple[BookieId, ...]:
+        if excluded:
+            writable = [bookie_id for bookie_id in writable if bookie_id not in excluded]
         cluster, avoid = await self._cluster(writable, ())
         self._require_locations(cluster.writable)
         allowed = await self.apply_isolation(cluster, custom_metadata, quorums.ensemble_size)

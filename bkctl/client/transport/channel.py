@@ -25,10 +25,13 @@ from bkctl.errors import (
     BookKeeperError,
     ClientClosedError,
     IllegalOperationError,
+    NoSuchEntryError,
+    NoSuchLedgerError,
 )
 from bkctl.formats.availability import Availability
 from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
+from bkctl.formats.id_state import IdState
 from bkctl.quorum.fast_path import FastPath
 from bkctl.quorum.responses import note_stored
 from bkctl.types import INVALID_ENTRY_ID, BookieId
@@ -310,6 +313,16 @@ class BookieChannel:
             return None, await self.read_last(ledger_id)  # the bookie is too old for explicit LACs
         return cast(tuple[bytes | None, bytes | None], response)
 
+    async def id_state(self, ledger_id: int, *, free: bool) -> IdState:
+        """Return what the bookie has under an id. With `free`, it first removes a deleted ledger."""
+        try:
+            response = await self._read(
+                self._request, Release.LACS, lambda machine: machine.id_state(ledger_id, free=free)
+            )
+        except (NoSuchEntryError, NoSuchLedgerError):
+            return IdState.UNUSED
+        return cast(IdState, response)
+
     def write_lac(self, ledger_id: int, lac: int, master_key: bytes, body: bytes) -> Awaitable[None]:
         """Store an explicit LAC, whose packet is `body`."""
         return self._request(
@@ -331,10 +344,10 @@ class BookieChannel:
         connection = self._open_v3()
         await connection.request(*connection.machine.force_ledger(ledger_id), self._read_timeout_ms)
 
-    async def list_entries(self, ledger_id: int) -> Availability:
-        """Return which entries of the ledger the bookie stores."""
+    async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:
+        """Return which entries the bookie stores. With `identity`, those of another ledger do not count."""
         response = await self._read(
-            self._request, Release.LISTS, lambda machine: machine.list_entries(ledger_id)
+            self._request, Release.LISTS, lambda machine: machine.list_entries(ledger_id, identity)
         )
         return cast(Availability, response)
 

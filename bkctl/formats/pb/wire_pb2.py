@@ -24,19 +24,19 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1b\x62kctl/formats/pb/wire.proto\x12\x10\x62kctl.formats.pb\"\x9c\x01\n\x0e\x42KPacketHeader\x12\x32\n\x07version\x18\x01 \x02(\x0e\x32!.bkctl.formats.pb.ProtocolVersion\x12\x32\n\toperation\x18\x02 \x02(\x0e\x32\x1f.bkctl.formats.pb.OperationType\x12\r\n\x05txnId\x18\x03 \x02(\x04\x12\x13\n\x08priority\x18\x04 \x01(\r:\x01\x30\"\xeb\x04\n\x07Request\x12\x30\n\x06header\x18\x01 \x02(\x0b\x32 .bkctl.formats.pb.BKPacketHeader\x12\x32\n\x0breadRequest\x18\x64 \x01(\x0b\x32\x1d.bkctl.formats.pb.ReadRequest\x12\x30\n\naddRequest\x18\x65 \x01(\x0b\x32\x1c.bkctl.formats.pb.AddRequest\x12\x32\n\x0b\x61uthRequest\x18\x66 \x01(\x0b\x32\x1d.bkctl.formats.pb.AuthMessage\x12:\n\x0fwriteLacRequest\x18g \x01(\x0b\x32!.bkctl.formats.pb.WriteLacRequest\x12\x38\n\x0ereadLacRequest\x18h \x01(\x0b\x32 .bkctl.formats.pb.ReadLacRequest\x12\x44\n\x14getBookieInfoRequest\x18i \x01(\x0b\x32&.bkctl.formats.pb.GetBookieInfoRequest\x12:\n\x0fstartTLSRequest\x18j \x01(\x0b\x32!.bkctl.formats.pb.StartTLSRequest\x12@\n\x12\x66orceLedgerRequest\x18k \x01(\x0b\x32$.bkctl.formats.pb.ForceLedgerRequest\x12Z\n\x1fgetListOfEntriesOfLedgerRequest\x18l \x01(\x0b\x32\x31.bkctl.formats.pb.GetListOfEntriesOfLedgerRequest\"\xca\x01\n\x0bReadRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\x12\x0f\n\x07\x65ntryId\x18\x02 \x02(\x03\x12\x11\n\tmasterKey\x18\x03 \x01(\x0c\x12\x13\n\x0bpreviousLAC\x18\x04 \x01(\x03\x12\x0f\n\x07timeOut\x18\x05 \x01(\x03\x12\x30\n\x04\x66lag\x18\x64 \x01(\x0e\x32\".bkctl.formats.pb.ReadRequest.Flag\"-\n\x04\x46lag\x12\x10\n\x0c\x46\x45NCE_LEDGER\x10\x01\x12\x13\n\x0f\x45NTRY_PIGGYBACK\x10\x02\"\xaf\x01\n\nAddRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\x12\x0f\n\x07\x65ntryId\x18\x02 \x02(\x03\x12\x11\n\tmasterKey\x18\x03 \x02(\x0c\x12\x0c\n\x04\x62ody\x18\x04 \x02(\x0c\x12\x12\n\nwriteFlags\x18\x05 \x01(\x05\x12/\n\x04\x66lag\x18\x64 \x01(\x0e\x32!.bkctl.formats.pb.AddRequest.Flag\"\x18\n\x04\x46lag\x12\x10\n\x0cRECOVERY_ADD\x10\x01\"6\n\x0b\x41uthMessage\x12\x16\n\x0e\x61uthPluginName\x18\x01 \x02(\t\x12\x0f\n\x07payload\x18\x02 \x02(\x0c\"Q\n\x0fWriteLacRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\x12\x0b\n\x03lac\x18\x02 \x02(\x03\x12\x11\n\tmasterKey\x18\x03 \x02(\x0c\x12\x0c\n\x04\x62ody\x18\x04 \x02(\x0c\"\"\n\x0eReadLacRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\"^\n\x14GetBookieInfoRequest\x12\x11\n\trequested\x18\x01 \x01(\x03\x12\x33\n\x08identity\x18\xe8\x07 \x01(\x0b\x32 .bkctl.formats.pb.BookieIdentity\"6\n\x0e\x42ookieIdentity\x12\x10\n\x08\x62ookieId\x18\x01 \x02(\t\x12\x12\n\ninstanceId\x18\x02 \x01(\t\"\x11\n\x0fStartTLSRequest\"&\n\x12\x46orceLedgerRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\"3\n\x1fGetListOfEntriesOfLedgerRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\"\xab\x05\n\x08Response\x12\x30\n\x06header\x18\x01 \x02(\x0b\x32 .bkctl.formats.pb.BKPacketHeader\x12,\n\x06status\x18\x02 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x34\n\x0creadResponse\x18\x64 \x01(\x0b\x32\x1e.bkctl.formats.pb.ReadResponse\x12\x32\n\x0b\x61\x64\x64Response\x18\x65 \x01(\x0b\x32\x1d.bkctl.formats.pb.AddResponse\x12\x33\n\x0c\x61uthResponse\x18\x66 \x01(\x0b\x32\x1d.bkctl.formats.pb.AuthMessage\x12<\n\x10writeLacResponse\x18g \x01(\x0b\x32\".bkctl.formats.pb.WriteLacResponse\x12:\n\x0freadLacResponse\x18h \x01(\x0b\x32!.bkctl.formats.pb.ReadLacResponse\x12\x46\n\x15getBookieInfoResponse\x18i \x01(\x0b\x32\'.bkctl.formats.pb.GetBookieInfoResponse\x12<\n\x10startTLSResponse\x18j \x01(\x0b\x32\".bkctl.formats.pb.StartTLSResponse\x12\x42\n\x13\x66orceLedgerResponse\x18k \x01(\x0b\x32%.bkctl.formats.pb.ForceLedgerResponse\x12\\\n getListOfEntriesOfLedgerResponse\x18l \x01(\x0b\x32\x32.bkctl.formats.pb.GetListOfEntriesOfLedgerResponse\"\x99\x01\n\x0cReadResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\x12\x0f\n\x07\x65ntryId\x18\x03 \x02(\x03\x12\x0c\n\x04\x62ody\x18\x04 \x01(\x0c\x12\x0e\n\x06maxLAC\x18\x05 \x01(\x03\x12\x1a\n\x12lacUpdateTimestamp\x18\x06 \x01(\x03\"^\n\x0b\x41\x64\x64Response\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\x12\x0f\n\x07\x65ntryId\x18\x03 \x02(\x03\"R\n\x10WriteLacResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\"y\n\x0fReadLacResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\x12\x0f\n\x07lacBody\x18\x03 \x01(\x0c\x12\x15\n\rlastEntryBody\x18\x04 \x01(\x0c\"\xac\x01\n\x15GetBookieInfoResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x19\n\x11totalDiskCapacity\x18\x02 \x01(\x03\x12\x15\n\rfreeDiskSpace\x18\x03 \x01(\x03\x12\x33\n\x08identity\x18\xe8\x07 \x01(\x0b\x32 .bkctl.formats.pb.BookieIdentity\"\x12\n\x10StartTLSResponse\"U\n\x13\x46orceLedgerResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\"\x89\x01\n GetListOfEntriesOfLedgerResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\x12%\n\x1d\x61vailabilityOfEntriesOfLedger\x18\x03 \x01(\x0c*F\n\x0fProtocolVersion\x12\x0f\n\x0bVERSION_ONE\x10\x01\x12\x0f\n\x0bVERSION_TWO\x10\x02\x12\x11\n\rVERSION_THREE\x10\x03*\xef\x01\n\rOperationType\x12\x0e\n\nREAD_ENTRY\x10\x01\x12\r\n\tADD_ENTRY\x10\x02\x12\x14\n\x10RANGE_READ_ENTRY\x10\x03\x12\x13\n\x0fRANGE_ADD_ENTRY\x10\x04\x12\x08\n\x04\x41UTH\x10\x05\x12\r\n\tWRITE_LAC\x10\x06\x12\x0c\n\x08READ_LAC\x10\x07\x12\x13\n\x0fGET_BOOKIE_INFO\x10\x08\x12\r\n\tSTART_TLS\x10\t\x12\x10\n\x0c\x46ORCE_LEDGER\x10\n\x12!\n\x1dGET_LIST_OF_ENTRIES_OF_LEDGER\x10\x0b\x12\x14\n\x10\x42\x41TCH_READ_ENTRY\x10\x0c*\xb7\x01\n\nStatusCode\x12\x07\n\x03\x45OK\x10\x00\x12\x0e\n\tENOLEDGER\x10\x92\x03\x12\r\n\x08\x45NOENTRY\x10\x93\x03\x12\x0c\n\x07\x45\x42\x41\x44REQ\x10\x94\x03\x12\x08\n\x03\x45IO\x10\xf5\x03\x12\x08\n\x03\x45UA\x10\xf6\x03\x12\x10\n\x0b\x45\x42\x41\x44VERSION\x10\xf7\x03\x12\x0c\n\x07\x45\x46\x45NCED\x10\xf8\x03\x12\x0e\n\tEREADONLY\x10\xf9\x03\x12\x15\n\x10\x45TOOMANYREQUESTS\x10\xfa\x03\x12\x18\n\x13\x45UNKNOWNLEDGERSTATE\x10\xfb\x03')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1b\x62kctl/formats/pb/wire.proto\x12\x10\x62kctl.formats.pb\"\x9c\x01\n\x0e\x42KPacketHeader\x12\x32\n\x07version\x18\x01 \x02(\x0e\x32!.bkctl.formats.pb.ProtocolVersion\x12\x32\n\toperation\x18\x02 \x02(\x0e\x32\x1f.bkctl.formats.pb.OperationType\x12\r\n\x05txnId\x18\x03 \x02(\x04\x12\x13\n\x08priority\x18\x04 \x01(\r:\x01\x30\"\xeb\x04\n\x07Request\x12\x30\n\x06header\x18\x01 \x02(\x0b\x32 .bkctl.formats.pb.BKPacketHeader\x12\x32\n\x0breadRequest\x18\x64 \x01(\x0b\x32\x1d.bkctl.formats.pb.ReadRequest\x12\x30\n\naddRequest\x18\x65 \x01(\x0b\x32\x1c.bkctl.formats.pb.AddRequest\x12\x32\n\x0b\x61uthRequest\x18\x66 \x01(\x0b\x32\x1d.bkctl.formats.pb.AuthMessage\x12:\n\x0fwriteLacRequest\x18g \x01(\x0b\x32!.bkctl.formats.pb.WriteLacRequest\x12\x38\n\x0ereadLacRequest\x18h \x01(\x0b\x32 .bkctl.formats.pb.ReadLacRequest\x12\x44\n\x14getBookieInfoRequest\x18i \x01(\x0b\x32&.bkctl.formats.pb.GetBookieInfoRequest\x12:\n\x0fstartTLSRequest\x18j \x01(\x0b\x32!.bkctl.formats.pb.StartTLSRequest\x12@\n\x12\x66orceLedgerRequest\x18k \x01(\x0b\x32$.bkctl.formats.pb.ForceLedgerRequest\x12Z\n\x1fgetListOfEntriesOfLedgerRequest\x18l \x01(\x0b\x32\x31.bkctl.formats.pb.GetListOfEntriesOfLedgerRequest\"\xca\x01\n\x0bReadRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\x12\x0f\n\x07\x65ntryId\x18\x02 \x02(\x03\x12\x11\n\tmasterKey\x18\x03 \x01(\x0c\x12\x13\n\x0bpreviousLAC\x18\x04 \x01(\x03\x12\x0f\n\x07timeOut\x18\x05 \x01(\x03\x12\x30\n\x04\x66lag\x18\x64 \x01(\x0e\x32\".bkctl.formats.pb.ReadRequest.Flag\"-\n\x04\x46lag\x12\x10\n\x0c\x46\x45NCE_LEDGER\x10\x01\x12\x13\n\x0f\x45NTRY_PIGGYBACK\x10\x02\"\xaf\x01\n\nAddRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\x12\x0f\n\x07\x65ntryId\x18\x02 \x02(\x03\x12\x11\n\tmasterKey\x18\x03 \x02(\x0c\x12\x0c\n\x04\x62ody\x18\x04 \x02(\x0c\x12\x12\n\nwriteFlags\x18\x05 \x01(\x05\x12/\n\x04\x66lag\x18\x64 \x01(\x0e\x32!.bkctl.formats.pb.AddRequest.Flag\"\x18\n\x04\x46lag\x12\x10\n\x0cRECOVERY_ADD\x10\x01\"6\n\x0b\x41uthMessage\x12\x16\n\x0e\x61uthPluginName\x18\x01 \x02(\t\x12\x0f\n\x07payload\x18\x02 \x02(\x0c\"Q\n\x0fWriteLacRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\x12\x0b\n\x03lac\x18\x02 \x02(\x03\x12\x11\n\tmasterKey\x18\x03 \x02(\x0c\x12\x0c\n\x04\x62ody\x18\x04 \x02(\x0c\"x\n\x0eReadLacRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\x12\x36\n\x05reuse\x18\xe8\x07 \x01(\x0e\x32&.bkctl.formats.pb.ReadLacRequest.Reuse\"\x1c\n\x05Reuse\x12\t\n\x05\x43HECK\x10\x01\x12\x08\n\x04\x46REE\x10\x02\"^\n\x14GetBookieInfoRequest\x12\x11\n\trequested\x18\x01 \x01(\x03\x12\x33\n\x08identity\x18\xe8\x07 \x01(\x0b\x32 .bkctl.formats.pb.BookieIdentity\"6\n\x0e\x42ookieIdentity\x12\x10\n\x08\x62ookieId\x18\x01 \x02(\t\x12\x12\n\ninstanceId\x18\x02 \x01(\t\"\x11\n\x0fStartTLSRequest\"&\n\x12\x46orceLedgerRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\"L\n\x1fGetListOfEntriesOfLedgerRequest\x12\x10\n\x08ledgerId\x18\x01 \x02(\x03\x12\x17\n\x0eledgerIdentity\x18\xe8\x07 \x01(\x0c\"\xab\x05\n\x08Response\x12\x30\n\x06header\x18\x01 \x02(\x0b\x32 .bkctl.formats.pb.BKPacketHeader\x12,\n\x06status\x18\x02 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x34\n\x0creadResponse\x18\x64 \x01(\x0b\x32\x1e.bkctl.formats.pb.ReadResponse\x12\x32\n\x0b\x61\x64\x64Response\x18\x65 \x01(\x0b\x32\x1d.bkctl.formats.pb.AddResponse\x12\x33\n\x0c\x61uthResponse\x18\x66 \x01(\x0b\x32\x1d.bkctl.formats.pb.AuthMessage\x12<\n\x10writeLacResponse\x18g \x01(\x0b\x32\".bkctl.formats.pb.WriteLacResponse\x12:\n\x0freadLacResponse\x18h \x01(\x0b\x32!.bkctl.formats.pb.ReadLacResponse\x12\x46\n\x15getBookieInfoResponse\x18i \x01(\x0b\x32\'.bkctl.formats.pb.GetBookieInfoResponse\x12<\n\x10startTLSResponse\x18j \x01(\x0b\x32\".bkctl.formats.pb.StartTLSResponse\x12\x42\n\x13\x66orceLedgerResponse\x18k \x01(\x0b\x32%.bkctl.formats.pb.ForceLedgerResponse\x12\\\n getListOfEntriesOfLedgerResponse\x18l \x01(\x0b\x32\x32.bkctl.formats.pb.GetListOfEntriesOfLedgerResponse\"\x99\x01\n\x0cReadResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\x12\x0f\n\x07\x65ntryId\x18\x03 \x02(\x03\x12\x0c\n\x04\x62ody\x18\x04 \x01(\x0c\x12\x0e\n\x06maxLAC\x18\x05 \x01(\x03\x12\x1a\n\x12lacUpdateTimestamp\x18\x06 \x01(\x03\"^\n\x0b\x41\x64\x64Response\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\x12\x0f\n\x07\x65ntryId\x18\x03 \x02(\x03\"R\n\x10WriteLacResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\"\x8b\x01\n\x0fReadLacResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\x12\x0f\n\x07lacBody\x18\x03 \x01(\x0c\x12\x15\n\rlastEntryBody\x18\x04 \x01(\x0c\x12\x10\n\x07idState\x18\xe8\x07 \x01(\x05\"\xac\x01\n\x15GetBookieInfoResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x19\n\x11totalDiskCapacity\x18\x02 \x01(\x03\x12\x15\n\rfreeDiskSpace\x18\x03 \x01(\x03\x12\x33\n\x08identity\x18\xe8\x07 \x01(\x0b\x32 .bkctl.formats.pb.BookieIdentity\"\x12\n\x10StartTLSResponse\"U\n\x13\x46orceLedgerResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\"\x89\x01\n GetListOfEntriesOfLedgerResponse\x12,\n\x06status\x18\x01 \x02(\x0e\x32\x1c.bkctl.formats.pb.StatusCode\x12\x10\n\x08ledgerId\x18\x02 \x02(\x03\x12%\n\x1d\x61vailabilityOfEntriesOfLedger\x18\x03 \x01(\x0c*F\n\x0fProtocolVersion\x12\x0f\n\x0bVERSION_ONE\x10\x01\x12\x0f\n\x0bVERSION_TWO\x10\x02\x12\x11\n\rVERSION_THREE\x10\x03*\xef\x01\n\rOperationType\x12\x0e\n\nREAD_ENTRY\x10\x01\x12\r\n\tADD_ENTRY\x10\x02\x12\x14\n\x10RANGE_READ_ENTRY\x10\x03\x12\x13\n\x0fRANGE_ADD_ENTRY\x10\x04\x12\x08\n\x04\x41UTH\x10\x05\x12\r\n\tWRITE_LAC\x10\x06\x12\x0c\n\x08READ_LAC\x10\x07\x12\x13\n\x0fGET_BOOKIE_INFO\x10\x08\x12\r\n\tSTART_TLS\x10\t\x12\x10\n\x0c\x46ORCE_LEDGER\x10\n\x12!\n\x1dGET_LIST_OF_ENTRIES_OF_LEDGER\x10\x0b\x12\x14\n\x10\x42\x41TCH_READ_ENTRY\x10\x0c*\xb7\x01\n\nStatusCode\x12\x07\n\x03\x45OK\x10\x00\x12\x0e\n\tENOLEDGER\x10\x92\x03\x12\r\n\x08\x45NOENTRY\x10\x93\x03\x12\x0c\n\x07\x45\x42\x41\x44REQ\x10\x94\x03\x12\x08\n\x03\x45IO\x10\xf5\x03\x12\x08\n\x03\x45UA\x10\xf6\x03\x12\x10\n\x0b\x45\x42\x41\x44VERSION\x10\xf7\x03\x12\x0c\n\x07\x45\x46\x45NCED\x10\xf8\x03\x12\x0e\n\tEREADONLY\x10\xf9\x03\x12\x15\n\x10\x45TOOMANYREQUESTS\x10\xfa\x03\x12\x18\n\x13\x45UNKNOWNLEDGERSTATE\x10\xfb\x03')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'bkctl.formats.pb.wire_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_PROTOCOLVERSION']._serialized_start=3219
-  _globals['_PROTOCOLVERSION']._serialized_end=3289
-  _globals['_OPERATIONTYPE']._serialized_start=3292
-  _globals['_OPERATIONTYPE']._serialized_end=3531
-  _globals['_STATUSCODE']._serialized_start=3534
-  _globals['_STATUSCODE']._serialized_end=3717
+  _globals['_PROTOCOLVERSION']._serialized_start=3349
+  _globals['_PROTOCOLVERSION']._serialized_end=3419
+  _globals['_OPERATIONTYPE']._serialized_start=3422
+  _globals['_OPERATIONTYPE']._serialized_end=3661
+  _globals['_STATUSCODE']._serialized_start=3664
+  _globals['_STATUSCODE']._serialized_end=3847
   _globals['_BKPACKETHEADER']._serialized_start=50
   _globals['_BKPACKETHEADER']._serialized_end=206
   _globals['_REQUEST']._serialized_start=209
@@ -54,33 +54,35 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_WRITELACREQUEST']._serialized_start=1269
   _globals['_WRITELACREQUEST']._serialized_end=1350
   _globals['_READLACREQUEST']._serialized_start=1352
-  _globals['_READLACREQUEST']._serialized_end=1386
-  _globals['_GETBOOKIEINFOREQUEST']._serialized_start=1388
-  _globals['_GETBOOKIEINFOREQUEST']._serialized_end=1482
-  _globals['_BOOKIEIDENTITY']._serialized_start=1484
-  _globals['_BOOKIEIDENTITY']._serialized_end=1538
-  _globals['_STARTTLSREQUEST']._serialized_start=1540
-  _globals['_STARTTLSREQUEST']._serialized_end=1557
-  _globals['_FORCELEDGERREQUEST']._serialized_start=1559
-  _globals['_FORCELEDGERREQUEST']._serialized_end=1597
-  _globals['_GETLISTOFENTRIESOFLEDGERREQUEST']._serialized_start=1599
-  _globals['_GETLISTOFENTRIESOFLEDGERREQUEST']._serialized_end=1650
-  _globals['_RESPONSE']._serialized_start=1653
-  _globals['_RESPONSE']._serialized_end=2336
-  _globals['_READRESPONSE']._serialized_start=2339
-  _globals['_READRESPONSE']._serialized_end=2492
-  _globals['_ADDRESPONSE']._serialized_start=2494
-  _globals['_ADDRESPONSE']._serialized_end=2588
-  _globals['_WRITELACRESPONSE']._serialized_start=2590
-  _globals['_WRITELACRESPONSE']._serialized_end=2672
-  _globals['_READLACRESPONSE']._serialized_start=2674
-  _globals['_READLACRESPONSE']._serialized_end=2795
-  _globals['_GETBOOKIEINFORESPONSE']._serialized_start=2798
-  _globals['_GETBOOKIEINFORESPONSE']._serialized_end=2970
-  _globals['_STARTTLSRESPONSE']._serialized_start=2972
-  _globals['_STARTTLSRESPONSE']._serialized_end=2990
-  _globals['_FORCELEDGERRESPONSE']._serialized_start=2992
-  _globals['_FORCELEDGERRESPONSE']._serialized_end=3077
-  _globals['_GETLISTOFENTRIESOFLEDGERRESPONSE']._serialized_start=3080
-  _globals['_GETLISTOFENTRIESOFLEDGERRESPONSE']._serialized_end=3217
+  _globals['_READLACREQUEST']._serialized_end=1472
+  _globals['_READLACREQUEST_REUSE']._serialized_start=1444
+  _globals['_READLACREQUEST_REUSE']._serialized_end=1472
+  _globals['_GETBOOKIEINFOREQUEST']._serialized_start=1474
+  _globals['_GETBOOKIEINFOREQUEST']._serialized_end=1568
+  _globals['_BOOKIEIDENTITY']._serialized_start=1570
+  _globals['_BOOKIEIDENTITY']._serialized_end=1624
+  _globals['_STARTTLSREQUEST']._serialized_start=1626
+  _globals['_STARTTLSREQUEST']._serialized_end=1643
+  _globals['_FORCELEDGERREQUEST']._serialized_start=1645
+  _globals['_FORCELEDGERREQUEST']._serialized_end=1683
+  _globals['_GETLISTOFENTRIESOFLEDGERREQUEST']._serialized_start=1685
+  _globals['_GETLISTOFENTRIESOFLEDGERREQUEST']._serialized_end=1761
+  _globals['_RESPONSE']._serialized_start=1764
+  _globals['_RESPONSE']._serialized_end=2447
+  _globals['_READRESPONSE']._serialized_start=2450
+  _globals['_READRESPONSE']._serialized_end=2603
+  _globals['_ADDRESPONSE']._serialized_start=2605
+  _globals['_ADDRESPONSE']._serialized_end=2699
+  _globals['_WRITELACRESPONSE']._serialized_start=2701
+  _globals['_WRITELACRESPONSE']._serialized_end=2783
+  _globals['_READLACRESPONSE']._serialized_start=2786
+  _globals['_READLACRESPONSE']._serialized_end=2925
+  _globals['_GETBOOKIEINFORESPONSE']._serialized_start=2928
+  _globals['_GETBOOKIEINFORESPONSE']._serialized_end=3100
+  _globals['_STARTTLSRESPONSE']._serialized_start=3102
+  _globals['_STARTTLSRESPONSE']._serialized_end=3120
+  _globals['_FORCELEDGERRESPONSE']._serialized_start=3122
+  _globals['_FORCELEDGERRESPONSE']._serialized_end=3207
+  _globals['_GETLISTOFENTRIESOFLEDGERRESPONSE']._serialized_start=3210
+  _globals['_GETLISTOFENTRIESOFLEDGERRESPONSE']._serialized_end=3347
 # @@protoc_insertion_point(module_scope)

@@ -166,10 +166,18 @@ class WriteLacRequest(_message.Message):
     def __init__(self, ledgerId: _Optional[int] = ..., lac: _Optional[int] = ..., masterKey: _Optional[bytes] = ..., body: _Optional[bytes] = ...) -> None: ...
 
 class ReadLacRequest(_message.Message):
-    __slots__ = ("ledgerId",)
+    __slots__ = ("ledgerId", "reuse")
+    class Reuse(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        CHECK: _ClassVar[ReadLacRequest.Reuse]
+        FREE: _ClassVar[ReadLacRequest.Reuse]
+    CHECK: ReadLacRequest.Reuse
+    FREE: ReadLacRequest.Reuse
     LEDGERID_FIELD_NUMBER: _ClassVar[int]
+    REUSE_FIELD_NUMBER: _ClassVar[int]
     ledgerId: int
-    def __init__(self, ledgerId: _Optional[int] = ...) -> None: ...
+    reuse: ReadLacRequest.Reuse
+    def __init__(self, ledgerId: _Optional[int] = ..., reuse: _Optional[_Union[ReadLacRequest.Reuse, str]] = ...) -> None: ...
 
 class GetBookieInfoRequest(_message.Message):
     __slots__ = ("requested", "identity")
@@ -198,10 +206,12 @@ class ForceLedgerRequest(_message.Message):
     def __init__(self, ledgerId: _Optional[int] = ...) -> None: ...
 
 class GetListOfEntriesOfLedgerRequest(_message.Message):
-    __slots__ = ("ledgerId",)
+    __slots__ = ("ledgerId", "ledgerIdentity")
     LEDGERID_FIELD_NUMBER: _ClassVar[int]
+    LEDGERIDENTITY_FIELD_NUMBER: _ClassVar[int]
     ledgerId: int
-    def __init__(self, ledgerId: _Optional[int] = ...) -> None: ...
+    ledgerIdentity: bytes
+    def __init__(self, ledgerId: _Optional[int] = ..., ledgerIdentity: _Optional[bytes] = ...) -> None: ...
 
 class Response(_message.Message):
     __slots__ = ("header", "status", "readResponse", "addResponse", "authResponse", "writeLacResponse", "readLacResponse", "getBookieInfoResponse", "startTLSResponse", "forceLedgerResponse", "getListOfEntriesOfLedgerResponse")
@@ -264,16 +274,18 @@ class WriteLacResponse(_message.Message):
     def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., ledgerId: _Optional[int] = ...) -> None: ...
 
 class ReadLacResponse(_message.Message):
-    __slots__ = ("status", "ledgerId", "lacBody", "lastEntryBody")
+    __slots__ = ("status", "ledgerId", "lacBody", "lastEntryBody", "idState")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     LEDGERID_FIELD_NUMBER: _ClassVar[int]
     LACBODY_FIELD_NUMBER: _ClassVar[int]
     LASTENTRYBODY_FIELD_NUMBER: _ClassVar[int]
+    IDSTATE_FIELD_NUMBER: _ClassVar[int]
     status: StatusCode
     ledgerId: int
     lacBody: bytes
     lastEntryBody: bytes
-    def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., ledgerId: _Optional[int] = ..., lacBody: _Optional[bytes] = ..., lastEntryBody: _Optional[bytes] = ...) -> None: ...
+    idState: int
+    def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., ledgerId: _Optional[int] = ..., lacBody: _Optional[bytes] = ..., lastEntryBody: _Optional[bytes] = ..., idState: _Optional[int] = ...) -> None: ...
 
 class GetBookieInfoResponse(_message.Message):
     __slots__ = ("status", "totalDiskCapacity", "freeDiskSpace", "identity")

@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
-from bkctl.client.replication import RequestedReplication
+from bkctl.client.replication import Replication, RequestedReplication
 from bkctl.client.unfinished_import import reject_unfinished_import
 from bkctl.errors import (
     ConflictError,
@@ -15,7 +15,9 @@ from bkctl.errors import (
     ReadError,
     UnauthorizedAccessError,
 )
+from bkctl.formats.id_state import IdState
 from bkctl.operations.progress import ProgressCallback, notify, warn
+from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Versioned
 
 if TYPE_CHECKING:
@@ -54,17 +56,12 @@ class NewLedger:
 
         Raises ConflictError if the ledger would stay open while bookies have old entries under its id.
         """
-        from bkctl.operations.ledgers.reused_id import bookies_with_entries
-
-        ledger_id, ledgers = self.ledger_id, client.metadata.ledgers
-        if ledger_id is None or await ledgers.exists(ledger_id):
+        ledger_id = self.ledger_id
+        if ledger_id is None or await client.metadata.ledgers.exists(ledger_id):
             return await self._create(client, progress, unclaimed=unclaimed)
-        is_reused = await _check_reuse(client, ledger_id, progress, stays_open=unclaimed or keep_open)
-        with ledgers.recreating(ledger_id):
-            writer = await self._create(client, progress, unclaimed=unclaimed)
-        if is_reused:  # a garbage collection that began earlier must not delete the new entries
-            await bookies_with_entries(client, ledger_id)
-        return writer
+        await self._check_reuse(client, ledger_id, progress, stays_open=unclaimed or keep_open)
+        with client.metadata.ledgers.recreating(ledger_id), client.reused_ids.overwriting(ledger_id):
+            return await self._create(client, progress, unclaimed=unclaimed)
 
     async def check(
         self, client: "BookKeeper", progress: ProgressCallback | None, *, stays_open: bool
@@ -75,7 +72,30 @@ class NewLedger:
         if self.ledger_id is not None:
             if await client.metadata.ledgers.exists(self.ledger_id):
                 raise LedgerExistsError(f"ledger {self.ledger_id} already exists; choose another id")
-            await _check_reuse(client, self.ledger_id, progress, stays_open=stays_open)
+            await self._check_reuse(client, self.ledger_id, progress, stays_open=stays_open)
+
+    async def _check_reuse(
+        self,
+        client: "BookKeeper",
+        ledger_id: LedgerId,
+        progress: ProgressCallback | None,
+        *,
+        stays_open: bool,
+    ) -> None:
+        """Report that bookies have a deleted ledger with this id. Raises as `ReusedIds.check`."""
+        requested = RequestedReplication(self.ensemble, self.write_quorum, self.ack_quorum)
+        quorums = _schedule_of((await requested.choose(client.metadata.registration)).sizes)
+        with client.reused_ids.overwriting(ledger_id):
+            plan = await client.reused_ids.check(ledger_id, quorums, self.custom_metadata)
+        if not (holders := plan.bookies(IdState.REMOVABLE, IdState.STORED)):
+            return
+        found = f"{holders[0]} still has entries of a deleted ledger {ledger_id}"
+        if stays_open:
+            raise ConflictError(f"{found}; choose another id, or run 'bkctl gc run --all --wait'")
+        advice = (
+            "; if this command is interrupted, delete the new ledger" if plan.bookies(IdState.STORED) else ""
+        )
+        notify(progress, f"{found}; the new ledger replaces them, which cannot be undone{advice}")
 
     async def _create(
         self, client: "BookKeeper", progress: ProgressCallback | None, *, unclaimed: bool
@@ -97,22 +117,8 @@ class NewLedger:
         return writer
 
 
-async def _check_reuse(
-    client: "BookKeeper", ledger_id: LedgerId, progress: ProgressCallback | None, *, stays_open: bool
-) -> bool:
-    """Return whether bookies have old entries under this id. Raises ConflictError if that is unsafe."""
-    from bkctl.operations.ledgers.reused_id import bookies_with_entries
-
-    holders = await bookies_with_entries(client, ledger_id)
-    if holders:
-        danger = (
-            f"{holders[0]} still has entries of a deleted ledger {ledger_id}, and a recovery of the new "
-            "ledger would treat them as its own"
-        )
-        if stays_open:
-            raise ConflictError(f"{danger}; choose another id, or run 'bkctl gc run --all --wait'")
-        notify(progress, f"{danger}; if this command is interrupted, delete the new ledger")
-    return bool(holders)
+def _schedule_of(sizes: Replication) -> RoundRobinSchedule:
+    return RoundRobinSchedule(sizes.ensemble_size, sizes.write_quorum_size, sizes.ack_quorum_size)
 
 
 async def check_placement(
@@ -122,12 +128,8 @@ async def check_placement(
     progress: ProgressCallback | None,
 ) -> None:
     """Raise NotEnoughBookiesError if such a ledger gets no ensemble now, and report reduced sizes."""
-    from bkctl.quorum.schedule import RoundRobinSchedule
-
     chosen = await requested.choose(client.metadata.registration)
-    sizes = chosen.sizes
-    schedule = RoundRobinSchedule(sizes.ensemble_size, sizes.write_quorum_size, sizes.ack_quorum_size)
-    await client.chooser.ensemble(schedule, custom_metadata)
+    await client.chooser.ensemble(_schedule_of(chosen.sizes), custom_metadata)
     if chosen.shortfall:
         warn(progress, f"{chosen.shortfall}")
 

@@ -29,6 +29,7 @@ class Departure(enum.Enum):
     GRACE_PERIOD = enum.auto()
     DELETION_PENDING = enum.auto()
     HAND_OFF_PENDING = enum.auto()
+    REUSE_PENDING = enum.auto()
 
 
 class GracePeriods:

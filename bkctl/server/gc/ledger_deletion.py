@@ -171,7 +171,7 @@ class LedgerDeletion:
         async with aclosing(self._garbage.deleted(ledger_ids, local, grace_s)) as groups:
             async for group in groups:
                 for ledger_id in group:
-                    if self._is_pending(ledger_id, Departure.DELETION_PENDING):
+                    if self._bookie.life_cycles.may_collect(ledger_id, Departure.DELETION_PENDING):
                         self._on_deleted(ledger_id)
                         await self._delete(ledger_id)
                         count += 1
@@ -210,7 +210,7 @@ class LedgerDeletion:
         try:
             async with aclosing(self._garbage.over_replicated(lengths, grace_s)) as ledger_ids:
                 async for ledger_id in ledger_ids:
-                    if self._is_pending(ledger_id, Departure.HAND_OFF_PENDING):
+                    if self._bookie.life_cycles.may_collect(ledger_id, Departure.HAND_OFF_PENDING):
                         await self._delete(ledger_id)
                         count += 1
         finally:
@@ -222,10 +222,6 @@ class LedgerDeletion:
     async def _local_ledgers(self) -> NDArray[np.int64]:
         storage = self._bookie.storage
         return await run_in(storage.shared_pool, storage.ledger_ids, on_cancel=Cancel.ABANDON)
-
-    def _is_pending(self, ledger_id: int, stage: Departure) -> bool:
-        bookie = self._bookie
-        return bookie.departures.stage_of(ledger_id) is stage and bookie.storage.ledger(ledger_id) is not None
 
     async def _delete(self, ledger_id: int) -> None:
         is_cached = ledger_id in self._bookie.storage.directory_for(ledger_id).active.last_entry

@@ -3,7 +3,7 @@
 | Permission | Requests |
 |---|---|
 | read | entry reads, batch reads, LAC reads, entry lists, long polls |
-| write | adds, including deferred-sync adds; force; explicit LAC writes |
+| write | adds, including deferred-sync adds; force; explicit LAC writes; the reuse of a ledger id |
 | recover | fencing reads, recovery adds |
 | any | bookie info (disk space) |
 | none | identity requests |
@@ -57,6 +57,8 @@ def required_permission_v3(request: pb.Request) -> Permission | None:
         read = request.readRequest
         fences = read.HasField("flag") and read.flag == pb.ReadRequest.FENCE_LEDGER
         return Permission.RECOVER if fences else Permission.READ
+    if operation == pb.READ_LAC and request.readLacRequest.HasField("reuse"):
+        return Permission.WRITE
     if v3.is_identity_request(request):
         return None
     return _V3.get(operation, Permission.ADMINISTER)  # no other operation exists yet

@@ -12,7 +12,13 @@ from bkctl.errors import BookKeeperError, CorruptDataError, ReadError
 from bkctl.formats.entry_batch import IdPattern
 from bkctl.formats.frame import LENGTH_BYTES
 from bkctl.formats.index import ID_MAX, entry_key
-from bkctl.formats.request_v2 import BATCH_READ_RESPONSE, BatchReadRequest, first_records, pack_records
+from bkctl.formats.request_v2 import (
+    BATCH_READ_RESPONSE,
+    FENCING,
+    BatchReadRequest,
+    first_records,
+    pack_records,
+)
 from bkctl.server.bookie import Bookie
 from bkctl.server.requests.connection_memory import GrowingReservation
 from bkctl.server.requests.missing_entry import missing_entry_error
@@ -58,6 +64,8 @@ class BatchReads:
             raise missing_entry_error(descriptor, first_entry_id)
         bytes_left = bytes_max - BATCH_READ_RESPONSE.size
         wanted = request.count_max if request.count_max > 0 else _ENTRIES_MAX
+        if request.flags & FENCING and descriptor.leftovers:
+            wanted = 1  # only the first entry is known to be no leftover
         if request.pattern is None:
             load = partial(self._consecutive_records, peer, descriptor, first_entry_id)
         else:

@@ -184,15 +184,15 @@ class ConnectionMemory:
         if much and self._requested_bytes <= self._limits.held_bytes_max:
             self._owner.resume(_OVER_LIMIT)
 
-    def until(self, begin: Callable[[Callable[[], None]], object], then: Callable[[], None]) -> None:
+    def until(self, begin: Callable[[Callable[..., None]], object], then: Callable[..., None]) -> None:
         """Start a request by calling `begin` with a completion callback, and charge memory until it ends.
 
-        `then` is called on completion.
+        `then` is called on completion, with the arguments of that callback.
         """
 
-        def done() -> None:
+        def done(*result: object) -> None:
             self.release(_REQUEST_BYTES)
-            then()
+            then(*result)
 
         self.hold(_REQUEST_BYTES)
         try:

@@ -29,6 +29,9 @@ from bkctl.formats.index import ENTRY_KEY_BYTES
 from bkctl.formats.record_scan import has_crc
 from bkctl.server.bookie import Bookie, Peer
 from bkctl.server.denial_check import DenialCallback, DenialCheck
+from bkctl.server.life_cycle.recovery_check import RecoveryCheck
+from bkctl.server.life_cycle.succession import Completion
+from bkctl.server.life_cycle.table import Request
 from bkctl.server.requests.add_coalescer import CoalescingState
 from bkctl.server.requests.connection_memory import POLL_BYTES, ConnectionMemory
 from bkctl.server.requests.directory_reads import DirectoryReads
@@ -94,7 +97,7 @@ class ReadPeer(Peer, Protocol):
 class ReadProcessor:
     """Serves read requests of all protocol versions. `share` configures the `ReadThrottle`.
 
-    Without `denials`, a fencing read is denied an entry whatever the ledger's metadata says. A disk read
+    Without `denials` and `recoveries`, a fencing read does not depend on the ledger's metadata. A disk read
     fails after `timeout_s`. Where a method raises ReadError, a temporary cause raises TooManyRequestsError.
     """
 
@@ -104,7 +107,9 @@ class ReadProcessor:
         share: float = 1,
         denials: DenialCheck | None = None,
         timeout_s: float = math.inf,
+        recoveries: RecoveryCheck | None = None,
     ) -> None:
+        self._recoveries = recoveries
         self._timeout_s = timeout_s
         self._bookie = bookie
         self._denials = denials
@@ -158,17 +163,39 @@ class ReadProcessor:
     ) -> None:
         """Fence the ledger, and `read` once the fence is durable."""
         checked = partial(self.respond_to_fencing_read, peer, ledger_id, entry_id, master_key, respond)
-        fence = partial(self._fence, ledger_id, master_key)
+
+        def read(error: BookKeeperError | None) -> None:
+            if error is None:
+                self.read(peer, ledger_id, entry_id, checked)
+            else:
+                checked(error)
+
         try:
-            peer.account.until(fence, partial(self.read, peer, ledger_id, entry_id, checked))
+            peer.account.until(partial(self._fence, ledger_id, entry_id, master_key), read)
         except BookKeeperError as error:
             checked(error.with_traceback(None))
 
-    def _fence(self, ledger_id: int, master_key: bytes, then: Callable[[], None]) -> None:
-        """Fence a ledger. The fences of one iteration share a group commit, and end the coalescer's hold."""
-        self._bookie.hold_appends()
-        asyncio.get_running_loop().call_soon(self._bookie.release_appends)
-        self._bookie.fence(ledger_id, master_key, then)
+    def _fence(self, ledger_id: int, entry_id: int, master_key: bytes, then: Completion) -> None:
+        """Fence a ledger, and call `then` once a recovery may read the entry.
+
+        The fences of one iteration share a group commit, and end the coalescer's hold.
+        """
+        bookie, ledger = self._bookie, self._bookie.storage.ledger(ledger_id)
+        bookie.hold_appends()
+        asyncio.get_running_loop().call_soon(bookie.release_appends)
+        check_entry = partial(self._check_recovery_read, ledger_id, entry_id, then)
+        if self._recoveries is None or ledger is None:
+            bookie.fence(ledger_id, master_key, partial(check_entry, None))
+            return
+        self._recoveries.begin(ledger, is_first_read=entry_id == LAST_ENTRY or not ledger.fenced)
+        bookie.fence(
+            ledger_id, master_key, partial(self._recoveries.when_checked, LedgerId(ledger_id), check_entry)
+        )
+
+    def _check_recovery_read(
+        self, ledger_id: int, entry_id: int, then: Completion, error: BookKeeperError | None
+    ) -> None:
+        then(error or self._bookie.life_cycles.error(Request.RECOVER, ledger_id, entry_id))
 
     def respond_to_fencing_read(
         self,
@@ -189,7 +216,7 @@ class ReadProcessor:
                 entry_id,
                 result,
                 _charge_until_checked(peer.account, respond),
-                just_deleted=self._bookie.recent_deletions.includes(ledger_id, master_key),
+                just_deleted=self._bookie.life_cycles.was_just_removed(ledger_id, master_key),
             )
         elif not must_time_out(result):
             respond(result)
@@ -482,11 +509,12 @@ class ReadProcessor:
         await synced.wait()
         return found
 
-    async def fenced(self, ledger_id: int, master_key: bytes) -> None:
-        """Fence the ledger, and wait until the fence is durable. Raises UnauthorizedAccessError."""
-        durable = asyncio.Event()
-        self._fence(ledger_id, master_key, durable.set)
-        await durable.wait()
+    async def fenced(self, ledger_id: int, entry_id: int, master_key: bytes) -> None:
+        """Fence the ledger, and wait until a recovery may read the entry. Raises BookKeeperError."""
+        result: asyncio.Queue[BookKeeperError | None] = asyncio.Queue()
+        self._fence(ledger_id, entry_id, master_key, result.put_nowait)
+        if error := await result.get():
+            raise copy(error)  # a copy avoids a reference cycle through this frame
 
 
 def yield_to_others(peer: ReadPeer) -> None:
@@ -536,8 +564,8 @@ def _load_availability(descriptor: LedgerDescriptor) -> bytes:
 def _last_entry_id(descriptor: LedgerDescriptor) -> int | None:
     """Return the highest entry id in the index or the caches, or None if the index has not been read."""
     indexed = descriptor.initial_entry_id
-    return (
-        None
-        if indexed is None
-        else max(indexed, descriptor.directory.cached_last_entry(descriptor.ledger_id))
-    )
+    if indexed is None:
+        return None
+    last = max(indexed, descriptor.directory.cached_last_entry(descriptor.ledger_id))
+    # The LAC in a leftover would confirm entries that the ledger's own writer has never added.
+    return descriptor.leftovers.start - 1 if last in descriptor.leftovers else last

@@ -227,7 +227,7 @@ class RequestProcessor:
         try:
             _check_version(request.version)
             if request.flags & v2.FENCING:
-                await self.reads.fenced(request.ledger_id, _fence_key(request))
+                await self.reads.fenced(request.ledger_id, request.entry_id, _fence_key(request))
             records = await self._batches.batch(peer, request, bytes_max, held_bytes)
         except BookKeeperError as error:
             self._bookie.statistics.reads.count_failure(error)

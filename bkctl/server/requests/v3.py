@@ -23,13 +23,16 @@ from bkctl.errors import (
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.entry import HEADER_BYTES, LAC_HEADER
+from bkctl.formats.ledger_identity import is_well_formed
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.bookie import Bookie
+from bkctl.server.life_cycle.succession import Successions
 from bkctl.server.requests.identity import prove_identity
 from bkctl.server.requests.long_polls import LongPolls
 from bkctl.server.requests.missing_entry import check_not_limbo
 from bkctl.server.requests.reads import LAST_ENTRY, ReadPeer, ReadProcessor
+from bkctl.types import LedgerId
 
 AUTH_DISABLED = "AuthDisabledPlugin"
 _KEPT_BYTES_MAX = 128  # limit for a master key or explicit LAC, which stays in memory with its ledger
@@ -39,11 +42,20 @@ DiskSpace = Callable[[], tuple[int, int]]  # total and free bytes of the ledger 
 
 
 class RequestProcessorV3:
-    """Processes the decoded version 3 requests of every connection."""
+    """Processes the decoded version 3 requests of every connection.
+
+    Without `successions`, it ignores the fields for reused ledger ids, as upstream does.
+    """
 
     def __init__(
-        self, bookie: Bookie, reads: ReadProcessor, disk_space: DiskSpace, identity: BookieIdentity
+        self,
+        bookie: Bookie,
+        reads: ReadProcessor,
+        disk_space: DiskSpace,
+        identity: BookieIdentity,
+        successions: Successions | None = None,
     ) -> None:
+        self._successions = successions
         self._identity = identity
         self._bookie = bookie
         self._reads = reads
@@ -250,8 +262,12 @@ class RequestProcessorV3:
         peer.account.until(force, lambda: peer.send(v3.encode_response(request, ResultCode.EOK)))
 
     async def _read_lac(self, request: pb.Request) -> dict[str, Any]:
+        read = request.readLacRequest
+        if read.HasField("reuse") and self._successions is not None:
+            free = read.reuse == pb.ReadLacRequest.FREE
+            return {"idState": await self._successions.prepare_reuse(LedgerId(read.ledgerId), free=free)}
         try:
-            descriptor = self._bookie.ledger(request.readLacRequest.ledgerId)
+            descriptor = self._bookie.ledger(read.ledgerId)
         except NoSuchLedgerError as error:
             raise NoSuchEntryError(str(error)) from error  # upstream's response for an unknown ledger
         found = {}
@@ -278,6 +294,9 @@ class RequestProcessorV3:
         ledger_id = request.getListOfEntriesOfLedgerRequest.ledgerId
         # This error distinguishes replicas that must move from those in limbo, which are being restored.
         self._bookie.require_online(ledger_id)
+        identity = request.getListOfEntriesOfLedgerRequest.ledgerIdentity
+        if is_well_formed(identity) and self._successions is not None:
+            self._successions.require_ledger(identity, self._bookie.ledger(ledger_id))
         found = await self._reads.availability(ledger_id)
         return {"availabilityOfEntriesOfLedger": found}
 

@@ -9,13 +9,14 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats.directory_label import PublishedLabels
 from bkctl.formats.ledger_identity import ANY_NODE
 from bkctl.metadata.generations import Generations
-from bkctl.server.bookie import Bookie
 from bkctl.server.directories import join, reused_ids, startup, verdict
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.retention import JournalRetention
 from bkctl.server.directories.reused_ids import StoreClock
 from bkctl.server.integrity.preboot_check import LossAction, PreBootCheck
+from bkctl.server.life_cycle import tracker
+from bkctl.server.life_cycle.table import Stage, decide
 from bkctl.server.overwrite_check import OverwriteCheck
 from bkctl.server.scrub.directory import DirectoryScrubber
 from bkctl.storage.checkpoint import Checkpointer
@@ -103,7 +104,11 @@ MUTANTS = [
     Mutant(
         "D5",
         "an offline directory denies its ledgers",
-        lambda: patch.object(Bookie, "_why_unknown", lambda *_: None),
+        lambda: patch.object(
+            tracker,
+            "decide",
+            lambda request, stages: decide(request, {*stages} - {Stage.OFFLINE, Stage.RETAINED}),
+        ),
         "faults during flushes",
         400,
     ),

@@ -162,7 +162,7 @@ async def test_no_replica_is_placed_on_a_bookie_in_maintenance() -> None:
 def fail_lists(patch, bookie_id, error):
     list_entries = FakeChannel.list_entries
 
-    async def failing(channel, ledger_id):
+    async def failing(channel, ledger_id, _identity=None):
         if channel._bookie_id == bookie_id:
             raise error("no list")
         return await list_entries(channel, ledger_id)

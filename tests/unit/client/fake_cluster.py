@@ -20,6 +20,7 @@ from bkctl.errors import (
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import read_header
 from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch
+from bkctl.formats.id_state import IdState
 from bkctl.formats.request_v2 import ADD_PREFIX, RECOVERY_ADD, frames_in, pack_records
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
@@ -214,7 +215,11 @@ class FakeChannel:
             raise answer
         return answer
 
-    async def list_entries(self, ledger_id: int) -> Availability:
+    async def id_state(self, ledger_id: int, *, free: bool) -> IdState:
+        await self._reached()
+        return IdState.STORED if self._bookie.ledgers.get(ledger_id) else IdState.UNUSED
+
+    async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:
         await self._reached()
         if ledger_id not in self._bookie.ledgers:
             raise NoSuchLedgerError("no such ledger")

@@ -96,7 +96,7 @@ async def test_a_stream_rolls_as_usual_if_placement_cannot_use_the_returned_book
     async with namespace(3) as logs:
         ensemble = logs.client.chooser.ensemble
 
-        async def limited(quorums, custom_metadata):
+        async def limited(quorums, custom_metadata, _excluded=()):
             if quorums.ensemble_size > usable:
                 raise NotEnoughBookiesError("too few hosts")
             return await ensemble(quorums, custom_metadata)

@@ -10,8 +10,8 @@ import pytest
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.server import recent_deletions
 from bkctl.server.denial_check import ABANDONED_S, is_named_for
+from bkctl.server.life_cycle import tracker
 from bkctl.server.requests.connection import Connection
 from bkctl.types import LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
@@ -106,7 +106,7 @@ async def test_entries_that_a_recovery_has_sent_here_do_not_entitle_the_bookie_t
 async def test_a_deleted_ledger_is_denied_only_briefly_and_only_with_its_password(
     tmp_path, monkeypatch, case, expected
 ):
-    monkeypatch.setattr(recent_deletions, "_KEPT_MAX", 1 if case == "many deleted since" else 2)
+    monkeypatch.setattr(tracker, "REMOVALS_KEPT_MAX", 1 if case == "many deleted since" else 2)
     metadata = in_recovery(["a", "b"]) if case == "created again elsewhere" else None
     async with bookie_with(tmp_path, metadata) as server:
         wire = await Wire.to(server)

@@ -6,16 +6,13 @@ from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from bkctl.admin.metrics.bookie import BookieMetrics
 from bkctl.errors import MetadataUnreachableError
 from bkctl.formats import request_v2 as v2
-from bkctl.formats import request_v3 as v3
-from bkctl.formats.entry import Digester, read_header
-from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.gc.departures import Departure
@@ -26,7 +23,6 @@ from bkctl.types import DigestType
 from tests.support.embedded_bookie import (
     KEY,
     OTHER_KEY,
-    OWN_DISK,
     Wire,
     fence,
     peers_of,
@@ -36,84 +32,22 @@ from tests.support.embedded_bookie import (
 from tests.support.reference_cycles import cyclic_garbage
 from tests.support.sweeps import sweep
 from tests.unit.server.gc_world import ME, described, world
+from tests.unit.server.word_entries import (
+    CHECKED,
+    FENCED,
+    OK,
+    PLACES,
+    PROTOCOLS,
+    STORED,
+    add_all,
+    content,
+    create,
+    entries,
+    move_entries,
+    write_old,
+)
 
 pytestmark = [pytest.mark.fault("F86"), pytest.mark.simulated]
-
-OK, FENCED = "EOK", "EFENCED"
-CHECKED = {"bkctl.checkFirstAdds": "true", **OWN_DISK}
-PLACES = (
-    "active cache",
-    "flushing cache",
-    "entry log",
-    "journal as entry log",
-    "restart",
-    "replay",
-    "read cache",
-)
-PROTOCOLS = ("v2", "plain v3", "deferred v3")
-STORED = "old0 old1 old3 old4"  # entry 2 is in another stripe, or has not arrived yet
-
-
-def entries(words, ledger_id=7, digest=DigestType.CRC32C):
-    """Pack words such as `old3`, which is entry 3. `old3*` has the same payload, but another LAC."""
-    packed = []
-    for word in words.split():
-        name = word.rstrip("*")
-        entry_id = int(name[3:])
-        lac = entry_id - 1 if name == word else -1
-        payloads = [name.encode().ljust(40, b".")]
-        packed += Digester(digest, b"").pack_entries(ledger_id, entry_id, lac, 40 * entry_id, payloads)[0]
-    return packed
-
-
-async def add_all(wire, bodies, protocol="v2", flags=0):
-    """Send the adds together, and return their results in the order of the entry ids."""
-    if protocol == "v2":
-        wire.send(b"".join(v2.AddRequest(flags, KEY, body).encode() for body in bodies))
-        names = {code.rc: code.name for code in ResultCode}
-        responses = [v2.decode_response(await wire.frame()) for _ in bodies]
-        results = [(each.entry_id, names[each.rc]) for each in responses]
-    else:
-        more = {"writeFlags": v3.DEFERRED_SYNC} if protocol == "deferred v3" else {}
-        frame = partial(wire.v3_frame, pb.ADD_ENTRY, masterKey=KEY, **more)
-        pairs = zip(map(read_header, bodies), bodies, strict=True)
-        wire.send(b"".join(frame(ledgerId=ids[0], entryId=ids[1], body=body) for ids, body in pairs))
-        responses = [v3.decode_response(await wire.frame()) for _ in bodies]
-        results = [(each.addResponse.entryId, pb.StatusCode.Name(each.status)) for each in responses]
-    return [name for _, name in sorted(results)]
-
-
-async def content(w, ledger_id=7, digest=DigestType.CRC32C):
-    wire, digester = await Wire.to(w.server), Digester(digest, b"")
-    found = [await wire.ask(read(ledger_id, entry_id)) for entry_id in range(8)]
-    payloads = [digester.open_entry(each.entry, ledger_id, each.entry_id) for each in found if each.rc == 0]
-    return " ".join(payload.rstrip(b".").decode() for payload in payloads)
-
-
-async def create(w, ledger_id=7, digest=DigestType.CRC32C, token=1):
-    if await w.store.ledgers.exists(ledger_id):
-        await w.store.ledgers.delete(ledger_id)
-    await w.store.ledgers.create(replace(described([ME]), digest_type=digest), ledger_id, creator_token=token)
-
-
-async def write_old(w, ledger_id=7, digest=DigestType.CRC32C):
-    await create(w, ledger_id, digest)
-    assert await add_all(w.wire, entries(STORED, ledger_id, digest)) == [OK] * 4
-
-
-async def move_entries(w, place):
-    if place == "flushing cache":
-        assert w.server.storage.directories[0].rotate()
-    elif place in ("restart", "replay"):
-        if place == "replay":
-            w.server.failed.set_result(OSError("killed"))
-        await w.stop()
-        await w.start(**CHECKED)
-    elif place != "active cache":
-        await w.server.flush()
-    if place == "read cache":
-        for ledger_id in w.held():
-            await w.wire.ask(read(ledger_id, 0))
 
 
 def spy(name):
@@ -160,9 +94,9 @@ CASES = {
     "conflict in a run": Case("old5 new5 new6", [FENCED, OK, FENCED], f"{STORED} old5"),
     "conflict in a gap": Case("old2 new2", [FENCED, OK], "old0 old1 old2 old3 old4"),
     "reuse": Case("new0 new1 new2 new3 new4 new5", [OK] * 6, "new0 new1 new2 new3 new4 new5", True),
-    "reuse out of order": Case("new4* new2* new0 new1*", [OK] * 4, "new0 new1 new2 old3 new4", True),
-    "reuse with an equal entry": Case("old0 new1", [OK] * 2, "old0 new1 old3 old4", True),
-    "conflict after a reuse": Case("new0 new1 bad1", [OK, FENCED, OK], "new0 new1 old3 old4", True),
+    "reuse out of order": Case("new4* new2* new0 new1*", [OK] * 4, "new0 new1 new2 new4", True),
+    "reuse with an equal entry": Case("old0 new1", [OK] * 2, "old0 new1", True),
+    "conflict after a reuse": Case("new0 new1 bad1", [OK, FENCED, OK], "new0 new1", True),
 }
 
 
@@ -176,19 +110,22 @@ async def test_every_kind_of_add_wherever_the_entry_is(tmp_path, place, protocol
         wire = await Wire.to(w.server)
         for ledger_id, (name, case) in enumerate(CASES.items()):
             if case.reuses_id:
+                await asyncio.sleep(1)
                 await create(w, ledger_id, digest, token=2)
             with spy("read_store") as store, spy("read_disk") as disk:
                 assert await add_all(wire, entries(case.adds, ledger_id, digest), protocol) == case.results, (
                     name
                 )
             assert await content(w, ledger_id, digest) == case.content, name
-            differs = "new" in case.adds or ("*" in case.adds and digest is DigestType.MAC)
+            has_other_mac = "*" in case.adds and digest is DigestType.MAC and not case.reuses_id
+            differs = FENCED in case.results or has_other_mac
             assert store.called == differs, name
             if name == "in order":
                 assert disk.call_count == (place in ("restart", "replay"))
         rejected = sum(case.results.count(FENCED) for case in CASES.values())
         assert f"bkctl_conflicting_adds {rejected}\n" in BookieMetrics(w.server.view).text()
         await wire.close()
+        await w.wire.close()  # it has written the earlier ledgers of the reused ids
         await asyncio.sleep(1)
         assert not any(w.server.storage.ledger(each).watched for each in w.held())
         assert (w.server.bookie.overwrites.held_bytes, w.server.bookie.adds_in_progress) == (0, 0)
@@ -215,7 +152,8 @@ async def test_a_writer_from_an_older_store_replaces_nothing(tmp_path, place, no
             w.go_back(current)
             await w.start(**CHECKED)
         else:
-            with patch.object(w.server.guard, "advance", side_effect=MetadataUnreachableError("refused")):
+            refused = AsyncMock(side_effect=MetadataUnreachableError("refused"))
+            with patch.multiple(w.server.guard, advance=refused, verify=refused):
                 adding = await held(w.wire, entries("new0 new1"))
                 w.go_back(current)
             assert await adding == [FENCED] * 2
@@ -245,7 +183,9 @@ async def test_a_conflict_affects_neither_the_first_writer_nor_other_ledgers(tmp
 @pytest.mark.parametrize("before", ["active cache", "entry log"])
 @pytest.mark.parametrize("place", ["entry log", "restart", "replay"])
 @pytest.mark.parametrize("first", ["old0", "new0"])
-async def test_the_reuse_of_an_id_continues_after_a_flush_or_a_restart(tmp_path, before, place, first):
+async def test_the_replacement_of_leftovers_continues_after_a_flush_or_a_restart(
+    tmp_path, before, place, first
+):
     async with world(tmp_path, **CHECKED) as w:
         await write_old(w)
         await move_entries(w, before)
@@ -343,15 +283,17 @@ async def test_held_adds_are_bounded_and_leave_no_cycles(tmp_path):
         assert not w.server.storage.ledger(7).watched
 
 
-async def test_many_reused_ids_share_their_verifications_of_the_store(tmp_path):
+@pytest.mark.parametrize(("token", "result"), [(2, OK), (1, FENCED)], ids=["reused ids", "second writers"])
+async def test_many_ledgers_share_their_verifications_of_the_store(tmp_path, token, result):
     async with world(tmp_path, **CHECKED) as w:
         ledger_ids, guard = range(40), w.server.guard
         for ledger_id in ledger_ids:
             await write_old(w, ledger_id)
-            await create(w, ledger_id, token=2)
+            await asyncio.sleep(0.01)
+            await create(w, ledger_id, token=token)
         with patch.object(guard, "advance", wraps=guard.advance) as advance:
             results = await add_all(w.wire, [entries("new0", ledger_id)[0] for ledger_id in ledger_ids])
-        assert set(results) == {OK}
+        assert set(results) == {result}
         assert advance.call_count <= 3
 
 

@@ -33,7 +33,7 @@ def listings(monkeypatch):
     """The number of times that b1 has listed each ledger."""
     counts, list_entries = Counter(), FakeChannel.list_entries
 
-    def counted(channel, ledger_id):
+    def counted(channel, ledger_id, _identity=None):
         counts[ledger_id] += channel._bookie_id == B1
         return list_entries(channel, ledger_id)
 

@@ -41,7 +41,7 @@ async def test_a_bookie_in_limbo_delays_an_empty_ledger_only_if_that_is_open(mon
         ledger_id, before = writer.ledger_id, await read_metadata(client, writer.ledger_id)
         in_limbo = before.last_segment.ensemble[0]
 
-        async def list_unless_in_limbo(channel, ledger_id):
+        async def list_unless_in_limbo(channel, ledger_id, _identity=None):
             if channel._bookie is cluster.bookies[in_limbo]:
                 raise DataUnknownError("limbo")
             return await list_entries(channel, ledger_id)

@@ -193,7 +193,7 @@ async def test_replicas_are_restored_though_another_bookie_does_not_list_its_ent
         lost, limbo, last = before = (await read_metadata(client, ledger_id)).last_segment.ensemble
         await lose_bookie(cluster, client, lost)
 
-        async def list_entries(channel: FakeChannel, ledger: int) -> Any:
+        async def list_entries(channel: FakeChannel, ledger: int, _identity=None) -> Any:
             if channel._bookie_id == limbo:
                 raise DataUnknownError("in limbo")
             return await listed(channel, ledger)
@@ -392,7 +392,7 @@ async def test_a_busy_bookie_is_asked_about_a_few_ledgers_at_a_time(monkeypatch:
     cluster, asked, most = FakeCluster(3), Counter[FakeChannel](), 0
     list_entries = FakeChannel.list_entries
 
-    async def busy(channel: FakeChannel, ledger_id: int) -> Any:
+    async def busy(channel: FakeChannel, ledger_id: int, _identity=None) -> Any:
         nonlocal most
         asked[channel] += 1
         most = max(most, *asked.values())

@@ -44,7 +44,9 @@ class _FlushedMeanwhile:
 def test_the_last_entry_is_found_while_it_is_flushed() -> None:
     """Also by whoever asks first since a start, when only the index knows which one is the last."""
     directory = _FlushedMeanwhile()
-    descriptor = SimpleNamespace(ledger_id=7, directory=directory, initial_entry_id=None, limbo=False)
+    descriptor = SimpleNamespace(
+        ledger_id=7, directory=directory, initial_entry_id=None, limbo=False, leftovers=range(0)
+    )
     bookie = SimpleNamespace(ledger=lambda _ledger_id: descriptor, statistics=BookieStatistics())
     bookie.storage = SimpleNamespace(directories=[directory])
     reads = ReadProcessor(bookie)

@@ -318,7 +318,7 @@ async def test_a_read_only_bookie_repairs_an_open_ledger_and_keeps_its_fence_and
     async with running_pair(tmp_path) as pair:
         entries, node = await pair.write(1, closed=False), pair.one
         if fenced:
-            await node.server.reads.fenced(1, master_key(PASSWORD))
+            await node.server.reads.fenced(1, -1, master_key(PASSWORD))
         await node.restart()
         await node.server.mode.set_read_only(True)
         node.flip(1, 3)
@@ -351,7 +351,7 @@ async def test_a_last_entry_that_is_shorter_than_its_header_has_no_lac(tmp_path:
 async def test_a_lost_index_entry_of_a_fenced_ledger_waits_until_the_ledger_is_closed(tmp_path: Path) -> None:
     async with running_pair(tmp_path) as pair:
         entries, node = await pair.write(1, closed=False), pair.one
-        await node.server.reads.fenced(1, master_key(PASSWORD))
+        await node.server.reads.fenced(1, -1, master_key(PASSWORD))
         forget_location(node, 1, 9)
         assert (await node.scrub()).unrepaired[
             0

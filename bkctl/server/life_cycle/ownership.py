@@ -1,0 +1,41 @@
+"""Decides whose entries a bookie stores under an id that another ledger may have taken. Performs no I/O.
+
+Entries carry only the id of their ledger. The bookie therefore compares the identity under which it has
+stored them with the current metadata, and the time of its last add with the creation of the new ledger.
+Both times are on the metadata store's clock.
+"""
+
+import enum
+
+from bkctl.formats.ledger_identity import identity_of, is_same, node_time_ms
+from bkctl.types import LedgerMetadata
+
+
+class Owner(enum.Enum):
+    """The ledger to which the stored entries belong."""
+
+    CURRENT = enum.auto()  # nothing proves that the id was reused
+    EARLIER = enum.auto()  # all belong to a deleted ledger, so they may be deleted
+    EITHER = enum.auto()  # each one may belong to either ledger, so they become leftovers
+
+
+def find_owner(recorded: bytes | None, stored_ms: int, metadata: LedgerMetadata) -> Owner:
+    """Return the owner of entries that have the `recorded` identity, and were all stored by `stored_ms`."""
+    if is_same(recorded, identity_of(metadata)) is not False:
+        return Owner.CURRENT
+    # An undo gives an old ledger a young node, so the node's age proves nothing for a closed ledger. The
+    # writer's clock may be wrong, so it can prevent a deletion, but never cause one.
+    node_ms = metadata.created_ms or 0
+    created_ms = min(node_ms, metadata.ctime_ms or node_ms)
+    return Owner.EARLIER if stored_ms < created_ms and not metadata.closed else Owner.EITHER
+
+
+def may_have_entries_of(expected: bytes, recorded: bytes | None, added_ms: int | None) -> bool:
+    """Return whether stored entries may count as replicas of the ledger with the `expected` identity.
+
+    `added_ms` is the time of the last add since the start, if there was one. A repair stores the entries of a
+    younger ledger some time before the bookie records its identity.
+    """
+    if recorded is None or is_same(recorded, expected) is not False:
+        return True
+    return added_ms is not None and node_time_ms(recorded) < node_time_ms(expected) <= added_ms

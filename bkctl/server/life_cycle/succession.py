@@ -1,0 +1,257 @@
+"""Passes a ledger id from a deleted ledger to its successor, so that their entries are never mixed.
+
+bkctl's client announces the reuse of an id before it creates the metadata. With other clients, the
+bookie learns of it from the metadata that it reads for a first add or a fence. Either way, it
+deletes the earlier ledger with the precautions of a garbage collection. It then takes a checkpoint, because a
+replay of the journal would otherwise bring the old entries back.
+
+Source: none. Upstream stores the entries of both ledgers together.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Collection
+from typing import NamedTuple
+
+import numpy as np
+
+from bkctl.errors import (
+    BkctlError,
+    BookKeeperError,
+    DataUnknownError,
+    LedgerFencedError,
+    MetadataStoreError,
+    NoSuchLedgerError,
+    NoSuchLedgerOnMetadataServerError,
+    RefusedError,
+    WriteError,
+)
+from bkctl.formats.id_state import IdState
+from bkctl.formats.ledger_identity import identity_of
+from bkctl.metadata.deletion_pause import are_deletions_paused
+from bkctl.server.bookie import Bookie
+from bkctl.server.gc.departures import Departure
+from bkctl.server.life_cycle.ownership import Owner, find_owner, may_have_entries_of
+from bkctl.server.life_cycle.table import Outcome, Request, Stage, decide
+from bkctl.server.metadata_lookup import Found
+from bkctl.server.rollback.deletions import Deletions
+from bkctl.server.rollback.store_check import OlderStoreError
+from bkctl.server.tasks import Spawn
+from bkctl.storage.directory_storage import LedgerDescriptor
+from bkctl.storage.pools import Cancel, run_in
+from bkctl.types import LedgerId, LedgerMetadata
+
+log = logging.getLogger(__name__)
+
+_RETRY_S = 1.0
+_ID_STATES = {
+    Outcome.ALLOW: IdState.REMOVED,
+    Outcome.PURGE: IdState.REMOVABLE,
+    Outcome.REJECT: IdState.KEPT,
+    Outcome.FENCED: IdState.FENCED,
+}
+
+Completion = Callable[[BookKeeperError | None], None]
+"""Receives None once a request may continue, or the error with which it fails."""
+
+
+class _Waiting(NamedTuple):
+    ledger_id: LedgerId
+    is_announced: bool
+    then: Completion
+
+
+class Successions:
+    """Removes the ledgers whose ids are reused, on the event loop. `flush` takes a checkpoint."""
+
+    def __init__(
+        self, bookie: Bookie, deletions: Deletions, flush: Callable[[], Awaitable[None]], spawn: Spawn
+    ) -> None:
+        self._bookie = bookie
+        self._deletions = deletions
+        self._guard = deletions.guard
+        self._flush = flush
+        self._spawn = spawn
+        self._waiting: list[_Waiting] = []
+        self._is_running = False
+        self._loaded_ns = time.monotonic_ns()
+
+    def note_directories_changed(self) -> None:
+        """Note that a directory may have loaded its ledgers again, without the times of their adds."""
+        self._loaded_ns = time.monotonic_ns()
+
+    def _owner(self, ledger: LedgerDescriptor, metadata: LedgerMetadata) -> Owner:
+        """Return whether the stored entries belong to the ledger with this metadata."""
+        stored_ms = self._guard.store_time_max_ms(ledger.added_ns or self._loaded_ns)
+        return find_owner(ledger.identity, stored_ms, metadata)
+
+    def require_ledger(self, identity: bytes, stored: LedgerDescriptor) -> None:
+        """Raise NoSuchLedgerError if the stored entries are no replicas of the ledger with this identity."""
+        added_ms = self._guard.store_time_max_ms(stored.added_ns) if stored.added_ns else None
+        if not may_have_entries_of(identity, stored.identity, added_ms):
+            raise NoSuchLedgerError(f"this bookie has another ledger with the id {stored.ledger_id}")
+
+    def admit(self, request: Request, ledger_id: LedgerId, found: Found, then: Completion) -> None:
+        """Call `then` once an add or a fence cannot meet an earlier ledger. That is usually at once."""
+        if isinstance(found, LedgerMetadata) and self._has_predecessor(request, ledger_id, found):
+            self._enqueue(_Waiting(ledger_id, False, then))
+        else:
+            then(None)
+
+    async def prepare_reuse(self, ledger_id: LedgerId, *, free: bool) -> IdState:
+        """Return the state of an id. With `free`, first delete what is left of a deleted ledger.
+
+        Raises BookKeeperError if the state is unknown.
+        """
+        state = self._state_of(ledger_id)
+        if state is not IdState.REMOVABLE:
+            return state
+        if not self._deletions.may_delete:
+            return IdState.STORED
+        if await self._are_deletions_paused():
+            return IdState.KEPT
+        if not free:
+            return state
+        result: asyncio.Queue[BookKeeperError | None] = asyncio.Queue()
+        self._enqueue(_Waiting(ledger_id, True, result.put_nowait))
+        if error := await result.get():
+            raise WriteError(str(error))
+        state = self._state_of(ledger_id)
+        return IdState.KEPT if state is IdState.REMOVABLE else state
+
+    async def _are_deletions_paused(self) -> bool:
+        store = self._guard.store
+        try:
+            await store.tree.sync(store.root)
+            return await are_deletions_paused(store.tree, store.root)
+        except MetadataStoreError as error:
+            raise DataUnknownError(f"cannot check whether deletions are paused: {error}") from error
+
+    def _state_of(self, ledger_id: LedgerId) -> IdState:
+        stage, outcome = decide(Request.REUSE, self._bookie.life_cycles.stages(ledger_id))
+        if outcome is Outcome.UNKNOWN:
+            raise DataUnknownError(f"ledger {ledger_id}: {stage.value}")
+        return IdState.UNUSED if stage is Stage.UNUSED else _ID_STATES[outcome]
+
+    def _has_predecessor(self, request: Request, ledger_id: LedgerId, metadata: LedgerMetadata) -> bool:
+        ledger = self._bookie.storage.ledger(ledger_id)
+        if ledger is None:
+            return self._bookie.life_cycles.outcome(request, ledger_id) is Outcome.PURGE
+        if request is Request.ADD and ledger.fenced and not metadata.closed:
+            return False  # the add is rejected, so an undo can still restore the earlier ledger
+        return self._owner(ledger, metadata) is not Owner.CURRENT
+
+    def _enqueue(self, waiting: _Waiting) -> None:
+        self._waiting.append(waiting)
+        if not self._is_running:
+            self._is_running = True
+            self._spawn(self._run_batches())
+
+    async def _run_batches(self) -> None:
+        """Serve all waiting ledgers together, because each batch writes to the store and the disks."""
+        while self._waiting:
+            batch, self._waiting = self._waiting, []
+            error = await self._attempt(batch)
+            for waiting in batch:
+                waiting.then(error)
+        self._is_running = False
+
+    async def _attempt(self, batch: list[_Waiting]) -> BookKeeperError | None:
+        ledger_ids = sorted({each.ledger_id for each in batch})
+        announced = {each.ledger_id for each in batch if each.is_announced}
+        while True:
+            try:
+                if announced or any(map(self._bookie.storage.ledger, ledger_ids)):
+                    await self._settle(ledger_ids, announced)
+                await self._checkpoint(ledger_ids)
+            except OlderStoreError as error:  # this ends the writer, whose id belongs to the stored ledger
+                return LedgerFencedError(str(error))
+            except MetadataStoreError as error:
+                log.debug("cannot read the metadata of reused ledger ids, retrying: %s", error)
+            except (BkctlError, OSError) as error:
+                return WriteError(f"an earlier ledger with this id cannot be deleted: {error}")
+            else:
+                return None
+            await asyncio.sleep(_RETRY_S)
+
+    async def _settle(self, ledger_ids: list[LedgerId], announced: Collection[LedgerId]) -> None:
+        """Delete the earlier ledgers, or turn their entries into leftovers if that is not safe.
+
+        As in `gc.ledgers`, a deletion is recorded first, and then needs a final check.
+        """
+        bookie, storage = self._bookie, self._bookie.storage
+        obsolete = self._find_obsolete(await self._read(ledger_ids), announced)
+        if obsolete:
+            local = await run_in(storage.shared_pool, storage.ledger_ids, on_cancel=Cancel.ABANDON)
+            await self._deletions.record_deleted(np.array(obsolete, np.int64), local)
+        else:
+            await self._guard.advance()  # this also retains the ledgers that a short rollback has lost
+        bookie.departures.set_pending(Departure.REUSE_PENDING, obsolete)
+        try:
+            found = await self._read(ledger_ids)
+            obsolete = self._find_obsolete({each: found[each] for each in obsolete}, announced)
+            for ledger_id in obsolete:
+                self._delete(ledger_id)
+        finally:
+            bookie.departures.set_pending(Departure.REUSE_PENDING, ())
+        for ledger_id, metadata in found.items():
+            if (ledger := storage.ledger(ledger_id)) is not None and isinstance(metadata, LedgerMetadata):
+                self._keep_as_leftovers(ledger, metadata)
+        await self._deletions.forget_handed_off(np.array(obsolete, np.int64))
+
+    async def _read(self, ledger_ids: list[LedgerId]) -> dict[LedgerId, Found]:
+        """Read the ledgers from a current store. Raises RefusedError while deletions are paused."""
+        store, ledgers = self._guard.store, self._guard.store.ledgers
+        await store.tree.sync(store.root)  # the connected server may lag behind
+        if await are_deletions_paused(store.tree, store.root):
+            raise RefusedError("deletions are paused")
+        groups = ledgers.read_many([*filter(ledgers.can_exist, ledger_ids)])
+        found: dict[LedgerId, Found] = {key: value async for group in groups for key, value in group}
+        await self._guard.verify()
+        return found
+
+    def _find_obsolete(self, found: dict[LedgerId, Found], announced: Collection[LedgerId]) -> list[LedgerId]:
+        if not self._deletions.may_delete:
+            return []
+        return sorted(each for each in found if self._is_obsolete(each, found[each], announced))
+
+    def _is_obsolete(self, ledger_id: LedgerId, found: Found, announced: Collection[LedgerId]) -> bool:
+        """Return whether all that the bookie has under this id belongs to a deleted ledger."""
+        if isinstance(found, NoSuchLedgerOnMetadataServerError):
+            outcome = self._bookie.life_cycles.outcome(Request.REUSE, ledger_id)
+            return ledger_id in announced and outcome is Outcome.PURGE
+        ledger = self._bookie.storage.ledger(ledger_id)
+        if ledger is None or not isinstance(found, LedgerMetadata):
+            return False
+        return self._owner(ledger, found) is Owner.EARLIER and not self._guard.provably_predates_a_restore(
+            found
+        )
+
+    def _delete(self, ledger_id: LedgerId) -> None:
+        bookie = self._bookie
+        if bookie.life_cycles.may_collect(ledger_id, Departure.REUSE_PENDING):
+            log.info("deleted the earlier ledger %d, because its id is being reused", ledger_id)
+            bookie.delete_ledger(ledger_id)
+            bookie.departures.cancel(ledger_id)
+
+    def _keep_as_leftovers(self, ledger: LedgerDescriptor, metadata: LedgerMetadata) -> None:
+        if self._owner(ledger, metadata) is Owner.CURRENT or self._guard.provably_predates_a_restore(
+            metadata
+        ):
+            return
+        log.warning(
+            "the id of ledger %d was reused; a recovery cannot use the entries that were stored until now",
+            ledger.ledger_id,
+        )
+        ledger.directory.set_identity(ledger, identity_of(metadata))
+        self._bookie.departures.cancel(ledger.ledger_id)
+
+    async def _checkpoint(self, ledger_ids: list[LedgerId]) -> None:
+        """Move the log marks past all records of these ledgers, including those that are not synced yet."""
+        synced = [asyncio.Event() for _ in ledger_ids]
+        for ledger_id, event in zip(ledger_ids, synced, strict=True):
+            self._bookie.sync_journal(ledger_id, event.set)
+        for event in synced:
+            await event.wait()
+        await self._flush()

@@ -1,0 +1,188 @@
+"""A bookie never mixes two ledgers with one id (I2), and deletes the earlier one only on evidence (I21)."""
+
+import asyncio
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from bkctl.formats import request_v2 as v2
+from bkctl.formats.id_state import IdState
+from bkctl.formats.ledger_identity import identity_of
+from bkctl.formats.pb import wire_pb2 as pb
+from bkctl.metadata.deletion_pause import set_deletions_paused
+from bkctl.runtime.timestamps import now_ms
+from tests.support.embedded_bookie import Wire, fence, read
+from tests.support.sweeps import sweep
+from tests.unit.server.gc_world import ME, described, world
+from tests.unit.server.word_entries import (
+    CHECKED,
+    FENCED,
+    OK,
+    PLACES,
+    STORED,
+    add_all,
+    content,
+    create,
+    entries,
+    move_entries,
+    write_old,
+)
+
+pytestmark = pytest.mark.simulated
+
+UNKNOWN, DENIALS = "EUNKNOWNLEDGERSTATE", {"ENOENTRY", "ENOLEDGER"}
+REMOVALS = ("announced", "collected", "unannounced")
+
+
+async def id_state(w, reuse=pb.ReadLacRequest.FREE):
+    response = await (await Wire.to(w.server)).ask_v3(pb.READ_LAC, ledgerId=7, reuse=reuse)
+    assert response.status == pb.EOK
+    return IdState(response.readLacResponse.idState)
+
+
+async def reuse(w, removal="unannounced"):
+    await asyncio.sleep(1)
+    await w.store.ledgers.delete(7)
+    if removal == "announced":
+        await id_state(w)
+    elif removal == "collected":
+        await w.collect()
+    await create(w, token=2)
+
+
+async def recover(w):
+    """Return the number of entries that a recovery finds, and the response at which it stops."""
+    await w.read(7, -1, fencing=True)
+    count = 0
+    while (status := await w.read(7, count, fencing=True)) == OK:
+        count += 1
+    return count, status
+
+
+@sweep(
+    ("place", "removal", "words", "crashes"),
+    product(PLACES, REMOVALS, ("", "new0", "old0 new1 new2"), (False, True)),
+    every=5,
+)
+async def test_a_recovery_finds_exactly_the_new_writers_entries(tmp_path, place, removal, words, crashes):
+    piece_bytes = "1" if place == "journal as entry log" else "0"
+    async with world(tmp_path, **CHECKED | {"bkctl.journalPieceBytesMin": piece_bytes}) as w:
+        await write_old(w)
+        await move_entries(w, place)
+        await reuse(w, removal)
+        assert set(await add_all(w.wire, entries(words))) <= {OK}
+        if crashes:
+            await move_entries(w, "replay")
+        count, status = await recover(w)
+        assert count == len(words.split())
+        if crashes and removal == "unannounced" and not words:  # the time of the last add is lost
+            assert status == UNKNOWN
+        else:
+            assert status in DENIALS
+            assert await content(w) == words
+
+
+@pytest.mark.parametrize("ledger_ids", [(7, 8), (8, 7)], ids=["first of a run", "later in a run"])
+async def test_an_unnoticed_add_of_the_new_writer_is_neither_deleted_nor_denied(tmp_path, ledger_ids):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await write_old(w, 8)
+        await reuse(w)
+        assert await add_all(w.wire, [entries("new5*", each)[0] for each in ledger_ids]) == [OK] * 2
+        assert await add_all(w.wire, entries("old0 new1")) == [OK] * 2
+        assert await recover(w) == (2, UNKNOWN)
+        assert await w.read(7, 5, fencing=True) == UNKNOWN
+        assert (await w.wire.ask(read(7, -1))).entry == entries("new1")[0]
+        assert "new5" in await content(w)
+
+
+@pytest.mark.parametrize("node", ["same token", "no token", "closed", "older writer", "missing"])
+async def test_a_node_that_may_come_from_an_undo_deletes_nothing(tmp_path, node):
+    async with world(tmp_path, **CHECKED) as w:
+        began_ms = now_ms()
+        await write_old(w)
+        await asyncio.sleep(1)
+        await w.store.ledgers.delete(7)
+        changes = {
+            "same token": replace(described([ME]), creator_token=1),
+            "no token": described([ME]),
+            "closed": replace(described([ME], last=4), creator_token=2),
+            "older writer": replace(described([ME]), creator_token=2, ctime_ms=began_ms),
+        }
+        if node in changes:
+            await create(w)
+            await w.rewrite(7, changes[node])
+        if "token" in node:  # the flush of this add has the ledger identified again
+            await add_all(w.wire, entries("old1"), flags=v2.RECOVERY_ADD)
+        await w.server.flush()
+        await asyncio.sleep(5)
+        assert (await recover(w))[0] == (0 if node in ("closed", "older writer") else 2)
+        assert await content(w) == STORED
+
+
+@pytest.mark.parametrize("removal", REMOVALS)
+async def test_a_fenced_writer_stays_fenced(tmp_path, removal):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await w.wire.ask(fence(7))
+        await reuse(w, removal)
+        assert await add_all(w.wire, entries("new0 old5")) == [FENCED] * 2
+        assert await content(w) == ("" if removal == "collected" else STORED)
+        assert await recover(w) == (0, "ENOLEDGER")
+        await move_entries(w, "replay")
+        assert await add_all(w.wire, entries("old5")) == [FENCED]
+        assert await id_state(w) is IdState.FENCED
+
+
+@pytest.mark.parametrize("removal", REMOVALS)
+async def test_the_earlier_writer_cannot_continue_in_the_new_ledger(tmp_path, removal):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await reuse(w, removal)
+        second = await Wire.to(w.server)
+        assert await add_all(second, entries("new0")) == [OK]
+        assert await add_all(w.wire, entries("old5 old6")) == [FENCED] * 2
+        assert await add_all(second, entries("new1")) == [OK]
+        assert await content(w) == "new0 new1"
+
+
+async def test_an_announcement_deletes_only_a_deleted_ledger_and_a_check_nothing(tmp_path):
+    async with world(tmp_path, **CHECKED) as w:
+        assert await id_state(w) is IdState.UNUSED
+        await write_old(w)
+        assert await id_state(w) is IdState.KEPT
+        await w.store.ledgers.delete(7)
+        assert await id_state(w, pb.ReadLacRequest.CHECK) is IdState.REMOVABLE
+        assert await content(w) == STORED
+        assert await id_state(w) is IdState.REMOVED
+        await move_entries(w, "replay")
+        assert (await content(w), await id_state(w)) == ("", IdState.REMOVED)
+
+
+async def test_paused_deletions_also_protect_a_ledger_from_its_successor(tmp_path):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await set_deletions_paused(w.store.tree, w.store.root, True)
+        await reuse(w, "announced")
+        assert await add_all(w.wire, entries("new0")) == ["EIO"]
+        assert await recover(w) == (0, UNKNOWN)
+        assert await content(w) == STORED
+        await set_deletions_paused(w.store.tree, w.store.root, False)
+        assert await recover(w) == (0, "ENOLEDGER")
+
+
+async def test_a_list_has_no_entries_of_another_ledger(tmp_path):
+    async def is_listed(identity):
+        wire = await Wire.to(w.server)
+        response = await wire.ask_v3(pb.GET_LIST_OF_ENTRIES_OF_LEDGER, ledgerId=7, ledgerIdentity=identity)
+        return {pb.EOK: True, pb.ENOLEDGER: False}[response.status]
+
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        old = identity_of((await w.store.ledgers.read(7)).value)
+        await reuse(w)
+        new = identity_of((await w.store.ledgers.read(7)).value)
+        assert [await is_listed(each) for each in (old, new, b"malformed")] == [True, False, True]
+        assert await add_all(w.wire, entries("new0")) == [OK]
+        assert [await is_listed(each) for each in (old, new)] == [False, True]
