@@ -17,6 +17,7 @@ any failed recovery that has not timed out.
 Clients that have verified the bookie's identity are exempt; see `formats.bookie_identity`.
 """
 
+import asyncio
 from collections.abc import Callable
 from functools import partial
 
@@ -29,6 +30,8 @@ from bkctl.server.tasks import Spawn
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
 
 ABANDONED_S = 120.0  # four times Pulsar's read timeout; the read is then dropped to free its memory
+_RECENT_S = 2.0
+_RECENT_MAX = 5000
 
 _NO_LEDGER = "this cluster has no such ledger"
 _CORRUPT = "the ledger's metadata is corrupt"
@@ -54,6 +57,15 @@ class DenialCheck:
         self._lookup = MetadataLookup(store, spawn, needs_no_sync=_has_no_writer)
         self._bookie_id = bookie_id
         self._log = RejectionLog("responded 'unknown' to a fencing read from", "did so %s more times: %s")
+        self._recent: dict[LedgerId, Found] = {}
+
+    def note_metadata(self, ledger_id: LedgerId, found: Found) -> None:
+        """Briefly keep what was read for a recovery's fence, so that its denials need no second read."""
+        self._recent.pop(ledger_id, None)
+        if _has_no_writer(found) and len(self._recent) < _RECENT_MAX:
+            if not self._recent:
+                asyncio.get_running_loop().call_later(_RECENT_S, self._recent.clear)
+            self._recent[ledger_id] = found
 
     def check(
         self,
@@ -76,6 +88,9 @@ class DenialCheck:
             self._log.record(reason, peer, text)
             then(DataUnknownError(text))
 
+        if ledger_id in self._recent:
+            on_found(self._recent[ledger_id])
+            return
         self._lookup.request(ledger_id, on_found, partial(_decide_without_store, entry_id, denial, then))
 
     def _objection(self, found: Found, entry_id: int, *, just_deleted: bool) -> str | None:

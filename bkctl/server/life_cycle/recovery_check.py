@@ -21,7 +21,15 @@ from bkctl.types import LedgerId, LedgerMetadata, MetadataState
 class RecoveryCheck:
     """Delays the fencing reads of a ledger until its entries are known to be those of the current one."""
 
-    def __init__(self, store: MetadataStore, successions: Successions, spawn: Spawn) -> None:
+    def __init__(
+        self,
+        store: MetadataStore,
+        successions: Successions,
+        spawn: Spawn,
+        on_metadata: Callable[[LedgerId, Found], None],
+    ) -> None:
+        """`on_metadata` receives the result of each read."""
+        self._on_metadata = on_metadata
         self._lookup = MetadataLookup(store, spawn, needs_no_sync=_is_in_recovery)
         self._successions = successions
         self._waiting: dict[LedgerId, list[Completion]] = {}
@@ -33,11 +41,9 @@ class RecoveryCheck:
         is_due = ledger_id in self._errors or (is_first_read and ledger.highest_entry_id >= 0)
         if is_due and ledger_id not in self._waiting:
             self._waiting[ledger_id] = []
-            finish = partial(self._finish, ledger_id)
-            admit: Callable[[Found], None] = partial(
-                self._successions.admit, Request.FENCE, ledger_id, then=finish
+            self._lookup.request(
+                ledger_id, partial(self._on_found, ledger_id), partial(self._decide_without_store, ledger_id)
             )
-            self._lookup.request(ledger_id, admit, partial(self._decide_without_store, ledger_id))
 
     def when_checked(self, ledger_id: LedgerId, then: Completion) -> None:
         """Call `then` once no check of the ledger is in progress."""
@@ -45,6 +51,10 @@ class RecoveryCheck:
             self._waiting[ledger_id].append(then)
         else:
             then(DataUnknownError(self._errors[ledger_id]) if ledger_id in self._errors else None)
+
+    def _on_found(self, ledger_id: LedgerId, found: Found) -> None:
+        self._on_metadata(ledger_id, found)
+        self._successions.admit(Request.FENCE, ledger_id, found, partial(self._finish, ledger_id))
 
     def _decide_without_store(self, ledger_id: LedgerId, _waited_s: float) -> bool:
         self._release(ledger_id)

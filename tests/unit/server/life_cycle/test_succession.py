@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import replace
 from itertools import product
+from unittest.mock import patch
 
 import pytest
 
@@ -12,6 +13,7 @@ from bkctl.formats.ledger_identity import identity_of
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.runtime.timestamps import now_ms
+from bkctl.types import MetadataState
 from tests.support.embedded_bookie import Wire, fence, read
 from tests.support.sweeps import sweep
 from tests.unit.server.gc_world import ME, described, world
@@ -186,3 +188,16 @@ async def test_a_list_has_no_entries_of_another_ledger(tmp_path):
         assert [await is_listed(each) for each in (old, new, b"malformed")] == [True, False, True]
         assert await add_all(w.wire, entries("new0")) == [OK]
         assert [await is_listed(each) for each in (old, new)] == [False, True]
+
+
+async def test_a_recovery_reads_the_metadata_once_and_is_served_without_the_store(tmp_path):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await w.rewrite(7, replace(described([ME]), state=MetadataState.IN_RECOVERY))
+        await asyncio.sleep(5)
+        ledgers = w.server.store.ledgers
+        with patch.object(ledgers, "read_many", wraps=ledgers.read_many) as reads:
+            assert await recover(w) == (2, "ENOENTRY")
+        assert reads.call_count == 1
+        w.server.store.tree.suspend()
+        assert [await w.read(7, entry_id, fencing=True) for entry_id in (-1, 0)] == [OK, OK]
