@@ -110,8 +110,8 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' gc') verbs='status run pause resume accept-store release explain simulate' options='-h --help' ;;
     ' gc status') options='-c=@files --conf=@files --no-headers --query= -w --watch --refresh= -h --help' places='@bookies...' ;;
     ' gc run') options='-c=@files --conf=@files --all --minor --major --force --wait --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
-    ' gc pause') options='-c=@files --conf=@files --all --minor --major --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
-    ' gc resume') options='-c=@files --conf=@files --all --minor --major --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
+    ' gc pause') options='-c=@files --conf=@files --all --minor --major --deletions --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
+    ' gc resume') options='-c=@files --conf=@files --all --minor --major --deletions --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' gc accept-store') options='-c=@files --conf=@files --dry-run --no-headers --query= -h --help' ;;
     ' gc release') options='-c=@files --conf=@files --all --dry-run --confirm= --no-headers --query= -h --help' places='@bookies...' ;;
     ' gc explain') options='-c=@files --conf=@files -l=@directories --ledgers=@directories -i=@directories --index=@directories --no-headers --query= -h --help' places='@entry_logs' ;;

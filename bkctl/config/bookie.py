@@ -270,7 +270,8 @@ class BookieSettings(SecuritySettings):
 
     gc_wait_ms: int = _setting("gcWaitTime", 600_000, low=1)
     """The interval in ms between garbage collections. Unless this key is set, it shortens
-    [as a disk fills up](../internals/storage.md#what-is-reclaimed-when).
+    [as a disk fills up](../internals/storage.md#what-is-reclaimed-when). A value below the default also
+    shortens [the time for `undo`](../admin/backup.md#how-long-undo-works).
     """
     gc_metadata_reads_per_s: int = _setting("gcMetadataOpRateLimit", 1000, low=1)
     """The maximum number of metadata reads per second by the garbage collector and by the startup scan."""

@@ -30,7 +30,8 @@ class DiskUse:
         due_bytes: The part of the garbage that the next compactions free.
         due_in_ms: The time until these start; 0 while they run, and None if none is scheduled.
         obstacle: The kind of obstacle that keeps space from returning, or None: "error", "paused", "setting",
-            "no space", "unverified replicas", "kept logs" or "corrupt logs". Later releases may add others.
+            "no space", "unverified replicas", "kept logs", "corrupt logs" or "paused deletions". Later
+            releases may add others.
         obstacle_text: Its cause and remedy.
         sufficient_settings: For the kind "setting", the values that together remove the obstacle.
     """

@@ -39,6 +39,7 @@ class Evidence(enum.Enum):
     )
     AUTORECOVERY = (
         "AUDITOR_MISSING",
+        "DELETIONS_PAUSED",
         "MARKS_NOT_MOVING",
         "REPLICATION_DISABLED",
         "REPLICATION_UNKNOWN",

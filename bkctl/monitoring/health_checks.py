@@ -459,6 +459,9 @@ def _without_markers(problem: Problem, snapshot: Snapshot) -> Problem:
 def _check_replication(replication: Replication, now_ms: int) -> Iterator[Problem]:
     if not replication.enabled:
         yield _disabled_problem(replication, now_ms)
+    if replication.deletions_paused:
+        text = "deletions are paused, so deleted ledgers and moved replicas keep their space"
+        yield Problem("DELETIONS_PAUSED", Severity.WARNING, "", text)
     all_listed = replication.complete and len(replication.marks) >= replication.mark_count
     yield from _check_obstacles(replication.marks, complete=all_listed)
     waiting = (marker.marked_ms for marker in replication.marks if marker.marked_ms and not marker.obstacle)

@@ -462,6 +462,14 @@ _ALL = (
         "bkctl gc resume {subject}",
     ),
     Explanation(
+        "DELETIONS_PAUSED",
+        Severity.WARNING,
+        "An operator has paused deletions, so the bookies keep deleted ledgers and moved replicas even if "
+        "their disks fill up. Restore what you need with `bkctl undo`, and then end the pause with "
+        "`bkctl gc resume --deletions`, which makes the older deletions final.",
+        "bkctl gc resume --deletions",
+    ),
+    Explanation(
         "BOOKIE_IN_MAINTENANCE",
         Severity.INFO,
         "An operator or a rolling restart has reserved the bookie so that it can be stopped. Its ledgers are "

@@ -583,6 +583,7 @@ class Replication:
         busy_count: the number of workers that hold a lock.
         complete: False if there are more markers than `mark_count`.
         configured_delay_s: the operator's delay, if a maintenance has raised `lost_bookie_delay_s`.
+        deletions_paused: whether `gc pause --deletions` keeps moved replicas and deleted ledgers.
     """
 
     enabled: bool = True
@@ -599,6 +600,7 @@ class Replication:
     complete: bool = True
     marks: tuple[ReplicationMarker, ...] = ()
     configured_delay_s: int | None = None
+    deletions_paused: bool = False
 
     @property
     def running(self) -> bool:

@@ -129,8 +129,11 @@ def _on_bookies(ids: tuple[str, ...]) -> list[Action]:
             "If the bookie is still down, it counts as lost from now on.",
         ),
         reversible("flush", "bookie flush", ""),
-        reversible("collect garbage", "gc run --wait", ""),
-        reversible("major compaction", "gc run --major --wait", "This causes heavy disk I/O."),
+        reversible("collect garbage", "gc run --wait", "Earlier deletions can then no longer be undone."),
+        reversible(
+            "major compaction", "gc run --major --wait",
+            "This causes heavy disk I/O. Earlier deletions can then no longer be undone.",
+        ),
         reversible("pause compactions", "gc pause", "A restart also ends the pause.", "gc resume"),
         reversible("resume compactions", "gc resume", "", "gc pause"),
         reversible("scrub and repair", "scrub start --wait", "This reads all entries of the bookie."),

@@ -46,6 +46,9 @@ GC_STATUS = {
     "error": None,
     "next_run": ANY,
     "disks": ANY,
+    "grace_period_s": ANY,
+    "grace_ledgers": 0,
+    "deletions_paused": False,
 }
 
 

@@ -169,11 +169,11 @@ def test_a_blocked_recovery_names_the_full_disk_and_remedies_that_work(cluster: 
 
 
 @pytest.mark.parametrize("words", ["cluster rebalance", "bookie recover a"])
-def test_a_move_frees_its_source(cluster: Cluster, words: str) -> None:
-    """The source stays below any pressure, so that only the command's request can free it."""
-    cluster.start("a")
+def test_a_move_frees_a_source_that_is_short_of_space(cluster: Cluster, words: str) -> None:
+    """The source has a fixed interval, so that only the command's request can free it."""
+    cluster.start("a", settings=("gcOverreplicatedLedgerWaitTime=86400000",))
     asyncio.run(cluster.write(12, 1))
-    assert cluster.run("bookie", "flush", "a")[0] == 0
+    cluster.fill("a", AT_THE_RESERVE_MIB)
     cluster.start("b")
     logs = cluster.bookies["a"].directory / "ledgers/current"
 
@@ -191,11 +191,11 @@ def test_a_move_frees_its_source(cluster: Cluster, words: str) -> None:
     assert_fully_replicated(cluster.uri)
 
 
-def test_a_move_without_a_collection_can_be_undone(cluster: Cluster) -> None:
+def test_a_move_from_a_source_with_space_can_be_undone(cluster: Cluster) -> None:
     cluster.start("a")
     asyncio.run(cluster.write(2, 1))
     cluster.start("b")
-    code, _, notes = cluster.run("bookie", "recover", "a", "--yes", "--no-gc")
+    code, _, notes = cluster.run("bookie", "recover", "a", "--yes")
     assert (code, "garbage" in notes, count_ledgers_on(cluster.uri, "a")) == (0, False, 0)
     assert cluster.run("undo", "apply", "last", "--yes")[0] == 0
     assert count_ledgers_on(cluster.uri, "a") == 2

@@ -40,6 +40,7 @@ SECTIONS = {
         "[If space does not return](troubleshooting.md#if-space-does-not-return)": [
             "GC_BLOCKED",
             "GC_PAUSED",
+            "DELETIONS_PAUSED",
         ],
         "[Garbage collection](sizing.md#garbage-collection)": ["GC_FAILED", "ENTRY_LOGS_KEPT"],
     },

@@ -172,9 +172,11 @@ class AdminClient:
         response: pb.FlushReply = await self._call("flush", pb.FlushRequest(), _FLUSH_S)
         return response.took_ms
 
-    async def trigger_gc(self, *, minor: bool = False, major: bool = False, force: bool = False) -> bool:
+    async def trigger_gc(
+        self, *, minor: bool = False, major: bool = False, force: bool = False, keep_deleted: bool = False
+    ) -> bool:
         """Start a garbage collection. Return False if one is already running."""
-        request = pb.TriggerGcRequest(minor=minor, major=major, force=force)
+        request = pb.TriggerGcRequest(minor=minor, major=major, force=force, keep_deleted=keep_deleted)
         response: pb.TriggerGcReply = await self._call("trigger_gc", request)
         return response.started
 

@@ -176,7 +176,9 @@ class AdminService:
     async def trigger_gc(self, request: pb.TriggerGcRequest) -> pb.TriggerGcReply:
         """Start a garbage collection in the background, unless one is already running."""
         collector = self._serving().collector
-        work = collector.run_now(minor=request.minor, major=request.major, force=request.force)
+        work = collector.run_now(
+            minor=request.minor, major=request.major, force=request.force, keeps_deleted=request.keep_deleted
+        )
         task = asyncio.get_running_loop().create_task(work)
         await asyncio.sleep(0)
         if task.done() and not task.result():

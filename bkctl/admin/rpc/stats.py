@@ -314,6 +314,8 @@ def gc_message(status: GcStatus) -> pb.GcStatus:
         disks=map(_disk_use, status.disks),
         requested=status.is_requested,
         next_run_in_s=status.next_run_s,
+        grace_period_s=status.grace_s,
+        grace_ledgers=status.grace_ledgers,
     )
 
 

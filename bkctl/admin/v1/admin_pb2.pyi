@@ -420,14 +420,16 @@ class FlushReply(_message.Message):
     def __init__(self, took_ms: _Optional[float] = ...) -> None: ...
 
 class TriggerGcRequest(_message.Message):
-    __slots__ = ("minor", "major", "force")
+    __slots__ = ("minor", "major", "force", "keep_deleted")
     MINOR_FIELD_NUMBER: _ClassVar[int]
     MAJOR_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_DELETED_FIELD_NUMBER: _ClassVar[int]
     minor: bool
     major: bool
     force: bool
-    def __init__(self, minor: _Optional[bool] = ..., major: _Optional[bool] = ..., force: _Optional[bool] = ...) -> None: ...
+    keep_deleted: bool
+    def __init__(self, minor: _Optional[bool] = ..., major: _Optional[bool] = ..., force: _Optional[bool] = ..., keep_deleted: _Optional[bool] = ...) -> None: ...
 
 class TriggerGcReply(_message.Message):
     __slots__ = ("started",)
@@ -456,7 +458,7 @@ class ResumeGcRequest(_message.Message):
     def __init__(self, minor: _Optional[bool] = ..., major: _Optional[bool] = ...) -> None: ...
 
 class GcStatus(_message.Message):
-    __slots__ = ("phase", "compaction", "current_log", "last_run_ago_s", "last_minor_ago_s", "last_major_ago_s", "minor_paused_by", "major_paused_by", "damaged_logs", "error", "runs_total", "minor_compactions_total", "major_compactions_total", "deleted_ledgers_total", "deleted_logs_total", "compacted_logs_total", "copied_entries_total", "copied_bytes_total", "reclaimed_bytes_total", "closed_logs", "closed_log_bytes", "live_bytes", "retained_ledgers", "usage_histogram", "skipped", "kept_logs", "disks", "requested", "next_run_in_s")
+    __slots__ = ("phase", "compaction", "current_log", "last_run_ago_s", "last_minor_ago_s", "last_major_ago_s", "minor_paused_by", "major_paused_by", "damaged_logs", "error", "runs_total", "minor_compactions_total", "major_compactions_total", "deleted_ledgers_total", "deleted_logs_total", "compacted_logs_total", "copied_entries_total", "copied_bytes_total", "reclaimed_bytes_total", "closed_logs", "closed_log_bytes", "live_bytes", "retained_ledgers", "usage_histogram", "skipped", "kept_logs", "disks", "requested", "next_run_in_s", "grace_period_s", "grace_ledgers")
     class DamagedLogsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -493,6 +495,8 @@ class GcStatus(_message.Message):
     DISKS_FIELD_NUMBER: _ClassVar[int]
     REQUESTED_FIELD_NUMBER: _ClassVar[int]
     NEXT_RUN_IN_S_FIELD_NUMBER: _ClassVar[int]
+    GRACE_PERIOD_S_FIELD_NUMBER: _ClassVar[int]
+    GRACE_LEDGERS_FIELD_NUMBER: _ClassVar[int]
     phase: str
     compaction: str
     current_log: str
@@ -522,7 +526,9 @@ class GcStatus(_message.Message):
     disks: _containers.RepeatedCompositeFieldContainer[DiskUse]
     requested: bool
     next_run_in_s: float
-    def __init__(self, phase: _Optional[str] = ..., compaction: _Optional[str] = ..., current_log: _Optional[str] = ..., last_run_ago_s: _Optional[float] = ..., last_minor_ago_s: _Optional[float] = ..., last_major_ago_s: _Optional[float] = ..., minor_paused_by: _Optional[_Iterable[str]] = ..., major_paused_by: _Optional[_Iterable[str]] = ..., damaged_logs: _Optional[_Mapping[str, str]] = ..., error: _Optional[str] = ..., runs_total: _Optional[int] = ..., minor_compactions_total: _Optional[int] = ..., major_compactions_total: _Optional[int] = ..., deleted_ledgers_total: _Optional[int] = ..., deleted_logs_total: _Optional[int] = ..., compacted_logs_total: _Optional[int] = ..., copied_entries_total: _Optional[int] = ..., copied_bytes_total: _Optional[int] = ..., reclaimed_bytes_total: _Optional[int] = ..., closed_logs: _Optional[int] = ..., closed_log_bytes: _Optional[int] = ..., live_bytes: _Optional[int] = ..., retained_ledgers: _Optional[int] = ..., usage_histogram: _Optional[_Iterable[int]] = ..., skipped: _Optional[str] = ..., kept_logs: _Optional[_Iterable[str]] = ..., disks: _Optional[_Iterable[_Union[DiskUse, _Mapping]]] = ..., requested: _Optional[bool] = ..., next_run_in_s: _Optional[float] = ...) -> None: ...
+    grace_period_s: float
+    grace_ledgers: int
+    def __init__(self, phase: _Optional[str] = ..., compaction: _Optional[str] = ..., current_log: _Optional[str] = ..., last_run_ago_s: _Optional[float] = ..., last_minor_ago_s: _Optional[float] = ..., last_major_ago_s: _Optional[float] = ..., minor_paused_by: _Optional[_Iterable[str]] = ..., major_paused_by: _Optional[_Iterable[str]] = ..., damaged_logs: _Optional[_Mapping[str, str]] = ..., error: _Optional[str] = ..., runs_total: _Optional[int] = ..., minor_compactions_total: _Optional[int] = ..., major_compactions_total: _Optional[int] = ..., deleted_ledgers_total: _Optional[int] = ..., deleted_logs_total: _Optional[int] = ..., compacted_logs_total: _Optional[int] = ..., copied_entries_total: _Optional[int] = ..., copied_bytes_total: _Optional[int] = ..., reclaimed_bytes_total: _Optional[int] = ..., closed_logs: _Optional[int] = ..., closed_log_bytes: _Optional[int] = ..., live_bytes: _Optional[int] = ..., retained_ledgers: _Optional[int] = ..., usage_histogram: _Optional[_Iterable[int]] = ..., skipped: _Optional[str] = ..., kept_logs: _Optional[_Iterable[str]] = ..., disks: _Optional[_Iterable[_Union[DiskUse, _Mapping]]] = ..., requested: _Optional[bool] = ..., next_run_in_s: _Optional[float] = ..., grace_period_s: _Optional[float] = ..., grace_ledgers: _Optional[int] = ...) -> None: ...
 
 class DiskUse(_message.Message):
     __slots__ = ("paths", "total_bytes", "free_bytes", "live_bytes", "garbage_bytes", "moved_bytes", "retained_bytes", "journal_bytes", "index_bytes", "other_bytes", "pressure", "examined", "due_bytes", "due_in_s", "obstacle", "obstacle_text", "sufficient_settings")

@@ -41,10 +41,10 @@ NoGc = Annotated[
     bool,
     typer.Option(
         "--no-gc",
-        help="Start no garbage collection on the old bookies, so that `undo` can still revert the moves.",
+        help="Start no garbage collection, even on an old bookie that is short of space.",
     ),
 ]
-COLLECTS_GARBAGE = "; then the old bookies collect their garbage, which cannot be undone"
+COLLECTS_GARBAGE = "; an old bookie that is short of space then deletes its replicas, which cannot be undone"
 
 MOVE_RESULT_COLUMNS = [
     Column("ledger_id"),

@@ -13,6 +13,7 @@ from itertools import islice
 from bkctl.errors import CorruptDataError, MetadataSerializationError, NoSuchLedgerOnMetadataServerError
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.api import MetadataTree
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.underreplication import ReplicationLock, ScannedMarker, Underreplication
 from bkctl.monitoring.ledger_scan import ledger_row
@@ -37,7 +38,9 @@ async def read_replication(tree: MetadataTree, root: str) -> Replication:
         stored.lost_bookie_delay_s(),
         stored.last_check_ms(Check.ALL_LEDGERS),
     )
-    ledger_ids, count, complete = await _list_marked(stored)
+    (ledger_ids, count, complete), deletions_paused = await asyncio.gather(
+        _list_marked(stored), are_deletions_paused(tree, root)
+    )
     locks = {lock.ledger_id: lock for lock in await stored.locks()} if ledger_ids else {}
     first = list(locks)[:_LOCKED_MAX]
     chosen = sorted(
@@ -58,6 +61,7 @@ async def read_replication(tree: MetadataTree, root: str) -> Replication:
         worker_count=len(processes) or None,
         busy_count=len({lock.session for lock in locks.values()}) if ledger_ids else None,
         complete=complete,
+        deletions_paused=deletions_paused,
         marks=tuple(_describe_marker(each, locks.get(each[0]), names) for each in markers),
     )
 

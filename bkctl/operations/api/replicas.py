@@ -224,8 +224,8 @@ class ReplicaOperations(AdminBase):
             plan: A result of `plan_recovery`.
             bytes_per_second: The limit for copying, or 0 for none.
             grace_s: How long the writer of an unclosed ledger may be idle before the ledger is fenced.
-            collect_garbage: Whether to start a garbage collection on the running old bookies afterwards, if
-                they permit it. It frees their space, so that `undo` can no longer move the replicas back.
+            collect_garbage: Whether the running old bookies that are short of space delete the moved replicas
+                at once, if they permit that request. `undo` can then no longer move the replicas back.
             on_ledger: Called with the id, the outcome and any error when a ledger is finished.
             result: A new result to fill, so that the caller also has it after an error or a cancellation.
             progress: Receives progress events.
@@ -395,8 +395,8 @@ class ReplicaOperations(AdminBase):
         Args:
             plan: A result of `plan_rebalance`.
             bytes_per_second: The limit for copying, or 0 for none.
-            collect_garbage: Whether to start a garbage collection on the running old bookies afterwards, if
-                they permit it. It frees their space, so that `undo` can no longer move the replicas back.
+            collect_garbage: Whether the running old bookies that are short of space delete the moved replicas
+                at once, if they permit that request. `undo` can then no longer move the replicas back.
             on_ledger: Called with the id, the outcome and any error when a ledger is finished.
             result: A new result to fill, so that the caller also has it after an error or a cancellation.
             progress: Receives progress events.

@@ -101,10 +101,10 @@ class StatusOperations(AdminBase):
             NotFoundError: It has neither an admin service nor an HTTP admin API.
         """
         from bkctl.operations.bookies.control import call_bookie
-        from bkctl.operations.status.gc import decode_status, read_http_status
+        from bkctl.operations.status.gc import complete_status, read_http_status
 
         async def call_grpc(admin: "AdminClient") -> "GcStatus":
-            return decode_status(await admin.gc_status())
+            return await complete_status(self._store, await admin.gc_status())
 
         return await call_bookie(
             self._store, parse_bookie_id(bookie_id), call_grpc, read_http_status, self._admin_access

@@ -5,10 +5,12 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from bkctl.errors import BkctlError
+from bkctl.errors import BkctlError, RefusedError
+from bkctl.formats.pause_reasons import DELETIONS_PAUSED
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.operations.bookies.control import call_bookie, call_own_bookie
 from bkctl.operations.progress import ProgressCallback, notify
-from bkctl.operations.status.gc import GcStatus, decode_status, read_http_status
+from bkctl.operations.status.gc import GcStatus, complete_status, decode_status, read_http_status
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
@@ -54,7 +56,7 @@ async def run_gc(
                 state = await admin.gc_status()
             if started or not (wait and (compacts or state.HasField("requested"))):
                 skipped = (state.skipped or None) if started else _BUSY
-                status = replace(decode_status(state), skipped=skipped if compacts else None)
+                status = replace(await complete_status(store, state), skipped=skipped if compacts else None)
                 freed_bytes = max(0, state.reclaimed_bytes_total - first.reclaimed_bytes_total)
                 return GcRun(started, status, freed_bytes if wait else None)
             before = state
@@ -72,7 +74,9 @@ async def free_moved_replicas(
     access: "AccessSettings | None",
     progress: ProgressCallback | None,
 ) -> list[BookieId]:
-    """Start a collection with a major compaction on the running sources of a move, and return where it began.
+    """Free the moved replicas on the running sources that are short of space, and return where that began.
+
+    The other sources keep them, so that the move can be undone. No deleted ledger loses its grace period.
 
     A failure is only reported, because the move is complete and a scheduled collection follows anyway. Apache
     bookies receive no request, because they delete moved replicas only on their schedule.
@@ -81,6 +85,9 @@ async def free_moved_replicas(
 
     from bkctl.formats.service_info import ADMIN_GRPC
 
+    async def trigger(admin: "AdminClient") -> bool:
+        return await admin.trigger_gc(major=True, keep_deleted=True)
+
     async def start(bookie_id: BookieId) -> bool:
         try:
             if (await store.registration.service_info(bookie_id)).address_of(ADMIN_GRPC) is None:
@@ -88,13 +95,20 @@ async def free_moved_replicas(
                     progress, f"{bookie_id} deletes moved replicas only every gcOverreplicatedLedgerWaitTime"
                 )
                 return False
-            if await call_own_bookie(store, bookie_id, lambda admin: admin.trigger_gc(major=True), access):
+            status = await call_own_bookie(store, bookie_id, lambda admin: admin.gc_status(), access)
+            if not any(disk.pressure >= 1 for disk in status.disks):
+                return False
+            if await are_deletions_paused(store.tree, store.root):
+                notify(progress, f"{bookie_id} is short of space, but {DELETIONS_PAUSED}")
+                return False
+            if await call_own_bookie(store, bookie_id, trigger, access):
                 return True
             reason = "another one is running"
         except BkctlError as error:
             reason = str(error)
         command = f"bkctl gc run {bookie_id} --major --wait"
-        notify(progress, f"cannot start a garbage collection on {bookie_id}: {reason}; run '{command}' there")
+        advice = f"if it needs the space now, run '{command}' there, which cannot be undone"
+        notify(progress, f"cannot start a garbage collection on {bookie_id}: {reason}; {advice}")
         return False
 
     try:
@@ -117,13 +131,19 @@ async def set_paused(store: "MetadataStore", bookie_id: BookieId, paused: bool, 
     """Pause or resume the `minor` and `major` compactions."""
 
     async def call_grpc(admin: "AdminClient") -> GcStatus:
-        return decode_status(await (admin.pause_gc if paused else admin.resume_gc)(**kinds))
+        return await complete_status(store, await (admin.pause_gc if paused else admin.resume_gc)(**kinds))
 
     async def call_http(http: "HttpAdminClient") -> GcStatus:
         await (http.pause_gc if paused else http.resume_gc)(**kinds)
         return await read_http_status(http)
 
     return await call_bookie(store, bookie_id, call_grpc, call_http)
+
+
+async def require_deletions_allowed(store: "MetadataStore") -> None:
+    """Raise RefusedError while deletions are paused."""
+    if await are_deletions_paused(store.tree, store.root):
+        raise RefusedError(f"nothing was deleted, because {DELETIONS_PAUSED}")
 
 
 async def release_ledgers(store: "MetadataStore", bookie_id: BookieId, count: int) -> None:

@@ -1,15 +1,17 @@
 """Reads the state of a running bookie's garbage collector."""
 
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from bkctl.formats.disk_parts import DiskUse as DiskUse
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.monitoring.disk_use import decode_disks
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.v1 import admin_pb2 as pb
+    from bkctl.metadata.store import MetadataStore
 
 _PAUSED_IN_JAVA = "suspended"
 
@@ -27,7 +29,7 @@ class GcStatus:
         last_run_ms: The time of the last collection, in ms since 1970.
         last_minor_ms: The time of the last minor compaction.
         last_major_ms: The time of the last major compaction.
-        paused: The kinds of compaction that are paused.
+        paused: The kinds of compaction that are paused, and "deletions" if those are.
         minor_paused_by: Why minor compactions are paused.
         major_paused_by: Why major compactions are paused.
         runs: The number of collections.
@@ -48,6 +50,9 @@ class GcStatus:
         error: The error of the last collection.
         next_run_ms: The time of the next collection, unless the pressure on a disk changes.
         disks: The use of each file system. Earlier releases of bkctl do not report it either.
+        grace_period_s: How long the bookie keeps a deleted ledger, or None if it promises no time.
+        grace_ledgers: The number of deleted ledgers that it has found and still keeps.
+        deletions_paused: Whether the cluster's deletions are paused, or None if the bookie would ignore that.
     """
 
     phase: str
@@ -77,10 +82,23 @@ class GcStatus:
     error: str | None = None
     next_run_ms: int | None = None
     disks: list[DiskUse] | None = None
+    grace_period_s: float | None = None
+    grace_ledgers: int | None = None
+    deletions_paused: bool | None = None
+
+
+async def complete_status(store: "MetadataStore", state: "pb.GcStatus") -> GcStatus:
+    """Decode a status, and add the pause of deletions, which a bookie reads only before it deletes."""
+    status = decode_status(state)
+    if status.grace_period_s is None:
+        return status
+    is_paused = await are_deletions_paused(store.tree, store.root)
+    return replace(status, deletions_paused=is_paused, paused=status.paused + ["deletions"] * is_paused)
 
 
 def decode_status(state: "pb.GcStatus") -> GcStatus:
     kinds = {"minor": state.minor_paused_by, "major": state.major_paused_by}
+    has_grace = state.HasField("grace_period_s")
     return GcStatus(
         phase=state.phase,
         compaction=state.compaction or None,
@@ -109,6 +127,8 @@ def decode_status(state: "pb.GcStatus") -> GcStatus:
         error=state.error or None,
         next_run_ms=_time_in(state.next_run_in_s) if state.HasField("next_run_in_s") else None,
         disks=list(decode_disks(state)) or None,
+        grace_period_s=state.grace_period_s if has_grace else None,
+        grace_ledgers=state.grace_ledgers if has_grace else None,
     )
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from bkctl.formats.pause_reasons import DELETIONS_PAUSED
 from bkctl.formats.space_obstacles import SUSPENSION_KEY, ObstacleKind
 from bkctl.runtime.text import count_of, format_bytes, format_span
 from bkctl.server.gc import planner
@@ -26,9 +27,6 @@ _COMPACTION_S_MAX = 60  # a rate at which one compaction takes longer is an obst
 _MOVED_INTERVAL_S = 600
 _DISABLES = "disables major compactions"
 _ENTRY_BYTES = 1024  # until a compaction has measured it
-_PAUSED_DELETIONS = Obstacle(
-    ObstacleKind.PAUSED_DELETIONS, "deletions are paused; run 'bkctl gc resume --deletions'"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +87,7 @@ def _obstacles(
     """Yield the obstacles, beginning with the most important one."""
     found = (
         Obstacle(ObstacleKind.ERROR, f"garbage collection fails: {known.error}") if known.error else None,
-        _PAUSED_DELETIONS if known.has_paused_deletions else None,
+        Obstacle(ObstacleKind.PAUSED_DELETIONS, DELETIONS_PAUSED) if known.has_paused_deletions else None,
         _compaction_obstacle(policy, state, known),
         _moved_obstacle(policy, state, known),
         _collection_obstacle(policy, state, known),

@@ -17,6 +17,7 @@ from bkctl.formats.ledger_identity import MIXED, is_from_metadata
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import labels
+from bkctl.server.lifecycle import BookieServer
 from bkctl.types import BookieId, DigestType, EntryId, MetadataState
 from tests.sim.disk import Loss
 from tests.sim.disks.bookie import Machine
@@ -320,10 +321,17 @@ class Simulation:
             self._request(machine, machine.server.collector.run_now(force=True))
 
     def do_sweep(self, word: str) -> None:
-        """Run a periodic collection, which does not wait for a compaction."""
+        """Run periodic collections before and after a grace period. They do not wait for a compaction."""
+
+        async def collect(server: BookieServer) -> None:
+            await server.collector.collect()
+            periods = server.bookie.departures.deleted
+            periods.end(periods.oldest_first())
+            await server.collector.collect()
+
         for machine in self._serving(word):
             self._collected.add(machine)
-            self._request(machine, machine.server.collector.collect())
+            self._request(machine, collect(machine.server))
 
     def do_scrub(self, word: str) -> None:
         for machine in self._serving(word):

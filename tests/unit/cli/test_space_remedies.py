@@ -236,12 +236,13 @@ STEPS: dict[str, Callable[[FillingBookie, str], object]] = {
     "removed its cause": lambda *_: patch.stopall(),
     "stop the bookie": rebuild_indexes,
     "gc release": release_ledgers,
+    "bkctl gc resume --deletions": lambda b, _: b.run("gc resume --deletions"),
 }
 
 
 def carry_out(b: FillingBookie, step: str, text: str) -> None:
     assert step in text.lower(), text
-    if step.startswith("bkctl "):
+    if step not in STEPS:
         assert b.run(f"{step.removeprefix('bkctl ')} {ME}{' --wait' * ('scrub' in step)}").code == 0
     else:
         STEPS[step](b, text)
@@ -302,6 +303,13 @@ CASES = [
         garbage_at(UNDER_PRESSURE, command=f"gc pause {ME}"),
         ("bkctl gc resume",),
         obstacle=ObstacleKind.PAUSED,
+        frees=True,
+    ),
+    Case(
+        "GC_BLOCKED",
+        garbage_at(FULL, command="gc pause --deletions"),
+        ("bkctl gc resume --deletions",),
+        obstacle=ObstacleKind.PAUSED_DELETIONS,
         frees=True,
     ),
     Case(

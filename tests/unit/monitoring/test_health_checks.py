@@ -98,6 +98,7 @@ CROWDED = replace(WAITING, obstacle="no writable bookie is left")
         ),
         (lambda: snapshot(told(gc=GcStatistics(error="disk error"))), "GC_FAILED", WARNING, ONE),
         (lambda: with_obstacle("of a later release", 0.1), "GC_BLOCKED", WARNING, ONE),
+        (lambda: snapshot(replication=replication(deletions_paused=True)), "DELETIONS_PAUSED", WARNING, ""),
         (lambda: snapshot(told(gc=GcStatistics(paused=("minor: asked to",)))), "GC_PAUSED", WARNING, ONE),
         (lambda: snapshot(replication=replication(auditor=None)), "AUDITOR_MISSING", WARNING, ""),
         (

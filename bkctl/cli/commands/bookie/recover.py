@@ -69,9 +69,10 @@ def recover(
     `bkctl bookie recover b1:3181 --dry-run`
     `bkctl bookie recover b1:3181 b2:3181 --rate 50M --yes`
 
-    It works with or without autorecovery. Running bookies serve as sources. At the end, it starts a garbage
-    collection on them, which verifies and deletes the moved replicas. Without it, and on Apache bookies, that
-    can take a day. New ledgers may use them again; 'bkctl bookie decommission' removes a bookie permanently.
+    It works with or without autorecovery. Running bookies serve as sources. One that is short of space then
+    verifies and deletes the moved replicas at once. The others, and Apache bookies, can take a day, and until
+    then 'bkctl undo' can revert the moves. New ledgers may use the bookies again; 'bkctl bookie decommission'
+    removes a bookie permanently.
 
     A ledger is closed first if its last ensemble includes these bookies and its writer is idle for --grace.
     An active writer is not disturbed: its ledger is reported as `written`. Run the command again to finish

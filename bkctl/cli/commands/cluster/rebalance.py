@@ -86,9 +86,9 @@ def rebalance(
     the ledger. Replicas stay in as many racks and regions as they are in now. Open and under-replicated
     ledgers are skipped.
 
-    At the end, it starts a garbage collection on the old bookies, which verifies and deletes the moved
-    replicas. Without it, and on Apache bookies, that can take a day. Meanwhile this command counts them as
-    deleted. If the command is interrupted, run it again to resume.
+    An old bookie that is short of space then verifies and deletes the moved replicas at once. The others, and
+    Apache bookies, can take a day, unless you run 'bkctl gc run'. Until then, 'bkctl undo' can revert the
+    moves, and this command counts the replicas as deleted. If it is interrupted, run it again to resume.
 
     Exit code 9: some ledgers did not move, and the output says why; 124: --timeout expired.
     """

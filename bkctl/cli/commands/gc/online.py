@@ -6,17 +6,23 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.commands.gc.space import describe_result, show_status
-from bkctl.cli.confirm import note
+from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
-from bkctl.cli.description import emit_status
+from bkctl.cli.description import emit_sentences, emit_status
 from bkctl.cli.event_loop import run as run_coroutine
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.option_warnings import given_options
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column
+from bkctl.cli.run_admin import run_admin, run_on_store
 from bkctl.cli.shared.admin_calls import AllBookies, Bookies, collect_rows, for_each_bookie
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.shared.status_rows import status_row
 from bkctl.cli.traits import Traits
+from bkctl.errors import BadInputError
+from bkctl.formats.pause_reasons import DELETIONS_PAUSED
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.operations.bookies import gc
 from bkctl.runtime.text import format_bytes
 from bkctl.types import BookieId
@@ -27,8 +33,11 @@ if TYPE_CHECKING:
 
 Minor = Annotated[bool, typer.Option("--minor", help="Apply to minor compactions.")]
 Major = Annotated[bool, typer.Option("--major", help="Apply to major compactions.")]
+Deletions = Annotated[
+    bool, typer.Option("--deletions", help="Apply to the deletion of ledgers instead, in the whole cluster.")
+]
 
-_COLUMNS = [
+_COLLECTION_COLUMNS = [
     Column("bookie_id"),
     Column("phase"),
     Column("compaction"),
@@ -58,12 +67,20 @@ _COLUMNS = [
     Column("next_run", wide=True),
     Column("disks", wide=True, text=lambda disks: " ".join(",".join(disk["paths"]) for disk in disks)),
 ]
+_GRACE_COLUMNS = [Column(key, wide=True) for key in ("grace_period_s", "grace_ledgers", "deletions_paused")]
+_COLUMNS = [*_COLLECTION_COLUMNS, *_GRACE_COLUMNS]
 _RUN_COLUMNS = [
     Column("bookie_id"),
     Column("started"),
-    *(c for c in _COLUMNS if c.key != "bookie_id"),
+    *(c for c in _COLLECTION_COLUMNS if c.key != "bookie_id"),
     Column("freed_bytes", wide=True, text=format_bytes),
+    *_GRACE_COLUMNS,
 ]
+_DELETION_COLUMNS = [Column("deletions_paused"), Column("changed")]
+
+
+def _pause_columns() -> list[Column]:
+    return _DELETION_COLUMNS if "--deletions" in given_options() else _COLUMNS
 
 
 @Traits(watch=True, columns=lambda: _COLUMNS)
@@ -74,7 +91,7 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
 
     Each disk is divided into live entries, garbage, replicas that have moved to other bookies, retained
     ledgers, journal, index and other files. The command shows when the garbage will be freed, or what blocks
-    it. A deleted ledger counts as live until the next collection.
+    it. A deleted ledger counts as live until its grace period has ended.
 
     Counters start at 0 when a bookie starts. Apache BookKeeper bookies report fewer fields, and no disks.
     """
@@ -105,14 +122,15 @@ def run(
 
     A bookie frees space by itself, and does so earlier and faster as a disk fills. This command saves the
     wait: the bookie deletes the ledgers that are no longer in the metadata store, the replicas that have
-    moved to other bookies, and the entry logs without live entries. Those deletions cannot be undone.
+    moved to other bookies, and the entry logs without live entries. This ends their grace period, so that
+    'bkctl undo' can no longer restore them.
 
     --minor, --major and --force also compact immediately, even on a full disk, as far as the copied entries
     fit. While another requested collection is running, no second one starts, but with --wait it follows.
     Without these options, --wait does not wait for a compaction that was already running.
 
-    The exit code is 9 if a requested compaction is skipped in whole or in part. Only --wait can report a lack
-    of space.
+    The exit code is 9 if a requested compaction is skipped in whole or in part, or if deletions are paused.
+    Only --wait can report a lack of space.
     """
 
     async def call(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
@@ -133,46 +151,84 @@ def run(
     skipped = [row for row in answers.rows if row.get("skipped")]
     for row in skipped:
         note(f"{row['bookie_id']} skipped a compaction: {row['skipped']}")
+    if is_paused := any(row.get("deletions_paused") for row in answers.rows):
+        note(f"no ledger is deleted, because {DELETIONS_PAUSED}")
     answers.finish()
-    if skipped:
+    if skipped or is_paused:
         raise typer.Exit(ExitCode.PARTIAL)
 
 
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, columns=_pause_columns)
 def pause(
     bookies: Bookies = None,
     conf: ConfFile = None,
     all_bookies: AllBookies = False,
     minor: Minor = False,
     major: Major = False,
+    deletions: Deletions = False,
 ) -> None:
-    """Pause compactions until `gc resume` or the next restart of the bookie.
+    """Pause compactions, or the deletion of ledgers.
 
     `bkctl gc pause b1:3181`
     `bkctl gc pause --all --major`
+    `bkctl gc pause --deletions`
 
     A running compaction stops soon, without data loss. Without --minor or --major, both kinds are paused.
-    Deleted ledgers and entry logs without live entries are still removed. The pause holds even if the disk
-    fills up.
+    Deleted ledgers and entry logs without live entries are still removed. The pause holds until `gc resume`
+    or the next restart of the bookie, even if the disk fills up.
+
+    With --deletions, all bookies keep deleted ledgers and moved replicas, so that 'bkctl undo' can restore
+    them. This pause is stored in the metadata store, so it needs no running bookie and survives restarts. It
+    holds until `gc resume --deletions`, even against `gc run` and a full disk. Apache bookies ignore it.
     """
-    _change(bookies, conf, all_bookies, minor, major, paused=True)
+    if deletions:
+        _change_deletions(bookies, minor or major, paused=True)
+    else:
+        _change(bookies, conf, all_bookies, minor, major, paused=True)
 
 
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, columns=_pause_columns)
 def resume(
     bookies: Bookies = None,
     conf: ConfFile = None,
     all_bookies: AllBookies = False,
     minor: Minor = False,
     major: Major = False,
+    deletions: Deletions = False,
 ) -> None:
-    """Resume the compactions that `gc pause` paused.
+    """Resume the compactions or deletions that `gc pause` paused.
 
     `bkctl gc resume b1:3181`
+    `bkctl gc resume --deletions`
+
+    With --deletions, the ledgers whose grace period has ended during the pause are deleted within seconds.
 
     If isForceGCAllowWhenNoSpace=false, a disk that is almost full is still compacted only by `gc run`.
     """
-    _change(bookies, conf, all_bookies, minor, major, paused=False)
+    if deletions:
+        _change_deletions(bookies, minor or major, paused=False)
+    else:
+        _change(bookies, conf, all_bookies, minor, major, paused=False)
+
+
+def _change_deletions(bookies: Bookies, names_compactions: bool, *, paused: bool) -> None:
+    if bookies:
+        raise BadInputError("--deletions applies to the whole cluster; omit the names of the bookies")
+    if names_compactions:
+        raise BadInputError("--deletions cannot be combined with --minor or --major; use two commands")
+    uri, verb = metadata_uri_to_change(), "pause" if paused else "resume"
+    if is_dry_run():
+        was_paused = run_on_store(uri, lambda store: are_deletions_paused(store.tree, store.root))
+        change = f"{verb}s the deletion of ledgers and moved replicas on all bookies"
+        preview("changes nothing" if was_paused == paused else change)
+    changed = run_admin(uri, lambda admin, _: admin.pause_deletions() if paused else admin.resume_deletions())
+    resumed = "deletions are resumed" if changed else "deletions were not paused"
+    row = {"deletions_paused": paused, "changed": changed}
+    emit_sentences(
+        "GcDeletionPause", [row], _DELETION_COLUMNS, lambda _: DELETIONS_PAUSED if paused else resumed
+    )
+    if paused:
+        note("disks can fill up meanwhile; Apache bookies and bkctl 0.6.0 or earlier ignore this pause")
 
 
 def _change(
@@ -191,6 +247,8 @@ def _change(
     emit_status("GcStatusList", answers.rows, _COLUMNS)
     if paused:
         note("compactions are paused until 'bkctl gc resume', or until the bookie restarts")
+    elif any(row.get("deletions_paused") for row in answers.rows):
+        note(DELETIONS_PAUSED)
     answers.finish()
 
 

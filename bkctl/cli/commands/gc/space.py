@@ -7,7 +7,7 @@ from bkctl.cli.description import Description, emit_descriptions, fields_of, is_
 from bkctl.cli.render import Column, Row, emit, is_for_people
 from bkctl.cli.shared.disk_lines import disk_fields, disks_of
 from bkctl.monitoring.disk_use import describe_outlook
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import count_of, format_bytes
 
 _KIND = "GcStatusList"
 
@@ -18,7 +18,7 @@ def show_status(rows: Sequence[Row], columns: Sequence[Column]) -> None:
     def describe(row: Row) -> Description:
         shown = [each for each in columns[1:] if not each.wide or each.key == "next_run"]
         fields = fields_of(row, shown) if len(rows) == 1 else []
-        return Description(f"bookie {row['bookie_id']}", [*fields, *disk_fields(row)])
+        return Description(f"bookie {row['bookie_id']}", [*fields, *_grace_fields(row), *disk_fields(row)])
 
     if len(rows) == 1 and is_described():
         emit_descriptions(_KIND, rows, columns, describe)
@@ -27,6 +27,11 @@ def show_status(rows: Sequence[Row], columns: Sequence[Column]) -> None:
     if is_described() and (with_disks := [row for row in rows if row.get("disks")]):
         sys.stdout.write("\n")
         emit_descriptions(_KIND, with_disks, columns, describe)
+
+
+def _grace_fields(row: Row) -> Iterator[tuple[str, str]]:
+    if count := row.get("grace_ledgers"):
+        yield "kept for undo", count_of(count, "deleted ledger")
 
 
 def describe_result(row: Row, *, compacted: bool) -> Iterator[str]:

@@ -107,6 +107,9 @@ def release(
         note("a release deletes their retained entries unless they provably belong to the existing ledger")
         note("first check with 'bkctl ledger verify' that other bookies have every entry")
     count = sum(row["retained"] for row in retaining)
+    if retaining:
+        with precondition():
+            run_on_store(uri, gc.require_deletions_allowed)
     if retaining and is_dry_run():
         with precondition():
             check_confirmation(what="the number of replicas", expected=str(count), given=confirmed)

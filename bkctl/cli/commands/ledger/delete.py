@@ -14,11 +14,13 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import predict_failures
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared import ledger_sentences
 from bkctl.cli.shared.empty_lists import report_empty_list
 from bkctl.cli.shared.ledger_rows import with_stream
+from bkctl.cli.shared.undo_time import HOW_TO_UNDO, UNDO_TIME
 from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, RefusedError
@@ -62,9 +64,9 @@ def delete(
     `bkctl ledger delete 42 43 --confirm 2`
     `bkctl ledger delete 42 --undo-file 42.undo`
 
-    Bookies delete the entries at their next garbage collection, within seconds if a disk is filling up. Until
-    then, 'bkctl undo' can restore a ledger; with --undo-file, it can do so on another machine or as another
-    user. To remove old records of a stream, use 'bkctl log truncate' instead.
+    'bkctl undo' can restore a ledger for 10 minutes; 'bkctl undo apply --help' names the exceptions. With
+    --undo-file, it can do so on another machine or as another user. To remove old records of a stream, use
+    'bkctl log truncate' instead.
 
     Exit code 9: some ledgers could not be deleted.
     """
@@ -86,6 +88,8 @@ def delete(
     if confirmed is None:
         require_any(impact, len(ledger_ids))
     predict_failures(impact.missing, len(ledger_ids))
+    if is_dry_run() and len(impact.missing) < len(ledger_ids):
+        confirm.note(UNDO_TIME)
     confirm.confirm_destruction(
         f"deletes {describe_list(ledger_ids)} with all entries{_describe_contents(impact)}{impact.users}",
         what="the number of ledgers",
@@ -101,7 +105,8 @@ def delete(
     errors = list(result.errors.values())
     emit_sentences("LedgerDeletion", rows, _DELETION_COLUMNS, ledger_sentences.deleted)
     if len(errors) < len(rows):
-        confirm.note("this can be undone until the bookies' next garbage collection: bkctl undo list")
+        confirm.note(UNDO_TIME)
+        confirm.note(HOW_TO_UNDO)
     if errors:
         if len(ledger_ids) == 1:
             raise errors[0]

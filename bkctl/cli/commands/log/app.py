@@ -15,6 +15,7 @@ from bkctl.cli.commands.log.namespace import (
     namespace_to_create_in,
     namespace_to_delete_from,
     namespace_to_read,
+    note_undo_time,
     require_change_allowed,
 )
 from bkctl.cli.commands.log.record_counter import RecordCounter
@@ -169,12 +170,13 @@ def delete(
 
     `bkctl log delete orders --confirm orders`
 
-    Bookies delete the records at their next garbage collection. Until then, 'bkctl undo' can restore the
-    stream.
+    'bkctl undo' can restore the stream for 10 minutes; 'bkctl undo apply --help' names the exceptions.
     """
     with precondition():
         require_change_allowed(namespace)
     plan, changes = run(_deletion_plan(namespace, stream))
+    if is_dry_run():
+        note_undo_time(namespace)
     confirm.confirm_destruction(
         plan, what="the name of the stream", expected=stream, given=confirmed, changes=changes
     )
@@ -185,6 +187,7 @@ def delete(
         _DELETION_COLUMNS,
         _deletion_sentence,
     )
+    note_undo_time(namespace)
 
 
 async def _bind(uri: str, path: str) -> Row:

@@ -11,6 +11,7 @@ from bkctl.cli.commands.log.namespace import (
     StreamArgument,
     namespace_to_delete_from,
     namespace_to_read,
+    note_undo_time,
     require_change_allowed,
 )
 from bkctl.cli.confirm import confirm_option
@@ -113,6 +114,8 @@ def truncate(
         for row in map(segment_row, going)
     ]
     emit("LogTruncation", rows, _DELETED_COLUMNS, empty="")
+    if rows:
+        note_undo_time(namespace)
 
 
 class _TruncationPlan(NamedTuple):

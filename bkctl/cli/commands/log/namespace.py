@@ -17,6 +17,7 @@ from bkctl.cli.context import (
     resolve_context,
 )
 from bkctl.cli.options import global_options
+from bkctl.cli.shared.undo_time import UNDO_TIME
 from bkctl.config.contexts import Context
 from bkctl.errors import BadInputError, NotFoundError, RefusedError
 
@@ -114,6 +115,13 @@ async def _bind_default(uri: str) -> None:
     async with metadata_store(uri, recorded=False) as store:
         if await bind_default_namespace(store.tree, service_uri.parse(uri)):
             note(f"created namespace {DEFAULT_PATH}")
+
+
+def note_undo_time(namespace: str | None) -> None:
+    """State how long a deletion from this namespace can be undone."""
+    note(
+        "this cannot be undone, because the namespace is given as a URI" if _is_uri(namespace) else UNDO_TIME
+    )
 
 
 @contextlib.asynccontextmanager

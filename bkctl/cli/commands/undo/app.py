@@ -23,6 +23,7 @@ from bkctl.cli.shared.restore_backup import (
     report_steps,
     restore_backup,
 )
+from bkctl.cli.shared.undo_time import HOW_TO_EXTEND, UNDO_TIME
 from bkctl.cli.traits import Traits
 from bkctl.config.contexts import read_contexts
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NoClusterError
@@ -87,6 +88,9 @@ def list_runs(
         columns,
         empty="nothing to undo",
     )
+    if records if own is None else own:
+        note(UNDO_TIME)
+        note(HOW_TO_EXTEND)
     if own is not None and (others := len(records) - len(own)) > 0:
         note(f"{others:,} more changed other clusters; --all lists them")
 
@@ -160,11 +164,13 @@ def apply(
     'last' is the newest run on the selected cluster that was not itself an undo, so repeating the command
     reverts nothing else. To revert an undo or an earlier run, use its name.
 
-    A deleted ledger can be restored while each of its entries is still on a bookie; bookies delete the
-    entries at their next garbage collection, within seconds if a disk is filling up. If the ledger was not
-    closed, all bookies of its last segment must still have their entries. Nodes that were changed later stay
-    as they are, and the recovery or close of a ledger is never undone. If the command is interrupted, run it
-    again to resume.
+    A bookie keeps a deleted ledger for 10 minutes of its running time, and during 'bkctl gc pause
+    --deletions'. Only 'bkctl gc run', a shorter gcWaitTime, or a disk that needs the space for adds ends
+    these minutes early. Apache bookies promise no time.
+
+    A ledger can be restored while each of its entries is still on a bookie. If it was not closed, all bookies
+    of its last segment must still have their entries. Nodes that were changed later stay as they are, and the
+    recovery or close of a ledger is never undone. If the command is interrupted, run it again to resume.
 
     A restored ledger that lacks replicas is marked as under-replicated. A deleted or truncated stream is
     restored together with its ledgers, or not at all.

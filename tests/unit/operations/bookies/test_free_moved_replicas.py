@@ -1,4 +1,4 @@
-"""After a move, each source either starts a collection, or a note explains how its space returns."""
+"""After a move, a source that is short of space starts a collection, or a note explains why it does not."""
 
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -7,11 +7,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from bkctl.admin.rpc import client
+from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.errors import MetadataStoreError, RefusedError
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP
 from bkctl.operations.bookies.gc import free_moved_replicas
 
-ENDPOINTS = {"a": ADMIN_GRPC, "b": ADMIN_GRPC, "apache": HTTP}
+ENDPOINTS = {"a": ADMIN_GRPC, "b": ADMIN_GRPC, "spacious": ADMIN_GRPC, "apache": HTTP}
 
 
 @pytest.fixture
@@ -20,7 +21,10 @@ def store():
         return SimpleNamespace(address_of={ENDPOINTS[bookie_id]: bookie_id}.get)
 
     sets = AsyncMock(return_value=SimpleNamespace(registered=frozenset(ENDPOINTS)))
-    return SimpleNamespace(registration=SimpleNamespace(sets=sets, service_info=service_info))
+    tree = SimpleNamespace(exists=AsyncMock(return_value=None))
+    return SimpleNamespace(
+        tree=tree, root="/ledgers", registration=SimpleNamespace(sets=sets, service_info=service_info)
+    )
 
 
 @pytest.fixture
@@ -29,7 +33,10 @@ def triggers(monkeypatch):
     triggers = {bookie_id: AsyncMock(return_value=True) for bookie_id in ENDPOINTS}
 
     async def connect(_registration, bookie_id, access):
-        return nullcontext(SimpleNamespace(trigger_gc=triggers[bookie_id]))
+        status = pb.GcStatus(disks=[pb.DiskUse(pressure=0.9 if bookie_id == "spacious" else 1)])
+        return nullcontext(
+            SimpleNamespace(gc_status=AsyncMock(return_value=status), trigger_gc=triggers[bookie_id])
+        )
 
     monkeypatch.setattr(client, "connect", connect)
     return triggers
@@ -41,10 +48,18 @@ async def free(store, *sources):
     return await free_moved_replicas(store, sources, None, notes.append), [*map(str, notes)]
 
 
-async def test_only_the_running_sources_start_a_major_compaction(store, triggers):
-    assert await free(store, "a", "stopped") == (["a"], [])
-    triggers["a"].assert_awaited_once_with(major=True)
+async def test_only_the_running_sources_that_are_short_of_space_start_a_major_compaction(store, triggers):
+    assert await free(store, "a", "spacious", "stopped") == (["a"], [])
+    triggers["a"].assert_awaited_once_with(major=True, keep_deleted=True)
+    triggers["spacious"].assert_not_called()
     triggers["b"].assert_not_called()
+
+
+async def test_no_collection_starts_while_deletions_are_paused(store, triggers):
+    store.tree.exists.return_value = object()
+    note = "a is short of space, but deletions are paused until 'bkctl gc resume --deletions'"
+    assert await free(store, "a") == ([], [note])
+    triggers["a"].assert_not_called()
 
 
 async def test_an_apache_bookie_is_left_to_its_schedule(store, triggers):
@@ -60,7 +75,8 @@ async def test_a_failed_request_names_the_command_and_does_not_affect_the_others
     store, triggers, outcome, reason
 ):
     triggers["a"].side_effect = [outcome]
-    note = f"cannot start a garbage collection on a: {reason}; run 'bkctl gc run a --major --wait' there"
+    advice = "if it needs the space now, run 'bkctl gc run a --major --wait' there, which cannot be undone"
+    note = f"cannot start a garbage collection on a: {reason}; {advice}"
     assert await free(store, "a", "b") == (["b"], [note])
 
 
