@@ -26,7 +26,6 @@ from bkctl.cli.shared.ledger_rows import (
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.filters.quantities import parse_duration_ms
-from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.ledgers.scan import LedgerFilter, select_ledgers
 from bkctl.operations.progress import report_step
 from bkctl.types import LedgerId, LedgerMetadata
@@ -135,7 +134,10 @@ async def _list(
     )
     skipped = SkippedLedgers()
     async with metadata_store(uri) as store:
-        await warn_if_unknown(store, wanted.bookie_id, show_notice)
+        if wanted.bookie_id is not None:
+            from bkctl.operations.bookies.common import warn_if_unknown
+
+            await warn_if_unknown(store, wanted.bookie_id, show_notice)
         wanted = await wanted.older_than(age_ms, store)
         with listing_events(waits=writer.waits) as events:
             if wanted.selects_all and test is None and writer.needs_only("ledger_id"):
