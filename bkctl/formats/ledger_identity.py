@@ -130,6 +130,17 @@ def is_same(recorded: bytes | None, current: bytes) -> bool | None:
     return bool(old_ctime == ctime) if old_ctime and ctime else None
 
 
+def is_reuse(recorded: bytes | None, current: bytes) -> bool | None:
+    """Return whether `current` is provably another ledger, or None if only the creator tokens differ.
+
+    Apache BookKeeper's `ledgermetadata -restorefromfile` gives the same ledger a new token.
+    """
+    if is_same(recorded, current) is not False:
+        return False
+    same = is_same(recorded, _IDENTITY.pack(0, *_IDENTITY.unpack(current)[1:]))
+    return None if same is None else not same
+
+
 def updated_identity(recorded: bytes | None, current: bytes) -> bytes:
     """Return the identity to record. It keeps a dropped token, which a restore may bring back."""
     token, *others = _IDENTITY.unpack(current)

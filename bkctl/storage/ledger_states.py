@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from bkctl.errors import IllegalOperationError
 from bkctl.formats import index as fmt
-from bkctl.formats.ledger_identity import MIXED, is_from_metadata, is_same
+from bkctl.formats.ledger_identity import MIXED, is_from_metadata, is_reuse
 from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.storage.index import LedgersIndex
 from bkctl.storage.ledger_descriptor import Descriptor, Directory, SharedStates, load_ledgers
@@ -89,12 +89,12 @@ class LedgerStates(Generic[Directory]):
     def set_identity(self, descriptor: Descriptor[Directory], identity: bytes) -> None:
         """Record which ledger the entries with this id belong to (event loop).
 
-        If that is provably another ledger, the stored entries become leftovers. The caller must therefore
+        If that seems to be another ledger, the stored entries become leftovers. The caller must therefore
         have verified that the metadata store is current.
         """
         before = descriptor.identity
         if before != identity:
-            if identity != MIXED and is_same(before, identity) is False:
+            if identity != MIXED and is_reuse(before, identity) is not False:
                 self.declare_leftovers(descriptor, 0)
             descriptor.identity = identity
             self._note_change(descriptor)

@@ -7,7 +7,7 @@ Both times are on the metadata store's clock.
 
 import enum
 
-from bkctl.formats.ledger_identity import identity_of, is_same, node_time_ms
+from bkctl.formats.ledger_identity import identity_of, is_reuse, node_time_ms
 from bkctl.types import LedgerMetadata
 
 
@@ -19,10 +19,18 @@ class Owner(enum.Enum):
     EITHER = enum.auto()  # each one may belong to either ledger, so they become leftovers
 
 
-def find_owner(recorded: bytes | None, stored_ms: int, metadata: LedgerMetadata) -> Owner:
-    """Return the owner of entries that have the `recorded` identity, and were all stored by `stored_ms`."""
-    if is_same(recorded, identity_of(metadata)) is not False:
+def find_owner(
+    recorded: bytes | None, stored_ms: int, metadata: LedgerMetadata, *, has_new_writer: bool
+) -> Owner:
+    """Return the owner of entries that have the `recorded` identity, and were all stored by `stored_ms`.
+
+    `has_new_writer` is whether an add has just started the entry ids again.
+    """
+    is_reused = is_reuse(recorded, identity_of(metadata))
+    if is_reused is False:
         return Owner.CURRENT
+    if not (is_reused or has_new_writer):
+        return Owner.EITHER
     # An undo gives an old ledger a young node, so the node's age proves nothing for a closed ledger. The
     # writer's clock may be wrong, so it can prevent a deletion, but never cause one.
     node_ms = metadata.created_ms or 0
@@ -36,6 +44,6 @@ def may_have_entries_of(expected: bytes, recorded: bytes | None, added_ms: int |
     `added_ms` is the time of the last add since the start, if there was one. A repair stores the entries of a
     younger ledger some time before the bookie records its identity.
     """
-    if recorded is None or is_same(recorded, expected) is not False:
+    if recorded is None or not is_reuse(recorded, expected):
         return True
     return added_ms is not None and node_time_ms(recorded) < node_time_ms(expected) <= added_ms

@@ -55,10 +55,12 @@ _ID_STATES = {
 Completion = Callable[[BookKeeperError | None], None]
 """Receives None once a request may continue, or the error with which it fails."""
 
+_Causes = Collection[tuple[LedgerId, Request]]
+
 
 class _Waiting(NamedTuple):
     ledger_id: LedgerId
-    is_announced: bool
+    request: Request
     then: Completion
 
 
@@ -81,10 +83,12 @@ class Successions:
         """Note that a directory may have loaded its ledgers again, without the times of their adds."""
         self._loaded_ns = time.monotonic_ns()
 
-    def _owner(self, ledger: LedgerDescriptor, metadata: LedgerMetadata) -> Owner:
+    def _owner(self, ledger: LedgerDescriptor, metadata: LedgerMetadata, *, is_add: bool = False) -> Owner:
         """Return whether the stored entries belong to the ledger with this metadata."""
         stored_ms = self._guard.store_time_max_ms(ledger.added_ns or self._loaded_ns)
-        return find_owner(ledger.identity, stored_ms, metadata)
+        # After a restart, every writer is checked. Later, only one whose entry ids begin again.
+        has_new_writer = is_add and ledger.writer is not None
+        return find_owner(ledger.identity, stored_ms, metadata, has_new_writer=has_new_writer)
 
     def require_ledger(self, identity: bytes, stored: LedgerDescriptor) -> None:
         """Raise NoSuchLedgerError if the stored entries are no replicas of the ledger with this identity."""
@@ -95,7 +99,7 @@ class Successions:
     def admit(self, request: Request, ledger_id: LedgerId, found: Found, then: Completion) -> None:
         """Call `then` once an add or a fence cannot meet an earlier ledger. That is usually at once."""
         if isinstance(found, LedgerMetadata) and self._has_predecessor(request, ledger_id, found):
-            self._enqueue(_Waiting(ledger_id, False, then))
+            self._enqueue(_Waiting(ledger_id, request, then))
         else:
             then(None)
 
@@ -114,7 +118,7 @@ class Successions:
         if not free:
             return state
         result: asyncio.Queue[BookKeeperError | None] = asyncio.Queue()
-        self._enqueue(_Waiting(ledger_id, True, result.put_nowait))
+        self._enqueue(_Waiting(ledger_id, Request.REUSE, result.put_nowait))
         if error := await result.get():
             raise WriteError(str(error))
         state = self._state_of(ledger_id)
@@ -159,11 +163,12 @@ class Successions:
 
     async def _attempt(self, batch: list[_Waiting]) -> BookKeeperError | None:
         ledger_ids = sorted({each.ledger_id for each in batch})
-        announced = {each.ledger_id for each in batch if each.is_announced}
+        causes = {(each.ledger_id, each.request) for each in batch}
+        is_announced = any(each.request is Request.REUSE for each in batch)
         while True:
             try:
-                if announced or any(map(self._bookie.storage.ledger, ledger_ids)):
-                    await self._settle(ledger_ids, announced)
+                if is_announced or any(map(self._bookie.storage.ledger, ledger_ids)):
+                    await self._settle(ledger_ids, causes)
                 await self._checkpoint(ledger_ids)
             except OlderStoreError as error:  # this ends the writer, whose id belongs to the stored ledger
                 return LedgerFencedError(str(error))
@@ -175,13 +180,13 @@ class Successions:
                 return None
             await asyncio.sleep(_RETRY_S)
 
-    async def _settle(self, ledger_ids: list[LedgerId], announced: Collection[LedgerId]) -> None:
+    async def _settle(self, ledger_ids: list[LedgerId], causes: _Causes) -> None:
         """Delete the earlier ledgers, or turn their entries into leftovers if that is not safe.
 
         As in `gc.ledgers`, a deletion is recorded first, and then needs a final check.
         """
         bookie, storage = self._bookie, self._bookie.storage
-        obsolete = self._find_obsolete(await self._read(ledger_ids), announced)
+        obsolete = self._find_obsolete(await self._read(ledger_ids), causes)
         if obsolete:
             local = await run_in(storage.shared_pool, storage.ledger_ids, on_cancel=Cancel.ABANDON)
             await self._deletions.record_deleted(np.array(obsolete, np.int64), local)
@@ -190,7 +195,7 @@ class Successions:
         bookie.departures.set_pending(Departure.REUSE_PENDING, obsolete)
         try:
             found = await self._read(ledger_ids)
-            obsolete = self._find_obsolete({each: found[each] for each in obsolete}, announced)
+            obsolete = self._find_obsolete({each: found[each] for each in obsolete}, causes)
             for ledger_id in obsolete:
                 self._delete(ledger_id)
         finally:
@@ -211,22 +216,21 @@ class Successions:
         await self._guard.verify()
         return found
 
-    def _find_obsolete(self, found: dict[LedgerId, Found], announced: Collection[LedgerId]) -> list[LedgerId]:
+    def _find_obsolete(self, found: dict[LedgerId, Found], causes: _Causes) -> list[LedgerId]:
         if not self._deletions.may_delete:
             return []
-        return sorted(each for each in found if self._is_obsolete(each, found[each], announced))
+        return sorted(each for each in found if self._is_obsolete(each, found[each], causes))
 
-    def _is_obsolete(self, ledger_id: LedgerId, found: Found, announced: Collection[LedgerId]) -> bool:
+    def _is_obsolete(self, ledger_id: LedgerId, found: Found, causes: _Causes) -> bool:
         """Return whether all that the bookie has under this id belongs to a deleted ledger."""
         if isinstance(found, NoSuchLedgerOnMetadataServerError):
             outcome = self._bookie.life_cycles.outcome(Request.REUSE, ledger_id)
-            return ledger_id in announced and outcome is Outcome.PURGE
+            return (ledger_id, Request.REUSE) in causes and outcome is Outcome.PURGE
         ledger = self._bookie.storage.ledger(ledger_id)
         if ledger is None or not isinstance(found, LedgerMetadata):
             return False
-        return self._owner(ledger, found) is Owner.EARLIER and not self._guard.provably_predates_a_restore(
-            found
-        )
+        owner = self._owner(ledger, found, is_add=(ledger_id, Request.ADD) in causes)
+        return owner is Owner.EARLIER and not self._guard.provably_predates_a_restore(found)
 
     def _delete(self, ledger_id: LedgerId) -> None:
         bookie = self._bookie

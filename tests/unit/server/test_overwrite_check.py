@@ -111,7 +111,7 @@ async def test_every_kind_of_add_wherever_the_entry_is(tmp_path, place, protocol
         for ledger_id, (name, case) in enumerate(CASES.items()):
             if case.reuses_id:
                 await asyncio.sleep(1)
-                await create(w, ledger_id, digest, token=2)
+                await create(w, ledger_id, digest, token=2, custom_metadata={"owner": b"new"})
             with spy("read_store") as store, spy("read_disk") as disk:
                 assert await add_all(wire, entries(case.adds, ledger_id, digest), protocol) == case.results, (
                     name
@@ -189,7 +189,8 @@ async def test_the_replacement_of_leftovers_continues_after_a_flush_or_a_restart
     async with world(tmp_path, **CHECKED) as w:
         await write_old(w)
         await move_entries(w, before)
-        await create(w, token=2)
+        await asyncio.sleep(1)
+        await create(w, token=2, ctime_ms=1)  # with this clock, the old entries are not provably older
         assert await add_all(w.wire, entries(first)) == [OK]
         await move_entries(w, place)
         await asyncio.sleep(5)  # the bookie identifies the new ledger

@@ -68,10 +68,12 @@ async def content(w, ledger_id=7, digest=DigestType.CRC32C):
     return " ".join(payload.rstrip(b".").decode() for payload in payloads)
 
 
-async def create(w, ledger_id=7, digest=DigestType.CRC32C, token=1):
+async def create(w, ledger_id=7, digest=DigestType.CRC32C, token=1, **fields):
     if await w.store.ledgers.exists(ledger_id):
         await w.store.ledgers.delete(ledger_id)
-    await w.store.ledgers.create(replace(described([ME]), digest_type=digest), ledger_id, creator_token=token)
+    await w.store.ledgers.create(
+        replace(described([ME]), digest_type=digest, **fields), ledger_id, creator_token=token
+    )
 
 
 async def write_old(w, ledger_id=7, digest=DigestType.CRC32C):

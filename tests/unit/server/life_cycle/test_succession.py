@@ -50,7 +50,7 @@ async def reuse(w, removal="unannounced"):
         await id_state(w)
     elif removal == "collected":
         await w.collect()
-    await create(w, token=2)
+    await create(w, token=2, custom_metadata={"owner": b"new"})
 
 
 async def recover(w):
@@ -109,8 +109,8 @@ async def test_a_node_that_may_come_from_an_undo_deletes_nothing(tmp_path, node)
         changes = {
             "same token": replace(described([ME]), creator_token=1),
             "no token": described([ME]),
-            "closed": replace(described([ME], last=4), creator_token=2),
-            "older writer": replace(described([ME]), creator_token=2, ctime_ms=began_ms),
+            "closed": replace(described([ME], last=4), custom_metadata={"owner": b"new"}),
+            "older writer": replace(described([ME]), custom_metadata={"owner": b"new"}, ctime_ms=began_ms),
         }
         if node in changes:
             await create(w)
@@ -201,3 +201,19 @@ async def test_a_recovery_reads_the_metadata_once_and_is_served_without_the_stor
         assert reads.call_count == 1
         w.server.store.tree.suspend()
         assert [await w.read(7, entry_id, fencing=True) for entry_id in (-1, 0)] == [OK, OK]
+
+
+@pytest.mark.parametrize(
+    ("ctime_ms", "words", "recovered"),
+    [(5, "", (2, "ENOENTRY")), (None, "", (0, UNKNOWN)), (None, "new0", (1, "ENOENTRY"))],
+)
+async def test_a_new_token_alone_deletes_nothing_without_a_new_writer(tmp_path, ctime_ms, words, recovered):
+    """Apache BookKeeper's shell gives a restored ledger a new token."""
+    async with world(tmp_path, **CHECKED) as w:
+        await create(w, ctime_ms=ctime_ms)
+        await add_all(w.wire, entries(STORED))
+        await asyncio.sleep(1)
+        await create(w, token=2, ctime_ms=ctime_ms)
+        await add_all(w.wire, entries(words))
+        assert await recover(w) == recovered
+        assert await content(w) == (words or STORED)
