@@ -68,8 +68,5 @@ def raise_failures(outcomes: Mapping[LedgerId, object]) -> None:
     if len(outcomes) == 1:
         with suggest_diagnosis(first):
             raise errors[first]
-    note(
-        f"failed for {describe_list(list(errors))}; the first error: {errors[first]};"
-        f" why: bkctl ledger diagnose {first}"
-    )
+    note(f"failed for {describe_list(list(errors))}; why: bkctl ledger diagnose {first}")
     raise typer.Exit(ExitCode.PARTIAL)
